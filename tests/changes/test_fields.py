@@ -23,6 +23,7 @@ EDITS = {
     "rules": {"rules": [{"id": "one", "name": "The first", "conditions": [], "split": SPLIT}]},
     "disabled": {"disabled": True},
     "disabled_serves_safe": {"disabled": True, "disabledServesSafe": True},
+    "display_name": {"displayName": "Wallet payments"},
     "description": {"description": "Some words"},
     "owner": {"owner": "payments"},
     "tags": {"tags": ["web"]},

@@ -98,13 +98,14 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = [
         "guardrails compare latency within routes, group requests by the attribute that a rollout splits by, and predict from \
          the slope; a rollout compares business metrics per user, returns from a step back that did not help, and can wait \
          for approval before a stage; a metric's window can last 180 days, and a result asks for a guardrail's direction; \
-         younger users count sooner; an experiment keeps its conclusion",
+         younger users count sooner; an experiment keeps its conclusion; flags and metrics have display names",
     ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 fn needed(kind: &C) -> u32 {
     match kind {
+        _ if crate::flags::display_names::needs_level(kind) => crate::flags::display_names::LEVEL,
         C::StartRollout(start)
             if start
                 .rollout

@@ -428,6 +428,7 @@ pub fn describe_effect(page: &mut Page, review: &v1::ChangeReview) {
     }
 
     describe_timeline(page, &review.timeline);
+    page.lines(Tone::Plain, &review.notes);
     page.lines(Tone::Warn, &review.warnings);
 }
 

@@ -343,6 +343,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
                 .unwrap_or_else(|| "(the caller's code default)".to_owned()),
         ),
         ("safe", flag.safe_variant.clone().unwrap_or_default()),
+        ("display name", flag.display_name.clone()),
         ("description", flag.description.clone()),
         ("team", flag.team.clone()),
         ("owner", flag.owner.clone()),

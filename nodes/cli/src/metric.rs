@@ -156,7 +156,7 @@ fn parse_window(text: &str) -> Result<Window, String> {
 pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "direction", "scale", "window", "late_limit", "late_rule", "description", "unit", "numerator", "denominator", "cap", "event", "filter", "value", "quantile", "step", "window_start"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "direction", "scale", "window", "late_limit", "late_rule", "display_name", "description", "unit", "numerator", "denominator", "cap", "event", "filter", "value", "quantile", "step", "window_start"])]
     file: Option<PathBuf>,
     /// [default: mean with --value, proportion with --event, funnel with --step]
     #[arg(long, value_enum)]
@@ -196,9 +196,13 @@ pub struct SetArgs {
     /// Whether late events count until the late limit, or only until the experiment ends.
     #[arg(long, value_enum)]
     late_rule: Option<LateRule>,
+    /// What the console calls it, such as 'Revenue per user'. Given without a definition, it changes only that in an
+    /// existing metric. So do --description and --unit.
+    #[arg(long, value_name = "NAME")]
+    display_name: Option<String>,
     #[arg(long)]
     description: Option<String>,
-    /// Unit of measurement, such as EUR or ms.
+    /// Unit of measurement or currency, such as ms or EUR.
     #[arg(long)]
     unit: Option<String>,
     /// For a ratio: a metric's key.
@@ -226,18 +230,13 @@ impl SetArgs {
         }
     }
 
-    fn has_only_direction(&self) -> bool {
-        let texts = [
-            &self.event,
-            &self.value,
-            &self.description,
-            &self.unit,
-            &self.numerator,
-            &self.denominator,
-        ];
+    /// Whether the options only say how to read a metric, and not what it counts.
+    fn has_only_labels(&self) -> bool {
+        let labels = [&self.display_name, &self.description, &self.unit];
+        let sources = [&self.event, &self.value, &self.numerator, &self.denominator];
 
-        self.direction.is_some()
-            && texts.iter().all(|text| text.is_none())
+        (self.direction.is_some() || labels.iter().any(|label| label.is_some()))
+            && sources.iter().all(|source| source.is_none())
             && self.filter.is_empty()
             && self.step.is_empty()
             && self.kind.is_none()
@@ -296,6 +295,7 @@ fn describe(page: &mut Page, metric: &v1::Metric) {
 
     page.facts([
         ("name", metric.name.clone()),
+        ("display name", metric.display_name.clone()),
         ("kind", kind_text(metric)),
         ("event", metric.event.clone()),
         (
@@ -353,7 +353,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
             crate::check_defines(&metric.name, &name)?;
             metric
         }
-        None if args.has_only_direction() => {
+        None if args.has_only_labels() => {
             let stored = fetch(session, &args.key)
                 .await
                 .map_err(|failure| match failure.exit {
@@ -365,8 +365,13 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
             etag.get_or_insert_with(|| stored.etag.clone());
 
             v1::Metric {
-                direction: args.direction().into(),
-                direction_assumed: false,
+                direction: args
+                    .direction
+                    .map_or(stored.direction, |_| args.direction().into()),
+                direction_assumed: stored.direction_assumed && args.direction.is_none(),
+                display_name: args.display_name.clone().unwrap_or(stored.display_name),
+                description: args.description.clone().unwrap_or(stored.description),
+                unit: args.unit.clone().unwrap_or(stored.unit),
                 ..stored
             }
         }
@@ -454,6 +459,7 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
         whole_experiment_window: args.window == Some(Window::Experiment),
         late_rule: late_rule.into(),
         late_limit_seconds: seconds(args.late_limit),
+        display_name: args.display_name.clone().unwrap_or_default(),
         description: args.description.clone().unwrap_or_default(),
         unit: args.unit.clone().unwrap_or_default(),
         cap: args.cap.and_then(Cap::value),

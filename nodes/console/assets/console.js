@@ -58,15 +58,16 @@
 
   /** @param {HTMLElement} element */
   function drawChart(element) {
-    /** @type {{times: number[], lines: {name: string, values: (number | null)[]}[], band: (number[] | null)[], unit: string}} */
-    const { times, lines, band, unit } = JSON.parse(element.dataset.chart ?? "");
+    /** @type {{times: number[], lines: {name: string, values: (number | null)[]}[], band: (number[] | null)[], unit: string, suffix: string}} */
+    const { times, lines, band, unit, suffix } = JSON.parse(element.dataset.chart ?? "");
     const [shares, isLift] = [unit === "share", unit === "lift"];
-    const { format } = new Intl.NumberFormat(
+    const numbers = new Intl.NumberFormat(
       "en",
       unit === "number"
         ? { notation: "compact", maximumSignificantDigits: 3 }
         : { style: "percent", maximumFractionDigits: 1, signDisplay: isLift ? "exceptZero" : "auto" },
     );
+    const format = (/** @type {number} */ value) => numbers.format(value) + (suffix && unit === "number" ? ` ${suffix}` : "");
     // A lift has no line for control, which has the first colour.
     const colourOf = (/** @type {number} */ index) => colour(`series-${(index + Number(isLift)) % COLOURS}`);
     const ends = band.length > 0 ? [1, 0].map((end) => band.map((interval) => interval?.[end] ?? null)) : [];
@@ -83,8 +84,8 @@
       value: (_plot, _value, _series, at) => {
         // The last day's lift would be taken for the result.
         if (isLift && at === null) return "";
-        const value = values[at ?? values.length - 1];
-        return value === null ? "–" : format(value);
+        const value = at === null ? values.findLast((known) => known !== null) : values[at];
+        return value === null || value === undefined ? "–" : format(value);
       },
     }));
     /** @type {uPlot.Options} */
@@ -95,7 +96,7 @@
       bands: ends.length > 0 ? [{ series: [lines.length + 1, lines.length + 2], fill: "#7a73f329" }] : [],
       axes: [
         { ...axis, space: 80, size: 32, grid: { show: false }, values: TIME_LABELS, ...(isLift && { incrs: DAY_STEPS }) },
-        { ...axis, size: 52, grid: { stroke: "#8089a029", width: 1 }, values: (_plot, ticks) => ticks.map(format) },
+        { ...axis, size: suffix ? 72 : 52, grid: { stroke: "#8089a029", width: 1 }, values: (_plot, ticks) => ticks.map(format) },
       ],
       scales: {
         x: { range: (_plot, min, max) => (times.length > 1 ? [min, max] : [times[0] - 60, times[0] + 60]) },
@@ -125,11 +126,12 @@
     for (const element of all("[data-chart]")) if (!plots.has(element)) drawChart(element);
   }
 
-  /** Shows an element only while the field `data-when` has one of the values `data-is`. */
+  /** Shows an element only while the field `data-when` has one of the values `data-is`, or the value `data-equals`. */
   function showRelevantFields() {
     for (const element of all("[data-when]")) {
       const field = element.closest("form")?.elements.namedItem(element.dataset.when ?? "");
-      if (field instanceof HTMLSelectElement) element.hidden = !element.dataset.is?.split(" ").includes(field.value);
+      const values = element.dataset.is?.split(" ") ?? [element.dataset.equals];
+      if (field instanceof HTMLSelectElement) element.hidden = !values.includes(field.value);
     }
   }
 

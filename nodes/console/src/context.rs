@@ -1,6 +1,6 @@
 //! What a page knows of its request, and what it returns.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use featureops_proto::internal::{ListRpc, Rpc};
 use featureops_proto::v1::token::Role;
@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 use crate::Result;
 use crate::api::Api;
 use crate::form::Form;
+use crate::names::Names;
 use crate::session::fingerprint;
 use crate::ui::problem::Problem;
 
@@ -37,6 +38,8 @@ pub struct Context {
     pub problem: OnceLock<Problem>,
     /// Set if the page is about a flag that the caller's teams keep them from changing.
     pub is_foreign: OnceLock<()>,
+    /// Shared with the contexts that it embeds in the same environment.
+    pub names: Arc<Names>,
 }
 
 /// The result of a form.
@@ -62,6 +65,7 @@ impl Context {
             back: self.url(&self.path),
             problem: OnceLock::new(),
             is_foreign: OnceLock::new(),
+            names: Arc::clone(&self.names),
             ..*self
         };
 
@@ -73,6 +77,8 @@ impl Context {
                 .await?;
 
             other.requires_approval = policy.is_some_and(|policy| policy.require_approval);
+            other.names = Arc::default();
+            other.read_metric_names().await?;
         }
 
         Ok(other)
@@ -168,6 +174,11 @@ impl Context {
             || self.reaches_all_teams(Role::Edit, &self.environment)
     }
 
+    /// Whether the cluster's feature level has display names for flags and metrics.
+    pub const fn has_display_names(&self) -> bool {
+        self.caller.feature_level >= 9
+    }
+
     /// Whether the cluster's feature level has teams and comments.
     pub const fn has_teams(&self) -> bool {
         self.caller.feature_level >= 7
@@ -247,7 +258,12 @@ impl Context {
     }
 
     pub fn link(&self, collection: &str, name: &str) -> Markup {
-        html! { @if !name.is_empty() { a.key href=(self.url_of(collection, name)) { (key_of(name)) } } }
+        let label = match collection {
+            "flags" | "stale" => self.flag_name(name),
+            "metrics" => self.metric_name(key_of(name)),
+            _ => key_of(name).to_owned(),
+        };
+        html! { @if !name.is_empty() { a.key href=(self.url_of(collection, name)) { (label) } } }
     }
 
     pub fn done(&self, notice: &str) -> Result<Outcome> {

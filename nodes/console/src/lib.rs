@@ -7,6 +7,7 @@ mod api;
 mod assets;
 mod context;
 mod form;
+mod names;
 mod pages;
 mod response;
 mod router;

@@ -126,6 +126,7 @@ async fn route(
             .unwrap_or_default(),
         problem: OnceLock::new(),
         is_foreign: OnceLock::new(),
+        names: Arc::default(),
         environment: form.text("env"),
         // The colon is the only character of a key that clients escape.
         path: path.trim_end_matches('/').replace("%3A", ":"),
@@ -167,6 +168,9 @@ async fn route(
         .map_err(|error| Status::invalid_argument(format!("Environment {error}")))?;
     if path == "events" {
         return events(&cx).await;
+    }
+    if pages::shows_metrics(&cx) {
+        cx.read_metric_names().await?;
     }
     if cx.segment(0) == "parts" {
         let (content, error) = pages::part(&cx).await.map_or_else(
@@ -286,6 +290,7 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
             _ => "This page is unavailable",
         };
 
+        let status = without_resource_path(cx, status);
         let content = html! { @if error.is_none() { (ui::error(&status)) } p { a.button href=(cx.url("")) { "Go home" } } };
         error.get_or_insert(status);
         ui::Page::new(title, content)
@@ -295,6 +300,25 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
         error.as_ref(),
         layout::render(cx, &page, notice.map(|notice| notice.0), result),
     ))
+}
+
+/// The API names a missing resource by its path, which a reader of the console has never seen.
+fn without_resource_path(cx: &Context, status: Status) -> Status {
+    let noun = match cx.segment(0) {
+        "stale" => "flag",
+        collection => collection.trim_end_matches('s'),
+    };
+    let resource = cx.name(&format!("{noun}s"), cx.key());
+
+    if status.code() == Code::NotFound && status.message().contains(&resource) {
+        Status::not_found(format!(
+            "There is no {noun} {} in {}. Check the address, or choose another environment.",
+            cx.key(),
+            cx.environment
+        ))
+    } else {
+        status
+    }
 }
 
 async fn events(cx: &Context) -> Result<Response> {

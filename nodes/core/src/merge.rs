@@ -59,6 +59,10 @@ pub fn digests(flag: &Flag) -> Digests {
     let digest = |(name, mut part): (&str, Flag)| {
         clear_maps(&mut part.rules);
         part.disabled_serves_safe &= part.disabled;
+        // A base from before display names has no digest of one, and a missing digest reads as 0.
+        if name == "display_name" && part.display_name.is_empty() {
+            return (name.to_owned(), 0);
+        }
         (name.to_owned(), xxh3_64(&part.encode_to_vec()))
     };
     parts.into_iter().map(digest).collect()

@@ -40,9 +40,14 @@ fn matches(record: &FlagRecord, filter: Filter, words: &[&str]) -> bool {
     };
 
     let texts = || {
-        [&record.flag, &flag.description, &flag.owner]
-            .into_iter()
-            .chain(&flag.tags)
+        [
+            &record.flag,
+            &flag.display_name,
+            &flag.description,
+            &flag.owner,
+        ]
+        .into_iter()
+        .chain(&flag.tags)
     };
 
     passes

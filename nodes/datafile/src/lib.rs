@@ -5,6 +5,8 @@ pub mod experiment;
 mod formats;
 mod numbers;
 mod options;
+#[doc(hidden)]
+pub mod past_results;
 mod progress;
 pub mod reading;
 mod table;

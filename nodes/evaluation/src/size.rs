@@ -8,9 +8,15 @@ use crate::limits;
 use crate::number::is_lossless;
 use crate::refusal::{Outcome, refused};
 
+const MAX_DISPLAY_NAME_BYTES: usize = 128;
+
 /// Checks the definition's size and every value's depth and numbers, and returns the size in bytes.
 pub(crate) fn check_size(flag: &v1::Flag) -> Outcome<usize> {
-    let mut bytes = flag.description.len() + flag.owner.len();
+    if flag.display_name.len() > MAX_DISPLAY_NAME_BYTES {
+        return refused("display_name", "", "has more than 128 bytes; shorten it");
+    }
+
+    let mut bytes = flag.display_name.len() + flag.description.len() + flag.owner.len();
     bytes += flag.targeting.len();
     for (key, value) in flag.metadata.iter().flat_map(|metadata| &metadata.fields) {
         bytes += key.len() + weigh(value, 1, &|| format!("metadata[{key}]"))?;

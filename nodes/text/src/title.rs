@@ -115,6 +115,7 @@ fn field_name(path: &str) -> Option<&'static str> {
         "safe_variant" => Some("safe variant"),
         "stale_after_seconds" => Some("behavior in an outage"),
         "targeting" => Some("JsonLogic targeting"),
+        "display_name" => Some("display name"),
         "forced" => Some("overrides"),
         "for_clients" => Some("visibility to browsers"),
         "disabled" => Some("switch"),

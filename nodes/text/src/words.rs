@@ -278,6 +278,7 @@ impl Lines {
 #[must_use]
 pub fn flag(flag: &Flag) -> String {
     let mut lines = Lines::default();
+    lines.add("Display name", &flag.display_name);
     lines.add("Description", &flag.description);
     lines.add("Owner", &flag.owner);
     lines.add("Tags", &flag.tags.join(", "));

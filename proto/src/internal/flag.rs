@@ -55,6 +55,7 @@ fields! {
     forced "forced" Serving,
     for_clients "for_clients" Serving,
     float_variants "float_variants" Serving,
+    display_name "display_name" Label,
 }
 
 fn only(flag: &Flag, is_wanted: impl Fn(Kind) -> bool) -> Flag {

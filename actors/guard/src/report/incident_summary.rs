@@ -202,6 +202,25 @@ pub fn headline(incident: &Incident) -> String {
     }
 }
 
+/// What was done about the harm, and whether that helped. The sentences have no full stop.
+#[doc(hidden)]
+#[must_use]
+pub fn response(incident: &Incident) -> Vec<String> {
+    let is_proposed = incident
+        .actions
+        .iter()
+        .any(|action| action.status == "proposed");
+    let action = match (last_applied(incident).map(done), incident.users_protected) {
+        (Some(done), 0) => Some(done.to_owned()),
+        (Some(done), users) => Some(format!("{done}, which protects about {users} users")),
+        (None, _) => {
+            is_proposed.then(|| "No traffic was moved; a proposal waits for a person".to_owned())
+        }
+    };
+
+    action.into_iter().chain(recovery(incident)).collect()
+}
+
 /// Writes an incident's summary and next actions from its other fields.
 pub fn describe(incident: &mut Incident) {
     let mut parts = opening(incident);
@@ -232,20 +251,7 @@ pub fn describe(incident: &mut Incident) {
     // An exception that the application handled may be unrelated, so the log line is named too.
     let log = incident.logs.first();
     parts.extend(log.map(|log| format!("The log line that grew most is \"{}\"", log.template)));
-    if let Some(done) = last_applied(incident).map(done) {
-        parts.push(match incident.users_protected {
-            0 => done.to_owned(),
-            users => format!("{done}, which protects about {users} users"),
-        });
-    } else if incident
-        .actions
-        .iter()
-        .any(|action| action.status == "proposed")
-    {
-        parts.push("No traffic was moved; a proposal waits for a person".to_owned());
-    }
-
-    parts.extend(recovery(incident));
+    parts.extend(response(incident));
     parts.extend(
         incident
             .trace_ids

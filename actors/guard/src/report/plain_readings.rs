@@ -46,6 +46,16 @@ pub fn amount(rule: &GuardRule, value: f64) -> String {
     }
 }
 
+/// The unit of a rule's values if they are durations, such as `ms`. Otherwise empty.
+#[must_use]
+pub fn time_unit(rule: &GuardRule) -> &'static str {
+    match seconds_per_unit(&rule.metric) {
+        Some(1.0) => "s",
+        Some(1e-3) => "ms",
+        _ => "",
+    }
+}
+
 /// What a guardrail tolerates, with units, as in `20%, by at least 20 ms`.
 #[must_use]
 pub fn limit(rule: &GuardRule) -> String {

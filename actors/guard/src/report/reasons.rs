@@ -1,7 +1,7 @@
 //! Reasons and problems, rendered from numbers.
 
 #[doc(hidden)]
-pub use crate::report::incident_summary::{Place, SHIPPED, Step, next_steps};
+pub use crate::report::incident_summary::{Place, SHIPPED, Step, next_steps, response};
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{GuardAction, GuardCoverage, GuardEvidence, GuardReading, GuardRule};
 

@@ -26,6 +26,7 @@ pub fn trends(inputs: &GuardInputs) -> Vec<GuardTrend> {
         .map(|series| GuardTrend {
             rule: series.rule.clone(),
             variant: series.variant.clone(),
+            is_count: series.is_count,
             points: series
                 .periods
                 .iter()
@@ -56,6 +57,11 @@ pub fn trends(inputs: &GuardInputs) -> Vec<GuardTrend> {
         GuardTrend {
             rule: totals.rule.clone(),
             variant: String::new(),
+            is_count: !totals.is_rate
+                && totals
+                    .rule
+                    .as_ref()
+                    .is_some_and(super::plain_readings::is_share),
             points: totals
                 .periods
                 .iter()

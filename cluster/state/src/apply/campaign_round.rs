@@ -229,6 +229,18 @@ impl State {
             .chain(round.variants.iter().map(|variant| &variant.variant))
             .chain(has_holdout_arm.then_some(&campaign.baseline));
         let is_balanced = self.feature_level() >= crate::experiments::optimizer::AUTOPILOT_LEVEL;
+        let metric = &campaign.primary_metric;
+        // The keys of generated variants, such as `urgency-b82658`, tell a reader nothing.
+        let hypothesis = if self.feature_level() >= crate::flags::display_names::LEVEL {
+            format!("A new variant improves {metric}.")
+        } else {
+            format!(
+                "One of {} improves {metric} over {}.",
+                names(&round),
+                round.control
+            )
+        };
+
         let experiment = Experiment {
             name: Name::format(environment, Collection::Experiments, &round.experiment),
             arms: arms
@@ -237,12 +249,7 @@ impl State {
                     established: false,
                 })
                 .collect(),
-            hypothesis: format!(
-                "One of {} improves {} over {}.",
-                names(&round),
-                campaign.primary_metric,
-                round.control
-            ),
+            hypothesis,
             bandit: is_balanced.then(|| BanditSettings {
                 algorithm: Algorithm::Balanced.into(),
                 ..Default::default()

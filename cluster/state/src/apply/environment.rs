@@ -498,6 +498,9 @@ fn completed(given: &Flag, present: Option<&Flag>) -> Flag {
     if flag.description.is_empty() {
         flag.description.clone_from(&present.description);
     }
+    if flag.display_name.is_empty() {
+        flag.display_name.clone_from(&present.display_name);
+    }
     if flag.owner.is_empty() {
         flag.owner.clone_from(&present.owner);
     }

@@ -230,6 +230,7 @@ fn flag_bytes(flag: &Flag) -> usize {
 
     flag.description.len()
         + flag.owner.len()
+        + flag.display_name.len()
         + values
             .map(|(name, value)| name.len() + value_bytes(value))
             .sum::<usize>()

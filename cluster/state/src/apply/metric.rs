@@ -11,7 +11,7 @@ use super::{Context, Outcome, done, invalid, limit_reached, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::events::metrics::{LONG_WINDOW_LEVEL, MAX_LATE_SECONDS, cap, has_long_window};
-use crate::flags::{check_etag, parse};
+use crate::flags::{check_etag, display_names, parse};
 use crate::state::{Key, MAX_METRICS, key};
 
 const MAX_WINDOW_SECONDS: i64 = 180 * 86_400;
@@ -183,6 +183,13 @@ impl State {
         self.check_cap_quantile(id, metric)?;
         if metric.description.len() + metric.unit.len() > MAX_TEXT_BYTES {
             return invalid("metric.description", "", "at most 4096 bytes with unit");
+        }
+        if metric.display_name.len() > display_names::MAX_BYTES {
+            return invalid(
+                "metric.display_name",
+                "",
+                "has more than 128 bytes; shorten it",
+            );
         }
         if metric.kind() != Kind::Ratio {
             if !metric.numerator.is_empty() || !metric.denominator.is_empty() {

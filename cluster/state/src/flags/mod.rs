@@ -1,6 +1,7 @@
 //! Flags: versions, history, and the message a reader gets.
 
 pub(crate) mod dependency_graph;
+pub(crate) mod display_names;
 pub(crate) mod environments;
 pub(crate) mod held_variants;
 pub(crate) mod intents;

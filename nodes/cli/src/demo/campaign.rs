@@ -35,10 +35,14 @@ impl Campaign {
     pub async fn start(tour: &mut Tour) -> Result<Self, Failure> {
         for command in [
             format!(
-                "flag set {FLAG} --type string --variant control=Buy --default control --safe control --owner growth --description 'Text of the checkout button'"
+                "flag set {FLAG} --type string --variant control=Buy --default control --safe control --owner growth --display-name 'Checkout button' --description 'Text of the checkout button'"
             ),
-            format!("metric set checkout --kind proportion --window {WINDOW_DAYS}d"),
-            format!("metric set error --kind proportion --direction lower --window {WINDOW_DAYS}d"),
+            format!(
+                "metric set checkout --kind proportion --window {WINDOW_DAYS}d --display-name 'Checkout rate'"
+            ),
+            format!(
+                "metric set error --kind proportion --direction lower --window {WINDOW_DAYS}d --display-name 'Error rate'"
+            ),
             format!(
                 "campaign create {FLAG} --primary-metric checkout --guardrail error --idea '{IDEA}=Pay securely' --variants 3 --min-duration {WINDOW_DAYS}d"
             ),

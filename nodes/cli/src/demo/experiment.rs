@@ -116,7 +116,7 @@ async fn start(tour: &mut Tour) -> Result<(), Failure> {
     tour.announce(&format!("flag create {FLAG} {variants}"))
         .await?;
     tour.run(&format!(
-        "flag set {FLAG} --update --owner growth --description 'Style of the button on product pages'"
+        "flag set {FLAG} --update --owner growth --display-name 'Buy button' --description 'Style of the button on product pages'"
     ))
     .await?;
 

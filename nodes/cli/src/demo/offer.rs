@@ -28,11 +28,11 @@ fn status_request() -> v1::GetExperimentStatusRequest {
 impl Offer {
     pub async fn start(tour: &mut Tour) -> Result<Self, Failure> {
         tour.run(&format!(
-            "flag create {FLAG} --owner growth --description 'Free shipping without a minimum order'"
+            "flag create {FLAG} --owner growth --display-name 'Free shipping' --description 'Free shipping without a minimum order'"
         ))
         .await?;
         tour.run(&format!(
-            "metric set order-value --kind mean --window {WINDOW_DAYS}d"
+            "metric set order-value --kind mean --window {WINDOW_DAYS}d --display-name 'Revenue per user' --unit EUR"
         ))
         .await?;
         tour.run(&format!(
@@ -40,6 +40,15 @@ impl Offer {
              --window {WINDOW_DAYS}d --hypothesis 'Free shipping raises orders'"
         ))
         .await?;
+        for (metric, name) in [
+            ("order", "Order rate"),
+            ("newsletter", "Newsletter sign-up rate"),
+            ("refund", "Refund rate"),
+        ] {
+            tour.run(&format!("metric set {metric} --display-name '{name}'"))
+                .await?;
+        }
+
         Ok(Self {
             traffic: Traffic::new(tour, FLAG, 1).unpaced(),
             tally: Tally::default(),

@@ -102,12 +102,12 @@ pub async fn run(tour: &mut Tour) -> Result<Service, Failure> {
         .say("The shop sends traces, so the default guardrails watch its errors and latency.");
     tour.skip_to(MINUTES * MINUTE_MS).await?;
     tour.run(&format!(
-        "flag create {FLAG} --owner payments --description 'Pay with a digital wallet'"
+        "flag create {FLAG} --owner payments --display-name 'Wallet payments' --description 'Pay with a digital wallet'"
     ))
     .await?;
 
     tour.run(&format!(
-        "flag create {} --owner web --description 'Repeat an order with one click'",
+        "flag create {} --owner web --display-name 'Quick reorder' --description 'Repeat an order with one click'",
         release::FLAG
     ))
     .await?;

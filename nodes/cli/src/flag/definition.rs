@@ -75,7 +75,7 @@ pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML, as `flag get -o yaml` prints it; `-` reads standard input.
     /// Targeting can be inline JSON or a JSON string.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "client", "update"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "display_name", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "client", "update"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
@@ -120,6 +120,9 @@ pub struct Fields {
     /// A tag. Repeatable.
     #[arg(long)]
     tag: Vec<String>,
+    /// What the console calls it, such as 'Wallet payments'. An empty one shows the key.
+    #[arg(long, value_name = "NAME")]
+    display_name: Option<String>,
     #[arg(long)]
     description: Option<String>,
     /// JsonLogic targeting in flagd's format, instead of rules; @FILE reads a file.
@@ -369,6 +372,11 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
     if !args.tag.is_empty() {
         flag.tags.clone_from(&args.tag);
         named("tags");
+    }
+
+    if let Some(display_name) = &args.display_name {
+        flag.display_name.clone_from(display_name);
+        named("display_name");
     }
 
     if let Some(description) = &args.description {

@@ -31,6 +31,9 @@ pub struct CreateArgs {
     /// A variant, as NAME or NAME=JSON. Repeatable. The first is served, and is the safe one [default: off and on].
     #[arg(long = "variant", value_name = "VARIANT")]
     variants: Vec<String>,
+    /// What the console calls it, such as 'Wallet payments' [default: its key].
+    #[arg(long, value_name = "NAME")]
+    display_name: Option<String>,
     /// What the flag is for.
     #[arg(long, default_value = "", hide_default_value = true)]
     description: String,
@@ -210,6 +213,7 @@ fn describe(page: &mut Page, change: &ChangeRequest, environment: &str, when: &W
 fn new_flag(args: &CreateArgs) -> Result<v1::Flag, Failure> {
     let boolean = ["off=false", "on=true"].map(str::to_owned);
     let mut flag = v1::Flag {
+        display_name: args.display_name.clone().unwrap_or_default(),
         description: args.description.clone(),
         owner: args.owner.clone(),
         for_clients: args.client,

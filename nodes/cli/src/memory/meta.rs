@@ -34,9 +34,7 @@ pub struct MetaArgs {
 
 /// Warns if the last row's label suggests that it summarizes the other rows.
 pub(super) fn warn_about_total(label: &str) {
-    if ["total", "grand total", "overall", "pooled", "average"]
-        .contains(&label.to_lowercase().as_str())
-    {
+    if featureops_datafile::past_results::is_total(label) {
         progress(&format!(
             "warning: the last row, '{label}', counts as an experiment; remove it if it is a summary"
         ));

@@ -4,7 +4,6 @@ pub mod design;
 mod import;
 mod meaning;
 mod meta;
-mod sheet;
 pub mod variation;
 
 use clap::{Args, Subcommand};

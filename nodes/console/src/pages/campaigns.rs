@@ -18,7 +18,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     .live())
 }
 
-pub fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Markup {
+fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Markup {
     let rows = campaigns.iter().map(|campaign| {
         let lift = bounds(
             campaign
@@ -33,13 +33,18 @@ pub fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Markup {
                 text::sentence(&campaign.status)
             ),
             status(campaign),
-            ui::chip(&campaign.champion),
+            text_of(campaign, &campaign.champion),
             text::estimate(lift, text::lift)
         ]
     });
 
     table(
-        &["Campaign", "Status", "Champion", "#Lift over holdout"],
+        &[
+            "Campaign",
+            "Status",
+            "Best so far",
+            "#Gain over the original",
+        ],
         rows,
         ui::empty(
             "No campaigns yet",
@@ -48,10 +53,59 @@ pub fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Markup {
     )
 }
 
+/// A variant by its text or price, if a round has tested it.
+fn text_of(campaign: &v1::Campaign, variant: &str) -> String {
+    let mut tested = campaign.rounds.iter().flat_map(|round| &round.variants);
+    let value = tested
+        .find(|tested| tested.variant == variant)
+        .and_then(|tested| tested.value.as_ref());
+
+    match value.and_then(names::of_value) {
+        _ if variant == campaign.baseline => "the original".to_owned(),
+        Some(text) => text,
+        None => variant.to_owned(),
+    }
+}
+
+/// What users get today, and what that has gained.
+fn achievement(cx: &Context, campaign: &v1::Campaign) -> Markup {
+    let scores = campaign.scorecard.clone().unwrap_or_default();
+    let metric = cx.metric_name(&campaign.primary_metric);
+    let has_winner = campaign.champion != campaign.baseline;
+
+    card(
+        "Result so far",
+        html! {
+            p.lead {
+                @if has_winner { "The best variant so far is " strong { (text_of(campaign, &campaign.champion)) } ". " } @else { "No variant has beaten the original yet. " }
+                @match scores.holdout_lift {
+                    Some(lift) => {
+                        "Against the users who keep the original, " (text_of(campaign, &scores.measured_variant)) " has improved " (metric) " by "
+                        strong { (text::lift(lift.estimate)) } " (" (text::lift(lift.lower)) " to " (text::lift(lift.upper)) ")."
+                    }
+                    None if has_winner => "Its lasting gain is not known yet. That needs more users who keep the original.",
+                    None => {},
+                }
+            }
+            dl.facts {
+                (fact("Flag", cx.link("flags", &campaign.flag)))
+                (fact("Metric to improve", &metric))
+                (fact("Winners shipped", scores.shipped))
+                @if scores.reverted > 0 { (fact("Winners reverted", scores.reverted)) }
+                @if scores.harmful > 0 { (fact("Rounds stopped for harm", scores.harmful)) }
+            }
+            @if !campaign.rounds.is_empty() { (ui::method("What testing has cost", html! {
+                p { "The regret is " (text::percent(scores.regret)) ". That is how much of the metric was lost because not everyone got each round's best variant from its start." }
+                @if let Some(predicted) = scores.predicted_lift { p { "The rounds' own results predicted a gain of " (text::lift(predicted)) "." } }
+            })) }
+        },
+    )
+}
+
 fn status(campaign: &v1::Campaign) -> Markup {
     ui::state(
         if campaign.needs_approval && campaign.state() == State::Active {
-            "review"
+            "proposed"
         } else {
             campaign.state().as_str_name()
         },
@@ -71,25 +125,14 @@ pub async fn show(cx: &Context) -> Result<Page> {
         })
         .await?;
 
-    let scores = campaign.scorecard.clone().unwrap_or_default();
-    let blocked = campaign
-        .blocked
-        .iter()
-        .map(|variant| row![variant.variant, variations::preview(variant.value.as_ref())]);
-
+    cx.read_flag_names(vec![&campaign.flag]).await?;
     let content = html! {
         @if let Some(round) = campaign.proposal.as_ref().filter(|_| campaign.needs_approval) { (proposal(cx, &campaign.etag, round)) }
-        (card("Scorecard", html! { dl.facts {
-            (fact("Lift over holdout", html! { (text::estimate(bounds(scores.holdout_lift), text::lift)) (ui::chip(&scores.measured_variant)) }))
-            (fact("Predicted lift", scores.predicted_lift.map(text::lift).unwrap_or_default()))
-            (fact("Champion", ui::chip(&campaign.champion)))
-            (fact("Rounds", format!("{} shipped, {} reverted, {} harmful", scores.shipped, scores.reverted, scores.harmful)))
-            (fact("Regret", text::percent(scores.regret)))
-            (fact("Flag", cx.link("flags", &campaign.flag)))
-            (fact("Metric", &campaign.primary_metric))
-        } }))
-        @for past in campaign.rounds.iter().rev() { (round(cx, past)) }
-        @if !campaign.blocked.is_empty() { (card("Never tested again", table(&["Variant", "Value"], blocked, ""))) }
+        (achievement(cx, &campaign))
+        @for past in campaign.rounds.iter().rev() { (round(cx, &campaign, past)) }
+        @if !campaign.blocked.is_empty() { (card("Never tested again", html! {
+            ul.bullets { @for variant in &campaign.blocked { li { (preview(variant)) } } }
+        })) }
     };
 
     let actions = html! { @if (cx.may(Role::Edit) || cx.may(Role::Operate)) && campaign.state() != State::Stopped {
@@ -104,14 +147,15 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
+fn preview(variant: &v1::CampaignVariant) -> Markup {
+    html! { @if variant.value.is_some() { (variations::preview(variant.value.as_ref())) } @else { strong { (variant.variant) } } }
+}
+
 fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
     let rows = round.variants.iter().map(|variant| {
         row![
-            ui::titled(
-                variations::preview(variant.value.as_ref()),
-                &variant.rationale
-            ),
-            cx.checkbox("rejected", &variant.variant, &variant.variant, false)
+            ui::titled(preview(variant), &variant.rationale),
+            cx.checkbox("rejected", &variant.variant, "Reject", false)
         ]
     });
     card(
@@ -119,13 +163,13 @@ fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
         cx.post(html! { fieldset.stack disabled[!cx.may(Role::Approve)] {
             (hidden("etag", etag))
             p.muted { (text::sentence(&round.opportunity)) }
-            (table(&["What users would see", "Reject"], rows, ""))
+            (table(&["What users would see", "Your decision"], rows, ""))
             div.actions { (submit("review", "Approve all but the rejected", "primary")) }
         } }),
     )
 }
 
-fn round(cx: &Context, round: &v1::CampaignRound) -> Markup {
+fn round(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Markup {
     let results = round.results.clone().unwrap_or_default();
     let scale = chart::scale(
         results
@@ -138,8 +182,8 @@ fn round(cx: &Context, round: &v1::CampaignRound) -> Markup {
         let lift = bounds(results.lifts.get(&variant.variant).copied());
         let won = variant.variant == round.winner;
         let name = ui::titled(
-            variations::preview(variant.value.as_ref()),
-            html! { (variant.variant) @if won { ", the winner" } @else if results.mixed.contains(&variant.variant) { ", a mixed result" } @else if results.undecided.contains(&variant.variant) { ", undecided" } },
+            preview(variant),
+            html! { @if won { "The winner" } @else if results.mixed.contains(&variant.variant) { "A mixed result" } @else if results.undecided.contains(&variant.variant) { "Undecided" } },
         );
 
         row![
@@ -152,7 +196,7 @@ fn round(cx: &Context, round: &v1::CampaignRound) -> Markup {
     card(
         &format!("Round {}", round.number),
         html! {
-            p { (ui::state(round.outcome().as_str_name())) " " a href=(cx.url_of("experiments", &round.experiment)) { (round.experiment) } " · " (text::plural(results.users, "user")) " · against " (ui::chip(&round.control)) }
+            p { (ui::state(round.outcome().as_str_name())) " Against " (text_of(campaign, &round.control)) ", with " (text::plural(results.users, "user")) ". " a href=(cx.url_of("experiments", &round.experiment)) { "See the experiment" } }
             (table(&["Variant", "#Improvement", "95% interval"], rows, ""))
             @if results.early { small { "These lifts are an early reading: too few users had had time to convert." } }
         },
@@ -198,6 +242,7 @@ async fn holds_a_price(cx: &Context) -> Result<bool> {
 
 pub async fn show_form(cx: &Context) -> Result<Page> {
     let flag = cx.form.text("flag");
+    cx.read_flag_names(vec![&flag]).await?;
     if flag.is_empty() {
         return Ok(Page::new(
             "Create campaign",
@@ -211,11 +256,11 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
     let levels = [
         (
             v1::AutonomyLevel::A4Bounded as i32,
-            "A4: approve every round and every winner",
+            "I approve every round and every winner",
         ),
         (
             v1::AutonomyLevel::A5Autopilot as i32,
-            "A5: approve only generated text",
+            "I approve only generated text",
         ),
     ];
 
@@ -228,14 +273,14 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
         } @else {
             (variations::constraint_fields(cx))
         }
-        (cx.field("autonomy", "Autonomy").hint("New variants get at most 20% of traffic, and 5% of users keep the original.").select(levels))
+        (cx.field("autonomy", "Approvals").hint("New variants get at most 20% of traffic, and 5% of users keep the original.").select(levels))
         (super::changes::submit::reason(cx))
         div.actions { (submit("create", "Start campaign", "primary")) a.button href=(cx.url("campaigns")) { "Cancel" } }
     });
 
     Ok(
         Page::new("Create campaign", html! { div.narrow { (card("", form)) } })
-            .summary(format!("On the flag {flag}.")),
+            .summary(format!("On the flag {}.", cx.flag_name(&flag))),
     )
 }
 

@@ -6,19 +6,20 @@ use crate::pages::prelude::*;
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let cluster = cx.read(v1::GetClusterRequest::default()).await?;
-    let mut health = cx.read(v1::GetNodeHealthRequest {}).await?;
+    let health = cx.read(v1::GetNodeHealthRequest {}).await?;
     let connectors = cx.optional(v1::ListConnectorsRequest {}).await?;
-    health.checks.sort_by_key(|check| check.ok);
-    let checks = health.checks.iter().map(|check| {
-        row![
-            text::label(&check.name),
-            healthy(check.ok),
-            ui::titled(
-                text::sentence(&check.detail),
-                if check.ok { "" } else { &check.remedy }
-            )
-        ]
-    });
+    let (passed, failed): (Vec<_>, Vec<_>) = health.checks.iter().partition(|check| check.ok);
+    let checks = |checks: &[&v1::node_health::Check]| {
+        let rows = checks.iter().map(|check| {
+            let remedy = if check.ok { "" } else { &check.remedy };
+            row![
+                text::label(&check.name),
+                healthy(check.ok),
+                ui::titled(text::sentence(&check.detail), remedy)
+            ]
+        });
+        table(&["Check", "Status", "Details"], rows, "")
+    };
 
     let content = html! {
         (ui::stats(&[
@@ -33,7 +34,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
             list.connectors.iter().map(|found| connector(cx, found)),
             ui::empty("No connectors", "An operator can connect Kafka, Redis or a warehouse in the nodes' configuration."),
         ))) }
-        (card("Health checks", table(&["Check", "Status", "Details"], checks, "")))
+        (card("Health checks", html! {
+            @if failed.is_empty() { p { "All checks pass." } }
+            (checks(&failed))
+            (ui::method(&format!("{} that pass", text::plural(passed.len() as u64, "check")), checks(&passed)))
+        }))
     };
 
     Ok(Page::new("Cluster", content)

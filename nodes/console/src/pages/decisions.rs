@@ -7,12 +7,9 @@ use super::experiments::{effects, shipping};
 use super::guardrails;
 use crate::pages::prelude::*;
 
-/// Each decision carries all its inputs, so pages are shorter than elsewhere.
-const DECISIONS_PER_PAGE: i32 = 25;
-
-pub fn headline(decision: &v1::Decision) -> String {
-    let flag = key_of(&decision.flag);
-    let variant = &decision.variant;
+pub fn headline(cx: &Context, decision: &v1::Decision) -> String {
+    let flag = cx.flag_name(&decision.flag);
+    let variant = cx.variant_name(&decision.variant);
     match (
         decision.action(),
         decision.guard.as_ref().map(v1::GuardDecision::action),
@@ -24,8 +21,8 @@ pub fn headline(decision: &v1::Decision) -> String {
             format!("Advance the rollout of {flag}")
         }
         (_, Some(GuardAction::Unspecified)) => format!("Resume the rollout of {flag}"),
-        (_, Some(GuardAction::Hold)) => format!("Hold the rollout of {flag}"),
-        (_, Some(GuardAction::StepDown)) => format!("Reduce the rollout of {flag}"),
+        (_, Some(GuardAction::Hold)) => format!("Pause traffic increases of {flag}"),
+        (_, Some(GuardAction::StepDown)) => format!("Reduce the traffic of {flag}"),
         (_, Some(GuardAction::RemoveArm)) => format!("Remove {variant} from {flag}"),
         _ => format!("Shift traffic on {flag}"),
     }
@@ -39,10 +36,28 @@ pub fn reason(decision: &v1::Decision) -> String {
         .as_ref()
         .filter(|guard| guard.action() > GuardAction::Hold);
     let finding = guard.and_then(|guard| wording::leading(&guard.findings));
-    finding.map_or_else(
-        || decision.reason.clone(),
-        |finding| format!("{}.", text::sentence(&wording::finding(finding))),
-    )
+    let has_generated_variants = variants(decision)
+        .iter()
+        .any(|variant| names::is_generated(variant));
+
+    match (finding, decision.action()) {
+        (Some(finding), _) => format!("{}.", text::sentence(&wording::finding(finding))),
+        // The recorded reason names such variants by their keys. The decision's page has it under the method.
+        (None, Action::Promote) if has_generated_variants => "It won its experiment.".to_owned(),
+        (None, Action::Reallocate) if has_generated_variants && decision.guard.is_none() => {
+            "Traffic follows the results so far.".to_owned()
+        }
+        (None, _) => ui::problem::finished(&decision.reason),
+    }
+}
+
+/// A bar of the decision's variants with these weights.
+pub fn split(cx: &Context, decision: &v1::Decision, weights: &[u32]) -> Markup {
+    let variants: Vec<String> = variants(decision)
+        .iter()
+        .map(|variant| cx.variant_name(variant))
+        .collect();
+    chart::split(&variants, weights)
 }
 
 fn variants(decision: &v1::Decision) -> Vec<String> {
@@ -62,48 +77,6 @@ fn variants(decision: &v1::Decision) -> Vec<String> {
         .collect()
 }
 
-pub async fn list(cx: &Context) -> Result<Page> {
-    let flag = cx.form.text("q");
-    let status = cx.form.choice("filter");
-    let page = cx
-        .read(v1::ListDecisionsRequest {
-            flag,
-            status,
-            ..cx.current_page(DECISIONS_PER_PAGE)
-        })
-        .await?;
-
-    let rows = page.decisions.iter().map(|decision| {
-        let link = html! { a.key href=(cx.url_of("decisions", &decision.name)) { (headline(decision)) } };
-        let traffic = html! { @if !decision.weights_after.is_empty() { (chart::split(&variants(decision), &decision.weights_after)) } };
-        row![ui::titled(link, reason(decision)), ui::state(decision.status().as_str_name()), traffic, cx.time(decision.time)]
-    });
-
-    let empty = ui::empty(
-        "No decisions found",
-        html! { "They come from " a href=(cx.url("experiments")) { "experiments" } " and " a href=(cx.url("guardrails")) { "guardrails" } "." },
-    );
-
-    let content = html! {
-        (cx.search("Filter by exact flag key"))
-        (card("", table(&["Decision", "Status", "New traffic", "Time"], rows, empty)))
-        (cx.pager(&page.next_page_token))
-    };
-
-    let filters = [
-        (State::Unspecified, "All"),
-        (State::Proposed, "Awaiting approval"),
-        (State::Applied, "Applied"),
-        (State::Reverted, "Reverted"),
-        (State::Rejected, "Rejected"),
-    ];
-
-    Ok(Page::new("Decisions", content)
-        .summary("Every automatic change, with its evidence and a way to undo it.")
-        .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
-        .live())
-}
-
 pub async fn show(cx: &Context) -> Result<Page> {
     let decision = cx
         .read(v1::GetDecisionRequest {
@@ -111,6 +84,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         })
         .await?;
 
+    cx.read_flag_names(vec![&decision.flag]).await?;
     let limit = shipping::promotion_limit(cx, &decision).await?;
     let result = shipping::proposed_result(cx, &decision).await?;
     let record = card(
@@ -120,7 +94,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 (fact("Flag", cx.link("flags", &decision.flag)))
                 (fact("Experiment", cx.link("experiments", &decision.experiment)))
                 (fact("Made by", text::author(decision.principal.as_ref())))
-                (fact("Policy", &decision.policy))
                 (fact("Autonomy", text::autonomy(decision.autonomy)))
                 @if let Some(person) = &decision.resolved_by { (fact("Resolved by", ui::titled(text::author(Some(person)), cx.time(decision.resolve_time)))) }
                 (fact("Note", &decision.resolve_note))
@@ -130,10 +103,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
     );
 
     Ok(Page::new(
-        &headline(&decision),
+        &headline(cx, &decision),
         html! {
             @if let Some(point) = &limit { (shipping::notice(point)) }
-            @if let Some(result) = &result { (shipping::caution(result, &decision.variant)) (effects::details(cx, result)) }
+            @if let Some(result) = &result { (shipping::caution(cx, result, &decision.variant)) (effects::details(cx, result)) }
             div.columns.with-aside { div.stack { (evidence(cx, &decision)) } (record) }
         },
     )
@@ -151,7 +124,7 @@ pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
         },
         State::Applied if decision.action() != v1::decision::Action::Stop => {
             @if decision.resolved_by.is_none() && decision.action() != v1::decision::Action::Trip && decision.guard.is_none() {
-                small { "After a revert, this flag's automation only proposes (autonomy A2)." }
+                small { "After a revert, this flag's automation asks for approval before it acts." }
             }
             (cx.post(submit("revert", "Revert", "danger")))
         },
@@ -160,9 +133,9 @@ pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
 }
 
 /// The traffic before and after a decision. Empty if it moves none.
-pub fn traffic(decision: &v1::Decision) -> Markup {
+pub fn traffic(cx: &Context, decision: &v1::Decision) -> Markup {
     html! { @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
-        @if !weights.is_empty() && !decision.weights_after.is_empty() { div { small { (label) } (chart::split(&variants(decision), weights)) } }
+        @if !weights.is_empty() && !decision.weights_after.is_empty() { div { small { (label) } (split(cx, decision, weights)) } }
     } }
 }
 
@@ -192,34 +165,60 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
         .iter()
         .map(|sentence| &sentence.text)
         .filter(|text| **text != decision.reason);
+    let bounds: Vec<String> = decision
+        .bounds
+        .iter()
+        .map(|bound| featureops_text::stored::display(bound))
+        .collect();
+    let alternatives: Vec<String> = decision
+        .alternatives
+        .iter()
+        .map(|other| featureops_text::stored::display(&other.reason))
+        .collect();
 
     html! {
-        (card("Why", html! { p { (reason(decision)) } ul.bullets { @for sentence in sentences { li { (text::rounded(&featureops_text::stored::display(sentence))) } } } }))
-        @if !decision.weights_after.is_empty() { (card("Traffic", traffic(decision))) }
-        @if let Some(guard) = &decision.guard { (card("Guardrails", guardrails::readings(cx, &guard.findings))) (guardrails::evidence_chart(guard)) }
-        @if !decision.statistics.is_empty() { (card("Evidence", html! {
-            (variant_statistics(decision))
-            details { summary { "All recorded numbers" } (numbers("Statistic", &decision.statistics)) (numbers("Threshold", &decision.thresholds)) }
-        })) }
-        @if !decision.bounds.is_empty() { (card("Limits that applied", ui::bullets(&decision.bounds.iter().map(|bound| featureops_text::stored::display(bound)).collect::<Vec<_>>()))) }
-        @if !decision.alternatives.is_empty() { (card("Alternatives considered", ui::bullets(&decision.alternatives.iter().map(|other| featureops_text::stored::display(&other.reason)).collect::<Vec<_>>()))) }
+        (card("Why", html! {
+            p.lead { (reason(decision)) }
+            (variant_statistics(cx, decision))
+            @if let Some(guard) = &decision.guard { (guardrails::readings(cx, &guard.findings)) }
+        }))
+        @if !decision.weights_after.is_empty() { (card("Traffic", traffic(cx, decision))) }
+        @if let Some(guard) = &decision.guard { (guardrails::evidence_chart(cx, guard)) }
+        (card("", ui::method("How it was decided", html! {
+            p { "The policy " (decision.policy) " recorded this reason: " (decision.reason) }
+            ul.bullets { @for sentence in sentences { li { (text::rounded(&featureops_text::stored::display(sentence))) } } }
+            @if !bounds.is_empty() { h3 { "Limits that applied" } (ui::bullets(&bounds)) }
+            @if !alternatives.is_empty() { h3 { "Alternatives considered" } (ui::bullets(&alternatives)) }
+            (numbers("Statistic", &decision.statistics))
+            (numbers("Threshold", &decision.thresholds))
+        })))
     }
 }
 
 /// The main statistics, which are recorded as `NAME.VARIANT`, with one row per variant.
-fn variant_statistics(decision: &v1::Decision) -> Markup {
+fn variant_statistics(cx: &Context, decision: &v1::Decision) -> Markup {
     let primary = decision
         .inputs
         .iter()
         .flat_map(|inputs| &inputs.metrics)
         .next();
 
-    let [value_text, difference_text]: [fn(f64) -> String; 2] =
-        if primary.is_some_and(|metric| metric.kind() == v1::metric::Kind::Proportion) {
-            [text::percent, text::points]
+    let key = primary.map_or("", |metric| metric.metric.as_str());
+    let is_rate = primary.is_some_and(|metric| metric.kind() == v1::metric::Kind::Proportion);
+    let value_text = |value: f64| {
+        if is_rate {
+            text::percent(value)
         } else {
-            [text::number; 2]
-        };
+            cx.amount(key, value)
+        }
+    };
+    let difference_text = |value: f64| {
+        if is_rate {
+            text::points(value)
+        } else {
+            cx.amount(key, value)
+        }
+    };
 
     let rows = variants(decision)
         .into_iter()
@@ -242,7 +241,7 @@ fn variant_statistics(decision: &v1::Decision) -> Markup {
             let best = value("p_best");
             (users.is_finite() || mean.is_finite()).then(|| {
                 row![
-                    chart::swatch(index, &variant),
+                    chart::swatch(index, &cx.variant_name(&variant)),
                     text::number(users),
                     value_text(mean),
                     text::estimate(["lower", "difference", "upper"].map(value), difference_text),
@@ -255,7 +254,7 @@ fn variant_statistics(decision: &v1::Decision) -> Markup {
         &[
             "Variant",
             "#Users",
-            "#Mean",
+            &format!("#{}", cx.metric_name(key)),
             "#Difference from control",
             "Chance of being best",
         ],
@@ -318,7 +317,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                     ("", false) => ui::banner(
                         Tone::Bad,
                         "The replay differs",
-                        "Run featureops decision replay to compare the two results.",
+                        "The recorded inputs now give another decision. Tell whoever operates featureops.",
                     ),
                     (reason, _) => {
                         ui::banner(Tone::Neutral, "This decision cannot be replayed", reason)

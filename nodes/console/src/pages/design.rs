@@ -51,13 +51,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
     let design = cx.read(request).await?;
     Ok(Outcome::Show(html! {
-        div.muted { (ui::bullets(&design.notes)) }
         @for idea in &design.hypotheses { (card(&idea.hypothesis, html! {
             p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
             dl.facts {
-                (fact("Metric", idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric)))
-                (fact("Base rate of a clear win", idea.probability_of_success.map(text::probability).unwrap_or_default()))
-                (fact("Detects", idea.minimum_effect.map(text::lift).unwrap_or_default()))
+                (fact("Metric", cx.metric_name(idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric))))
+                (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))
+                (fact("Smallest lift it can find", idea.minimum_effect.map(text::lift).unwrap_or_default()))
                 (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
                 (fact("Days", idea.duration.map(days).unwrap_or_default()))
             }
@@ -66,9 +65,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 (hidden("reason", &idea.hypothesis))
                 (ui::hidden_message("idea", idea))
                 @if let Some(metric) = &design.new_metric { (ui::hidden_message("new_metric", metric)) }
-                div.actions { (submit("create", "Create flag and draft", "")) }
+                div.actions { (submit("create", "Create flag and draft", "primary")) }
             })) }
         })) }
+        @if !design.notes.is_empty() { (card("", ui::method_notes("What these proposals rest on", &design.notes))) }
     }))
 }
 

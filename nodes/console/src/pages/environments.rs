@@ -32,7 +32,7 @@ pub async fn tabs(cx: &Context) -> Result<Markup> {
         html! { nav.environments aria-label="Environments" { @for id in &shown {
             a href=(url_in(id, &cx.path, &[])) aria-current=[(*id == cx.environment).then_some("page")] {
                 (ui::environment(id))
-                @match flag_in(cx, id, cx.key()).await? { Some(flag) => (flags::status(cx, &flag)), None => span.muted { "Not there" } }
+                @match cx.optional(v1::GetFlagRequest { name: format!("environments/{id}/flags/{}", cx.key()) }).await? { Some(flag) => (flags::status(cx, &flag)), None => span.muted { "Not there" } }
             }
         } } },
     )

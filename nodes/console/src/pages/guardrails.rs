@@ -8,10 +8,17 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let page = cx
         .read(cx.current_page::<v1::ListGuardsRequest>(PAGE_SIZE))
         .await?;
+    cx.read_flag_names(
+        page.guards
+            .iter()
+            .map(|guard| guard.name.as_str())
+            .collect(),
+    )
+    .await?;
     let rows = page.guards.iter().map(|guard| {
-        let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (key_of(&guard.name)) } };
+        let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (cx.flag_name(&guard.name)) } };
         let inherited = guard.status.iter().flat_map(|status| status.experiment_rules.iter().chain(&status.rollout_rules));
-        let metrics = html! { @for rule in guard.rules.iter().chain(inherited).take(8) { (ui::chip(&rule_name(rule))) " " } };
+        let metrics = html! { @for rule in guard.rules.iter().chain(inherited).take(8) { span.tag { (rule_name(cx, rule)) } " " } };
         let state = html! { @if let Some(status) = &guard.status { (ui::state(&status.state)) (ui::bullets(&status.notes)) } };
         row![link, state, metrics]
     });
@@ -21,7 +28,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     );
     let content = html! { (card("", table(&["Flag", "Status", "Metrics"], rows, empty))) (cx.pager(&page.next_page_token)) };
     Ok(Page::new("Guarded flags", content)
-        .summary("Rollouts that are held, reduced or rolled back when a metric gets worse.")
+        .summary("Flags whose traffic is paused, reduced or rolled back when a metric gets worse.")
         .live())
 }
 
@@ -35,21 +42,32 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
     let rules = guard.rules.iter().enumerate().map(|(index, rule)| {
         let remove = html! { @if cx.may(Role::Operate) { (cx.confirm("remove", "Remove", "quiet", html! {
             (hidden("etag", &guard.etag)) (hidden("index", &index.to_string()))
-            p { (rule_name(rule)) " will no longer protect this flag." }
+            p { (rule_name(cx, rule)) " will no longer protect this flag." }
         })) } };
 
-        row![
-            rule_name(rule),
-            limit(rule),
-            if rule.hold_only { "Hold" } else { "Hold, reduce or roll back" },
-            remove
-        ]
+        rule_row(cx, rule, remove)
     });
 
+    let inherited = guard.status.iter().flat_map(|status| {
+        let of_rollout = status
+            .rollout_rules
+            .iter()
+            .map(|rule| (rule, "From the rollout"));
+        of_rollout.chain(
+            status
+                .experiment_rules
+                .iter()
+                .map(|rule| (rule, "From the experiment")),
+        )
+    });
+    let rules = rules.chain(
+        inherited.map(|(rule, source)| rule_row(cx, rule, html! { span.muted { (source) } })),
+    );
+
     Ok(html! {
-        @if let Some(status) = &guard.status { (current(cx, status)) (trends(status.trends.iter())) }
+        @if let Some(status) = &guard.status { (current(cx, status)) (trends(cx, status.trends.iter())) }
         (card("Guardrails", html! {
-            (table(&["Metric", "Tolerated harm", "Response", "#Actions"], rules, ui::empty("This flag has no guardrails of its own", "Add a metric such as errors or latency before you roll out.")))
+            (table(&["Metric", "Tolerated harm", "Response", "#Actions"], rules, ui::empty("No guardrail watches this flag", "Add a metric such as errors or latency before you roll out.")))
             @if cx.may(Role::Operate) { div.actions { (cx.confirm("add", "Add guardrail", "primary", html! {
                 (cx.field("metric", "Metric").example("error").hint("A metric key or a telemetry name.").required())
                 div.fields {
@@ -64,10 +82,19 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
                     (cx.field("filter", "Only events where").example("http.route=/cart"))
                     (cx.field("warm_up", "Warm-up (minutes)").kind("number"))
                 }
-                (cx.checkbox("hold", "on", "Only hold the rollout; never reduce traffic", false))
+                (cx.checkbox("hold", "on", "Only pause traffic increases; never reduce traffic", false))
             })) } }
         }))
     })
+}
+
+fn rule_row(cx: &Context, rule: &v1::GuardRule, actions: Markup) -> Vec<Markup> {
+    let response = if rule.hold_only {
+        "Pause increases"
+    } else {
+        "Pause, reduce or roll back"
+    };
+    row![rule_name(cx, rule), limit(cx, rule), response, actions]
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
@@ -148,10 +175,10 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
             dl.facts {
                 (fact("Status", ui::state(&status.state)))
                 @if !next.is_empty() { (fact("Next", ui::prose(next))) }
-                @if let Some(chance) = status.breach_probability { (fact("Chance of a breach in 15 min", chart::meter(chance, &text::probability(chance)))) }
+                @if let Some(chance) = status.breach_probability { (fact("Chance of passing a limit within 15 minutes", chart::meter(chance, &text::probability(chance)))) }
                 (fact("Compared with", ui::chip(&status.control)))
                 (fact("Autonomy", text::autonomy(status.autonomy)))
-                (fact("Last decision", cx.link("decisions", &status.last_decision)))
+                @if !status.last_decision.is_empty() { (fact("Last decision", html! { a href=(cx.url_of("decisions", &status.last_decision)) { "See why" } })) }
             }
             (ui::bullets(&status.notes))
             (readings(cx, &status.readings))
@@ -159,7 +186,7 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
     )
 }
 
-pub fn trends<'a>(all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
+pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
     let chart = |trend: &v1::GuardTrend| {
         let rule = trend.rule.clone().unwrap_or_default();
 
@@ -169,6 +196,10 @@ pub fn trends<'a>(all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
             statistic if is_compared && statistic.starts_with('p') => {
                 (": share of the tolerated harm", chart::Unit::Rate)
             }
+            _ if trend.is_count => (
+                ": occurrences in a period, scaled to all traffic",
+                chart::Unit::Number,
+            ),
             _ => ("", unit_of(&rule)),
         };
 
@@ -179,7 +210,12 @@ pub fn trends<'a>(all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
                 .collect::<Vec<_>>()
         };
 
-        let mut lines = chart::Chart::of(unit);
+        let suffix = if trend.is_count {
+            String::new()
+        } else {
+            suffix_of(cx, &rule)
+        };
+        let mut lines = chart::Chart::of(unit).with_suffix(suffix);
         let variant = if trend.variant.is_empty() {
             "All traffic"
         } else {
@@ -203,7 +239,7 @@ pub fn trends<'a>(all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
         }
 
         lines.card(
-            &format!("{}{detail}", rule_name(&rule)),
+            &format!("{}{detail}", rule_name(cx, &rule)),
             "It appears after the first full minute of events.",
         )
     };
@@ -213,10 +249,17 @@ pub fn trends<'a>(all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
 }
 
 pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
-    let rows = readings.iter().map(|reading| {
-        let format = |value: f64| wording::reading_amount(reading, value);
+    let rows = wording::distinct(readings).map(|reading| {
+        let format = |value: f64| match &reading.rule {
+            Some(rule) if !reading.is_count => amount(cx, rule, value),
+            _ => wording::reading_amount(reading, value),
+        };
         row![
-            reading.rule.as_ref().map(rule_name).unwrap_or_default(),
+            reading
+                .rule
+                .as_ref()
+                .map(|rule| rule_name(cx, rule))
+                .unwrap_or_default(),
             if reading.variant.is_empty() {
                 "All traffic"
             } else {
@@ -228,6 +271,8 @@ pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
             evidence_name(reading.evidence()),
             match reading.onset_time {
                 Some(_) => html! { (ui::state("harm")) " " (cx.time(reading.onset_time)) },
+                None if is_beyond_limit(reading) =>
+                    ui::badge(Tone::Warning, "Looks worse, not yet certain"),
                 None => ui::badge(Tone::Neutral, "No harm found"),
             },
         ]
@@ -238,9 +283,9 @@ pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
             "Metric",
             "Variant",
             "#Value",
-            "#Expected",
+            "#Compared with",
             "#Change",
-            "Evidence",
+            "Comparison",
             "Result",
         ],
         rows,
@@ -248,8 +293,22 @@ pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
     )
 }
 
+/// Whether the plain values differ by more than the guardrail tolerates. That may still be chance.
+fn is_beyond_limit(reading: &v1::GuardReading) -> bool {
+    reading.rule.as_ref().is_some_and(|rule| {
+        let rise = reading.value - reading.expected;
+        let harm = if rule.higher_is_better() { -rise } else { rise };
+        let tolerated = match reading.evidence() {
+            v1::GuardEvidence::Limit => 0.0,
+            _ => (reading.expected.abs() * f64::from(limit_basis_points(rule)) / 10_000.0)
+                .max(rule.minimum_change),
+        };
+        reading.events > 0.0 && harm > tolerated
+    })
+}
+
 /// The first series that a decision rests on.
-pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
+pub fn evidence_chart(cx: &Context, decision: &v1::GuardDecision) -> Markup {
     let Some(inputs) = &decision.inputs else {
         return html! {};
     };
@@ -270,15 +329,12 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
     });
     let compared = shown.and_then(|series| series.rule.as_ref());
 
-    let unit = compared.map(|rule| {
-        if rule.statistic.starts_with('p') {
-            chart::Unit::Rate
-        } else {
-            unit_of(rule)
-        }
-    });
-
-    let mut lines = chart::Chart::of(unit.unwrap_or_default());
+    let mut lines = match (shown, compared) {
+        (Some(series), _) if series.is_count => chart::Chart::default(),
+        (_, Some(rule)) if rule.statistic.starts_with('p') => chart::Chart::of(chart::Unit::Rate),
+        (_, Some(rule)) => chart::Chart::of(unit_of(rule)).with_suffix(suffix_of(cx, rule)),
+        (_, None) => chart::Chart::default(),
+    };
     let title = if let Some(series) = shown {
         lines.line(
             "Control",
@@ -300,7 +356,7 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
         series.rule.as_ref().map(|rule| {
             format!(
                 "{}{}",
-                rule_name(rule),
+                rule_name(cx, rule),
                 if rule.statistic.starts_with('p') {
                     ": share of events over the limit"
                 } else {
@@ -319,7 +375,7 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
                 .zip(totals.values.iter().copied()),
         );
 
-        totals.rule.as_ref().map(rule_name)
+        totals.rule.as_ref().map(|rule| rule_name(cx, rule))
     } else if let Some(baseline) = inputs.baselines.first() {
         let times = baseline.periods.iter().copied().map(seconds);
         lines.line(
@@ -334,7 +390,7 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
             );
         }
 
-        baseline.rule.as_ref().map(rule_name)
+        baseline.rule.as_ref().map(|rule| rule_name(cx, rule))
     } else {
         None
     };
@@ -352,32 +408,75 @@ fn unit_of(rule: &v1::GuardRule) -> chart::Unit {
     }
 }
 
-fn rule_name(rule: &v1::GuardRule) -> String {
-    let details = [&rule.service, &rule.route, &rule.statistic]
-        .into_iter()
-        .chain(&rule.filters)
-        .chain(&rule.error_statuses);
-    match details
-        .filter(|detail| !detail.is_empty())
-        .cloned()
-        .collect::<Vec<_>>()
-        .join(", ")
-    {
-        details if details.is_empty() => rule.metric.clone(),
-        details => format!("{} ({details})", rule.metric),
+fn suffix_of(cx: &Context, rule: &v1::GuardRule) -> String {
+    match wording::time_unit(rule) {
+        "" => cx.names.unit(&rule.metric),
+        unit => unit.to_owned(),
     }
 }
 
-fn limit(rule: &v1::GuardRule) -> String {
-    let basis_points = if rule.limit_basis_points == 0 && rule.bound.is_none() {
+/// A value of the guardrail's metric, with its unit.
+pub fn amount(cx: &Context, rule: &v1::GuardRule, value: f64) -> String {
+    if wording::is_share(rule)
+        || !wording::time_unit(rule).is_empty()
+        || cx.names.unit(&rule.metric).is_empty()
+    {
+        wording::amount(rule, value)
+    } else {
+        cx.amount(&rule.metric, value)
+    }
+}
+
+/// As `Errors of GET /cart`, `4xx responses` or a metric's display name.
+pub fn rule_name(cx: &Context, rule: &v1::GuardRule) -> String {
+    let display_name = cx.metric_name(&rule.metric);
+    let place = if rule.route.is_empty() {
+        String::new()
+    } else {
+        format!(" of {}", rule.route)
+    };
+
+    if !rule.error_statuses.is_empty() {
+        return format!("{} responses{place}", rule.error_statuses.join(" and "));
+    }
+    if display_name == rule.metric {
+        return ui::problem::capitalized(&wording::label(rule));
+    }
+
+    let statistic = Some(rule.statistic.clone()).filter(|statistic| statistic.starts_with('p'));
+    let basis = wording::is_business_metric_per_event(rule).then(|| "per event".to_owned());
+    let divisor = (!rule.per.is_empty()).then(|| format!("per {}", cx.metric_name(&rule.per)));
+    let details: Vec<String> = statistic
+        .into_iter()
+        .chain(basis)
+        .chain(divisor)
+        .chain(rule.filters.clone())
+        .collect();
+
+    if details.is_empty() {
+        format!("{display_name}{place}")
+    } else {
+        format!("{display_name}{place} ({})", details.join(", "))
+    }
+}
+
+/// The API reads a rule without any limit as one of 5%.
+fn limit_basis_points(rule: &v1::GuardRule) -> u32 {
+    if rule.limit_basis_points == 0 && rule.bound.is_none() {
         500
     } else {
         rule.limit_basis_points
-    };
+    }
+}
+
+fn limit(cx: &Context, rule: &v1::GuardRule) -> String {
+    let basis_points = limit_basis_points(rule);
     let parts = [
         (basis_points > 0).then(|| text::share(basis_points)),
-        (rule.minimum_change > 0.0).then(|| format!("up to {} more", rule.minimum_change)),
-        rule.bound.map(|bound| format!("limit {bound}")),
+        (rule.minimum_change > 0.0)
+            .then(|| format!("or up to {} more", amount(cx, rule, rule.minimum_change))),
+        rule.bound
+            .map(|bound| format!("limit {}", amount(cx, rule, bound))),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

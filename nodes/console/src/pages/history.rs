@@ -20,6 +20,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .collect();
 
     let content = html! { div.stack.narrow {
+        (addition(cx, &sample))
         @if let Some(history) = &history { fieldset disabled[!cx.may(Role::Admin)] { (history_form(cx, history)) } }
         fieldset disabled[!cx.may(Role::Operate)] { (card("Sampled attributes", cx.post(html! {
             p.muted { "A sample of users in " (cx.environment) " gives the rule editor its suggestions, and a review its predicted impact. Choose categories, never personal data." }
@@ -32,6 +33,50 @@ pub async fn show(cx: &Context) -> Result<Page> {
     } };
 
     Ok(Page::new("Data", content).summary("What is kept about events and users."))
+}
+
+/// Confirms the attributes that a review's link asks to add.
+fn addition(cx: &Context, sample: &v1::ContextSample) -> Markup {
+    let mut wanted = cx.form.list("add");
+    wanted.retain(|name| !sample.attributes.contains(name));
+    let names = wanted.join(" and ");
+
+    html! { @if !wanted.is_empty() { (card(&format!("Add {names} to the sample"), cx.post(html! {
+        (hidden("add", &wanted.join(",")))
+        p { "Each node then keeps " (names) " for a sample of users, and reviews can estimate whom a rule reaches. Users join the sample on their next visit." }
+        p.muted { "Everyone who can view " (cx.environment) " can see sampled values in estimates and suggestions. Add personal data only if your privacy rules allow that." }
+        @if cx.may(Role::Operate) { div.actions { (submit("add-attributes", "Add to the sample", "primary")) } }
+        @else { p { "Someone with the role Operate must do this. Send them this page's address." } }
+    }))) } }
+}
+
+async fn add_attributes(cx: &Context) -> Result<Outcome> {
+    let mut stored = cx
+        .read(v1::GetContextSampleRequest {
+            parent: cx.parent(),
+        })
+        .await?;
+    let wanted = cx.form.list("add");
+    stored.attributes.retain(|name| !wanted.contains(name));
+    stored
+        .excluded_attributes
+        .retain(|name| !wanted.contains(name));
+
+    let request = v1::SetContextSampleRequest {
+        parent: cx.parent(),
+        sample: Some(v1::ContextSample {
+            attributes: [stored.attributes, wanted].concat(),
+            excluded_attributes: stored.excluded_attributes,
+            disabled: stored.disabled,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    cx.save(
+        request,
+        "Added to the sample. Review your change again once users have visited",
+    )
+    .await
 }
 
 fn history_form(cx: &Context, history: &v1::History) -> Markup {
@@ -53,6 +98,10 @@ fn history_form(cx: &Context, history: &v1::History) -> Markup {
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
+    if cx.action() == "add-attributes" {
+        return add_attributes(cx).await;
+    }
+
     if cx.action() == "sample" {
         let stored = cx
             .read(v1::GetContextSampleRequest {

@@ -40,6 +40,10 @@ fn badge(item: &Item) -> Markup {
     ui::badge(tone, label)
 }
 
+pub fn status(cx: &Context, item: &Item) -> Markup {
+    ui::titled(badge(item), cx.time(item.time))
+}
+
 /// An item as an entry of a feed.
 pub fn entry(cx: &Context, item: &Item) -> Markup {
     html! { @if let Some((environment, path)) = place(item) { li {
@@ -48,7 +52,7 @@ pub fn entry(cx: &Context, item: &Item) -> Markup {
             @if environment != cx.environment { " " (ui::environment(environment)) }
             small { (ui::prose(&item.detail)) }
         }
-        div { (ui::titled(badge(item), cx.time(item.time))) }
+        div { (status(cx, item)) }
     } } }
 }
 
@@ -91,7 +95,7 @@ async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
         return Ok(html! {});
     };
     let item_context = cx.embed(environment, &path).await?;
-    let open = |label: &str| html! { a.button href=(item_context.url(&path)) { (label) } };
+    let open = |label: &str| html! { a.button.primary href=(item_context.url(&path)) { (label) } };
 
     // An item that was settled or cannot be read meanwhile still links to its page.
     let (evidence, buttons) = Box::pin(evidence(&item_context, item))
@@ -129,7 +133,7 @@ async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Markup> {
         return Ok(html! {});
     };
     let of_flag = cx.embed(&cx.environment, &format!("flags/{key}")).await?;
-    Ok(flags::resume_button(&of_flag, &flag))
+    Ok(flags::resume_button(&of_flag, &flag, ""))
 }
 
 /// What to decide on, and the buttons that do so. `cx` is that of the item's page.
@@ -146,20 +150,21 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
                     @if change.apply_time.is_some() { small { "It applies on " (text::moment(change.apply_time)) "." } }
                 }
                 (changes::obstacles(cx, &change).await?)
-                (changes::submit::review(cx, &change))
+                (changes::review::show(cx, &change))
             };
 
             (evidence, changes::actions(cx, &change).await?)
         }
         Kind::Proposal => {
             let decision = cx.read(v1::GetDecisionRequest { name }).await?;
+            cx.read_flag_names(vec![&decision.flag]).await?;
             let evidence = html! {
-                p { strong { (decisions::headline(&decision)) ". " } (decisions::reason(&decision)) }
+                p { strong { (decisions::headline(cx, &decision)) ". " } (decisions::reason(&decision)) }
                 @if let Some(point) = &shipping::promotion_limit(cx, &decision).await? { (shipping::notice(point)) }
                 @if let Some(result) = &shipping::proposed_result(cx, &decision).await? {
-                    (shipping::caution(result, &decision.variant))
-                    (effects::metrics(&result.metrics))
-                } @else { (decisions::traffic(&decision)) }
+                    (shipping::caution(cx, result, &decision.variant))
+                    (effects::metrics(&cx.names, &result.metrics))
+                } @else { (decisions::traffic(cx, &decision)) }
                 @if let Some(guard) = &decision.guard { (guardrails::readings(cx, &guard.findings)) }
             };
 
@@ -168,12 +173,12 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         Kind::Incident => {
             let incident = cx.read(v1::GetIncidentRequest { name }).await?;
             let buttons = html! {
-                a.button href=(cx.url(&cx.path)) { "Investigate" }
+                a.button.primary href=(cx.url(&cx.path)) { "Investigate" }
                 @if !incident.flag.is_empty() { (resume_if_tripped(cx, &incident.flag).await?) }
-                (incidents::resolve_button(cx))
+                (incidents::resolve_button(cx, ""))
             };
 
-            (html! { p { (incident.summary) } }, buttons)
+            (incidents::summary(&incident), buttons)
         }
         Kind::RolledBack => {
             let flag = cx.read(v1::GetFlagRequest { name }).await?;
@@ -182,19 +187,26 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             };
             (
                 flags::trip_reason(cx, trip).await?,
-                flags::resume_button(cx, &flag),
+                flags::resume_button(cx, &flag, "primary"),
             )
         }
         Kind::Rollout => {
             let rollout = flags::rollout::of_flag(cx, cx.key()).await?;
             (
-                flags::rollout::progress(&rollout),
+                flags::rollout::progress(cx, &rollout),
                 flags::rollout::buttons(cx, &rollout),
+            )
+        }
+        Kind::Experiment => {
+            let result = shipping::result(cx, &name).await?;
+            let evidence = html! { p { (ui::prose(&item.detail)) } @if result.enrolled_users > 0 && result.reading() == v1::experiment_result::Reading::Mixed { (effects::metrics(&cx.names, &result.metrics)) } };
+            (
+                evidence,
+                html! { a.button.primary href=(cx.url(&cx.path)) { "Open" } },
             )
         }
         Kind::Campaign
         | Kind::RejectedChange
-        | Kind::Experiment
         | Kind::FailedChange
         | Kind::WaitingEdit
         | Kind::Removal

@@ -13,9 +13,16 @@ pub async fn list(cx: &Context) -> Result<Page> {
     };
 
     let page = cx.read(request).await?;
+    cx.read_flag_names(
+        page.incidents
+            .iter()
+            .map(|incident| incident.flag.as_str())
+            .collect(),
+    )
+    .await?;
     let rows = page.incidents.iter().map(|incident| {
         let link = html! { a.key href=(cx.url_of("incidents", &incident.name)) { "Incident " (key_of(&incident.name)) } };
-        row![ui::titled(link, &incident.summary), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
+        row![ui::titled(link, featureops_guard::text::headline(incident)), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
     });
 
     let empty = ui::empty(
@@ -40,6 +47,18 @@ pub async fn show(cx: &Context) -> Result<Page> {
             name: cx.resource(),
         })
         .await?;
+
+    let suspects = incident
+        .suspects
+        .iter()
+        .map(|suspect| suspect.flag.as_str());
+    cx.read_flag_names(
+        [incident.flag.as_str()]
+            .into_iter()
+            .chain(suspects)
+            .collect(),
+    )
+    .await?;
 
     let is_open = incident.state() == State::Open;
     let mut evidence = None;
@@ -68,9 +87,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let title = if incident.flag.is_empty() {
         "No flag stands out as the cause".to_owned()
     } else if incident.actions.last().is_some_and(|last| last.turn != 0) {
-        format!("During the rollout of {}", incident.flag)
+        format!("During the rollout of {}", cx.flag_name(&incident.flag))
     } else {
-        format!("Attributed to {}", incident.flag)
+        format!("Attributed to {}", cx.flag_name(&incident.flag))
     };
 
     let similar = incident.similar.iter().map(|other| {
@@ -83,12 +102,15 @@ pub async fn show(cx: &Context) -> Result<Page> {
     });
 
     let content = html! {
-        (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, &incident.summary))
+        (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, summary(&incident)))
+        div.columns {
+            @if let Some(evidence) = &evidence { (guardrails::evidence_chart(cx, evidence)) }
+            @if is_open { (card("What to do next", next_steps(cx, &incident))) }
+            @if !incident.resolution.is_empty() { (card("What fixed it", html! { p.written { (ui::linked(&incident.resolution)) } })) }
+        }
         div.columns.with-aside {
             div.stack {
-                @if is_open { (card("What to do next", next_steps(cx, &incident))) }
                 (root_cause(cx, &incident))
-                @if let Some(evidence) = &evidence { (guardrails::evidence_chart(evidence)) }
                 @if let Some(status) = &status { (guardrails::current(cx, status)) }
                 @if !incident.similar.is_empty() { (card("Similar incidents", table(&["Incident", "Flag", "Resolution", "#Similarity"], similar, ""))) }
             }
@@ -98,12 +120,21 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     Ok(Page::new(&format!("Incident {}", cx.key()), content)
         .status(ui::state(incident.state().as_str_name()))
-        .actions(html! { @if is_open { (resolve_button(cx)) } })
+        .actions(html! { @if is_open { (resolve_button(cx, "primary")) } })
         .live())
 }
 
-pub fn resolve_button(cx: &Context) -> Markup {
-    html! { @if cx.may(Role::Operate) { (cx.confirm("resolve", "Resolve", "primary", html! {
+/// The cause, and then what was done about it.
+pub fn summary(incident: &v1::Incident) -> Markup {
+    use featureops_guard::text::{headline, response};
+    html! {
+        p { (headline(incident)) }
+        p { @for sentence in response(incident) { (sentence) ". " } }
+    }
+}
+
+pub fn resolve_button(cx: &Context, style: &str) -> Markup {
+    html! { @if cx.may(Role::Operate) { (cx.confirm("resolve", "Resolve", style, html! {
         (cx.field("resolution", "What fixed it?").hint("Shown with similar incidents later. The flag is not resumed.").required().area())
     })) } }
 }
@@ -143,7 +174,7 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
 
     let segments = incident.segments.iter().map(|segment| {
         let name = html! { @for (attribute, value) in &segment.attributes { (ui::chip(&format!("{attribute} = {value}"))) " " } };
-        row![name, text::number(segment.actual), text::number(segment.expected)]
+        row![name, text::number(segment.actual), text::about(segment.expected)]
     });
 
     let [logs, exceptions] = [&incident.logs, &incident.exceptions].map(|all| {
@@ -151,13 +182,13 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
             row![
                 html! { code { (log_pattern.template) } },
                 text::number(log_pattern.count),
-                text::number(log_pattern.expected)
+                text::about(log_pattern.expected)
             ]
         })
     });
 
     card(
-        "Root cause",
+        "Evidence",
         html! {
             dl.facts {
                 (fact("Flag", cx.link("flags", &incident.flag)))
@@ -191,8 +222,14 @@ fn timeline(cx: &Context, incident: &v1::Incident) -> Markup {
 
     events.push((incident.onset_time, event("Estimated onset", "")));
     events.extend(incident.actions.iter().map(|action| {
-        let title = text::label(action.action().as_str_name().trim_start_matches("GUARD_ACTION_"));
-        (action.time, html! { a.key href=(cx.url_of("decisions", &action.decision)) { (title) " decision" } " " (ui::state(&action.status)) })
+        let title = match action.action() {
+            v1::GuardAction::Rollback => "Rollback",
+            v1::GuardAction::RemoveArm => "Variant removed",
+            v1::GuardAction::StepDown => "Traffic reduced",
+            v1::GuardAction::Hold => "Increases paused",
+            v1::GuardAction::Unspecified => "Decision",
+        };
+        (action.time, html! { a.key href=(cx.url_of("decisions", &action.decision)) { (title) } " " (ui::state(&action.status)) })
     }));
 
     events.push((incident.create_time, event("Incident opened", "")));

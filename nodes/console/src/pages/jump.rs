@@ -45,7 +45,7 @@ pub async fn suggestions(cx: &Context) -> Result<Markup> {
     let (experiments, _) = experiments::list::matching(cx, &query, 0, String::new()).await?;
     Ok(html! {
         @for flag in found.iter().take(SUGGESTIONS_MAX) {
-            a href=(cx.url_of("flags", &flag.name)) { strong { (key_of(&flag.name)) } small { "Flag" } (flags::status(cx, flag)) }
+            a href=(cx.url_of("flags", &flag.name)) { strong { (names::of_flag(flag)) } small { "Flag" } (flags::status(cx, flag)) }
         }
         @for experiment in experiments.iter().take(SUGGESTIONS_MAX) {
             a href=(cx.url_of("experiments", &experiment.name)) { strong { (key_of(&experiment.name)) } small { "Experiment" } (experiments::status(experiment)) }

@@ -1,7 +1,7 @@
 //! The pages. Each has a function that shows it and, if it has forms, one that acts on them.
 
+mod activity;
 mod ask;
-mod audit;
 mod campaigns;
 mod changes;
 mod cluster;
@@ -9,12 +9,12 @@ mod conditions;
 mod connect;
 mod decisions;
 mod design;
-mod digest;
 mod environments;
 mod experiments;
 mod flags;
 mod guardrails;
 mod history;
+mod home;
 mod import;
 mod inbox;
 mod incidents;
@@ -23,7 +23,6 @@ mod layers;
 mod memory;
 mod metrics;
 mod models;
-mod overview;
 mod segments;
 mod settings;
 mod stale;
@@ -47,6 +46,7 @@ mod prelude {
     pub(crate) use crate::Result;
     pub use crate::context::{Context, Outcome, invalid, unknown_action, url_in};
     pub use crate::form::basis_points;
+    pub(crate) use crate::names;
     pub use crate::ui::text::{self, key_of};
     pub(crate) use crate::ui::{
         self, PAGE_SIZE, Page, Tone, card, chart, fact, hidden, row, submit, table,
@@ -55,9 +55,11 @@ mod prelude {
 
 pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
     match cx.path.split('/').collect::<Vec<_>>().as_slice() {
-        [""] => overview::show(cx).boxed(),
+        [""] => home::show(cx).boxed(),
+        // `decisions`, `digest` and `audit` are the earlier addresses of these two views.
+        ["activity" | "decisions" | "digest"] => activity::decisions(cx).boxed(),
+        ["activity", "all"] | ["audit"] => activity::everything(cx).boxed(),
         ["ask"] => ready(Ok(ask::show(cx))).boxed(),
-        ["audit"] => audit::show(cx).boxed(),
         ["bulk", "flags"] => flags::bulk::show(cx).boxed(),
         ["campaigns"] => campaigns::list(cx).boxed(),
         ["campaigns", _] => campaigns::show(cx).boxed(),
@@ -78,11 +80,9 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["settings", "webhooks"] => webhooks::show(cx).boxed(),
         ["settings", "history"] => history::show(cx).boxed(),
         ["cluster"] => cluster::show(cx).boxed(),
-        ["decisions"] => decisions::list(cx).boxed(),
         ["decisions", _] => decisions::show(cx).boxed(),
         ["design"] => ready(Ok(design::show(cx))).boxed(),
         ["design", "variations"] => ready(Ok(variations::show(cx))).boxed(),
-        ["digest"] => digest::show(cx).boxed(),
         ["experiments"] => experiments::list::show(cx).boxed(),
         ["experiments", _]
         | [
@@ -104,6 +104,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["incidents"] => incidents::list(cx).boxed(),
         ["incidents", _] => incidents::show(cx).boxed(),
         ["memory"] => memory::search(cx).boxed(),
+        ["memory", "import"] => ready(Ok(memory::import::show(cx))).boxed(),
         ["memory", "patterns"] => memory::patterns(cx).boxed(),
         ["metrics"] => metrics::show(cx).boxed(),
         ["models"] => models::show(cx).boxed(),
@@ -116,6 +117,15 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["stale", _] => stale::show(cx).boxed(),
         _ => ready(Err(Status::not_found("There is no page at this address."))).boxed(),
     }
+}
+
+/// Whether the page or part may name a metric. The others are spared that request.
+pub fn shows_metrics(cx: &Context) -> bool {
+    let is_without = matches!(
+        cx.segment(0),
+        "settings" | "cluster" | "environments" | "stale" | "models" | "audit"
+    );
+    !is_without && !matches!(cx.path.as_str(), "flags" | "parts/jump" | "parts/waiting")
 }
 
 /// The parts of pages that the script fetches by themselves.
@@ -131,7 +141,7 @@ pub fn part(cx: &Context) -> BoxFuture<'_, Result<Markup>> {
 pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     match cx.path.split('/').collect::<Vec<_>>().as_slice() {
         ["ask"] => ask::act(cx).boxed(),
-        ["audit"] => audit::verify(cx).boxed(),
+        ["activity", "all"] | ["audit"] => activity::audit::verify(cx).boxed(),
         ["campaigns", _] => campaigns::act(cx).boxed(),
         ["decisions", _] => decisions::act(cx).boxed(),
         ["design"] => design::act(cx).boxed(),
@@ -155,6 +165,7 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         ["settings", "webhooks"] => webhooks::act(cx).boxed(),
         ["settings", "history"] => history::act(cx).boxed(),
         ["memory"] => memory::act(cx).boxed(),
+        ["memory", "import"] => memory::import::act(cx).boxed(),
         ["models"] => models::act(cx).boxed(),
         ["new", "flags"] => flags::create::act(cx).boxed(),
         ["new", "experiments"] => experiments::create::act(cx).boxed(),

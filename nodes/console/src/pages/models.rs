@@ -12,6 +12,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
+fn training_state(run: &v1::TrainingRun) -> Markup {
+    match run.state() {
+        v1::training_run::State::Promoted => ui::badge(Tone::Good, "Improved the model"),
+        state => ui::state(state.as_str_name()),
+    }
+}
+
 fn model(cx: &Context, model: &v1::Model) -> Markup {
     let title = match key_of(&model.name) {
         "stale" => "Stale-flag detection",
@@ -58,15 +65,18 @@ fn model(cx: &Context, model: &v1::Model) -> Markup {
         html! {
             p { (model.summary) }
             dl.facts {
-                (fact("Serving", html! { @if model.serving_version == 0 { "Built-in prior" } @else { "Version " (model.serving_version) ", " (model.algorithm) } }))
-                (fact("Training examples", text::count(model.available_examples)))
+                (fact("In use", html! { @if model.serving_version == 0 { "The built-in model" } @else { "Version " (model.serving_version) } }))
+                (fact("Examples to learn from", text::count(model.available_examples)))
+                @if let Some(run) = &model.last_run { (fact("Last training", training_state(run))) }
                 @if model.schedule_paused { (fact("Scheduled training", "Paused")) }
             }
-            @if let Some(run) = &model.last_run { p { (ui::state(run.state().as_str_name())) " " (run.message) } }
-            (table(&["Feature", "Influence"], features, ""))
-            (table(&["On held-out data", "#Log loss", "#AUC", "#Calibration error"], scores, ""))
-            (table(&["Version", "Algorithm", "Trained", "#Examples"], versions, ""))
-            div.muted { (ui::bullets(&model.notes)) }
+            (ui::method("Scores, versions and what it looks at", html! {
+                @if let Some(run) = &model.last_run { p { (run.message) } }
+                (table(&["Feature", "Influence"], features, ""))
+                (table(&["On held-out data", "#Log loss", "#AUC", "#Calibration error"], scores, ""))
+                (table(&["Version", "Algorithm", "Trained", "#Examples"], versions, ""))
+                div.muted { (ui::bullets(&model.notes)) }
+            }))
             @if cx.may(Role::Operate) { (cx.post(html! {
                 (hidden("model", &model.name))
                 div.actions { (submit("train", "Train now", "")) @if model.serving_version > 0 { (submit("rollback", "Roll back", "danger")) } }

@@ -32,10 +32,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = html! { @if cx.has_changes() { (approvals(cx)) } fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
         (card("Autonomy limits", cx.post(html! {
             (hidden("etag", &oversight.etag))
-            p.muted { "The lowest of these limits and a flag's own level applies. A1 only records, A2 asks for approval, A3 may reduce exposure, A4 may move traffic, and A5 may ship." }
+            p.muted { "The lowest of these limits and a flag's own level applies. " (text::AUTONOMY_HINT) }
             div.fields {
-                (level("growth", "Growth", limits.growth))
-                (level("protection", "Protection", limits.protection))
+                (level("growth", "Increasing traffic", limits.growth))
+                (level("protection", "Reducing traffic", limits.protection))
                 (cx.field("budget", "Cap on new variants (%)").kind("number").example("No limit").initial(budget))
             }
             div.fields { @for (class, label) in ACTION_CLASSES { (level(class, label, oversight.action_limits.get(class).copied().unwrap_or_default())) } }

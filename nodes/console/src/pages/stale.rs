@@ -1,5 +1,6 @@
 //! Flags that can be removed, and why.
 
+use super::flags;
 use crate::pages::prelude::*;
 
 const ASSESSED_PER_PAGE: i32 = 100;
@@ -49,6 +50,8 @@ pub async fn list(cx: &Context) -> Result<Page> {
         )
     };
 
+    cx.read_flag_names(report.flags.iter().map(|flag| flag.flag.as_str()).collect())
+        .await?;
     let rows = report.flags.iter().map(|flag| {
         row![
             ui::titled(
@@ -96,6 +99,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
         })
         .await?;
 
+    let flag_page = cx
+        .embed(&cx.environment, &format!("flags/{}", cx.key()))
+        .await?;
+    let stored = cx
+        .read(v1::GetFlagRequest {
+            name: flag_page.resource(),
+        })
+        .await?;
+    let references = flag.code.as_ref().map_or(0, |code| code.count);
+    let is_removable = flag.category() == v1::stale_assessment::Category::SafeToRemove;
+
     let scale = chart::scale(flag.factors.iter().map(|factor| factor.contribution));
     let factors = flag.factors.iter().map(|factor| {
         let weight = factor.contribution;
@@ -115,17 +129,19 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 (fact("Owner", &flag.owner))
             }
             (ui::bullets(flag.reasons.iter().chain(&flag.notes)))
+            @if references > 0 && is_removable { p { strong { "Have an engineer remove it from the code below, and then archive it." } } }
+            (ui::method("What the model weighed", table(&["Factor", "Keep or remove", "#Log-odds"], factors, "No factors.")))
         }))
-        (card("What the model weighed", table(&["Factor", "Keep or remove", "#Log-odds"], factors, "No factors.")))
-        @if let Some(code) = &flag.code { (card(&text::plural(code.count.into(), "code reference"), ui::bullets(&code.locations))) }
+        @if let Some(code) = flag.code.as_ref().filter(|_| references > 0) { (card(&text::plural(code.count.into(), "code reference"), ui::bullets(&code.locations))) }
     };
 
     let actions = html! {
         @if cx.may(Role::Edit) { (cx.confirm("keep", "Keep for 90 days", "", html! { (cx.field("reason", "Reason").required()) })) }
-        a.button href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Open flag settings" }
+        a.button href=(cx.url_of("flags", cx.key())) { "Open the flag" }
+        (flags::archive::button(&Context { back: cx.url("stale"), ..flag_page }, &stored, if is_removable && references == 0 { "primary" } else { "" }).await?)
     };
 
-    Ok(Page::new(cx.key(), content)
+    Ok(Page::new(names::of_flag(&stored), content)
         .status(ui::state(flag.category().as_str_name()))
         .actions(actions))
 }

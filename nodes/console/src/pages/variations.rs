@@ -79,15 +79,14 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         .await?;
 
     let rows = set.variations.iter().map(|variation| row![
-        html! { (hidden("offered", &variation.variant)) label.check { input type="checkbox" name="chosen" value=(variation.variant) checked; (variation.variant) } },
-        ui::titled(preview(variation.value.as_ref()), &variation.rationale),
+        html! { (hidden("offered", &variation.variant)) label.check { input type="checkbox" name="chosen" value=(variation.variant) checked; span { (ui::titled(preview(variation.value.as_ref()), &variation.rationale)) } } },
         text::label(&variation.source),
         variation.prior.as_ref().map_or_else(|| "No forecast".to_owned(), |forecast| text::probability(forecast.probability_better)),
     ]);
 
     Ok(Outcome::Show(card("Variations", cx.post(html! {
-        (table(&["Variant", "Value", "Source", "#Chance that it is better"], rows, "No variation meets these constraints."))
-        div.muted { (ui::bullets(&set.notes)) }
+        (table(&["Variant to add", "Source", "#Chance that it is better"], rows, "No variation meets these constraints."))
+        (ui::method_notes("How these were written and rated", &set.notes))
         @for (language, code) in &set.snippets { details { summary { "Code: " (language) } (ui::command(code)) } }
         @if let Some(flag) = set.flag.as_ref().filter(|_| cx.may(Role::Edit) && !set.variations.is_empty()) {
             (ui::hidden_message("definition", flag))

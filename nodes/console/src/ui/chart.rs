@@ -17,6 +17,8 @@ pub struct Chart {
     /// An interval around one of the lines.
     band: BTreeMap<i64, [f64; 2]>,
     unit: Unit,
+    /// Follows each number, as `ms` or `EUR`.
+    suffix: String,
 }
 
 #[derive(Default, Clone, Copy, serde::Serialize)]
@@ -38,6 +40,11 @@ impl Chart {
             unit,
             ..Self::default()
         }
+    }
+
+    #[must_use]
+    pub fn with_suffix(self, suffix: String) -> Self {
+        Self { suffix, ..self }
     }
 
     pub fn band(&mut self, intervals: impl IntoIterator<Item = (i64, [f64; 2])>) {
@@ -72,10 +79,10 @@ impl Chart {
             .map(|(name, points)| json!({ "name": name, "values": values(points) }))
             .collect();
 
-        let format = match self.unit {
-            Unit::Number => text::number,
-            Unit::Rate | Unit::Share => text::percent,
-            Unit::Lift => text::lift,
+        let format = |value: f64| match self.unit {
+            Unit::Number => text::amount(value, &self.suffix),
+            Unit::Rate | Unit::Share => text::percent(value),
+            Unit::Lift => text::lift(value),
         };
 
         let band: Vec<_> = times
@@ -94,7 +101,7 @@ impl Chart {
 
         let summary = format!("Latest values: {}", latest.join(", "));
         let data =
-            json!({ "times": times, "lines": lines, "band": band, "unit": self.unit }).to_string();
+            json!({ "times": times, "lines": lines, "band": band, "unit": self.unit, "suffix": self.suffix }).to_string();
         super::card(
             title,
             html! { div.chart role="img" aria-label=(summary) data-chart=(data) { (summary) } },

@@ -109,6 +109,21 @@ pub fn card(title: &str, content: Markup) -> Markup {
     html! { section.card { @if !title.is_empty() { h2 { (title) } } (content) } }
 }
 
+/// Details that most readers do not need, behind a line that opens them.
+pub fn folded(summary: &str, content: Markup) -> Markup {
+    html! { details { summary { (summary) } div.stack { (content) } } }
+}
+
+/// The same for how a result was reached. Only here may a page name estimators, scores and command-line options.
+pub fn method(summary: &str, content: Markup) -> Markup {
+    html! { @if !content.0.is_empty() { details.method { summary { (summary) } div.stack { (content) } } } }
+}
+
+/// A method's disclosure that only lists the notes of the API.
+pub fn method_notes(summary: &str, notes: &[String]) -> Markup {
+    html! { @if !notes.is_empty() { (method(summary, bullets(notes))) } }
+}
+
 /// What a list shows in place of rows: why it is empty and what to do next.
 pub fn empty(title: &str, next_step: impl Render) -> Markup {
     html! { div.empty { strong { (title) } div { (next_step) } } }
@@ -234,7 +249,7 @@ impl Context {
 
     pub fn pager(&self, next: &str) -> Markup {
         let kept = [
-            "q", "filter", "owner", "tag", "sort", "person", "from", "until",
+            "q", "filter", "owner", "tag", "sort", "person", "from", "until", "period",
         ]
         .map(|name| (name, self.form.raw(name)));
         let url = |page| self.url_with(&self.path, &[&kept[..], &[("page", page)]].concat());

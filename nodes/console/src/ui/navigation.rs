@@ -29,11 +29,7 @@ static SECTIONS: [Section; 8] = [
     Section {
         first: ("", "Home"),
         icon: "M3 9l7-6 7 6v8h-5v-5H8v5H3z",
-        further: &[
-            ("decisions", "Decisions"),
-            ("digest", "Digest"),
-            ("audit", "Audit log"),
-        ],
+        further: &[("activity", "Activity")],
     },
     Section {
         first: ("inbox", "Inbox"),
@@ -96,6 +92,7 @@ pub fn current(path: &str) -> (&'static Section, &'static str) {
         ("new" | "bulk", collection) => collection,
         ("import", _) => "flags",
         ("holdouts", _) => "layers",
+        ("decisions" | "digest" | "audit", _) => "activity",
         _ => path,
     };
     let leads_there = |link: &str| {
@@ -142,6 +139,7 @@ mod tests {
         for (path, section, link) in [
             ("", "", ""),
             ("ask", "", ""),
+            ("decisions/7", "", "activity"),
             ("flags/settings/settings", "flags", "flags"),
             ("new/campaigns", "experiments", "campaigns"),
             ("connect", "settings", "connect"),

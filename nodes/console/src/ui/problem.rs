@@ -5,7 +5,8 @@ use tonic::Status;
 use super::text;
 
 /// The end of a field's path in the API, and the form field that sets it.
-const FIELDS: [(&str, &str, &str); 17] = [
+const FIELDS: [(&str, &str, &str); 18] = [
+    ("display_name", "display_name", "Display name"),
     ("rollout_audience", "rollout_audience", "Only for"),
     ("token.name", "name", "Name"),
     ("name", "key", "Key"),
@@ -121,17 +122,26 @@ fn place(path: &str) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
-fn finished(sentence: &str) -> String {
-    // A flag's key keeps its case.
-    let is_word = sentence
+/// With a capital letter, unless it starts with a key such as `new-checkout`.
+pub fn capitalized(phrase: &str) -> String {
+    let is_word = phrase
         .split(' ')
         .next()
         .is_some_and(|first| first.chars().all(char::is_alphabetic));
-    let sentence = if is_word {
-        text::sentence(sentence)
+    if is_word {
+        text::sentence(phrase)
     } else {
-        sentence.to_owned()
-    };
+        phrase.to_owned()
+    }
+}
+
+/// With a capital letter and a full stop.
+pub fn finished(sentence: &str) -> String {
+    if sentence.is_empty() {
+        return String::new();
+    }
+
+    let sentence = capitalized(sentence);
     if sentence.ends_with(['.', '?']) {
         sentence
     } else {

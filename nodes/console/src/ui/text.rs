@@ -22,6 +22,10 @@ pub const AUTONOMY: [(i32, &str); 6] = [
     (AutonomyLevel::A5Autopilot as i32, "Autopilot"),
 ];
 
+/// What each level lets featureops do, for a hint beside [`AUTONOMY`].
+pub const AUTONOMY_HINT: &str = "Observe only records. Recommend asks for approval. Guarded may reduce traffic, Bounded may also increase it, \
+                                 and Autopilot may also ship a winner.";
+
 pub fn autonomy(level: i32) -> &'static str {
     AUTONOMY
         .iter()
@@ -48,19 +52,57 @@ pub fn sentence(text: &str) -> String {
         .collect()
 }
 
+/// Three significant digits, or a whole number with separators.
 pub fn number(value: f64) -> String {
     match value {
         _ if !value.is_finite() => MISSING.to_owned(),
         1e3..1e15 => count(value.round() as u64),
-        _ => digits(value, 4),
+        -1e15..=-1e3 => format!("-{}", number(-value)),
+        _ => digits(value, 3),
     }
 }
 
-pub fn percent(share: f64) -> String {
-    if share.is_finite() {
-        format!("{}%", (share * 10_000.0).round() / 100.0)
+/// Rounds an estimate to two significant digits.
+pub fn roughly(value: f64) -> f64 {
+    let step = 10_f64.powf(value.abs().log10().floor() - 1.0);
+    if step.is_normal() {
+        (value / step).round() * step
     } else {
-        MISSING.to_owned()
+        value
+    }
+}
+
+/// An estimate, such as `2,100`.
+pub fn about(value: f64) -> String {
+    number(roughly(value))
+}
+
+/// A number with a metric's unit, such as `7.80 EUR`, `$12.50` or `143 ms`. A currency is three capital letters or a symbol.
+pub fn amount(value: f64, unit: &str) -> String {
+    let is_symbol = matches!(unit, "$" | "€" | "£" | "¥" | "₹");
+    let is_currency =
+        is_symbol || (unit.len() == 3 && unit.bytes().all(|byte| byte.is_ascii_uppercase()));
+    let sign = if value < 0.0 { "-" } else { "" };
+    let size = match value.abs() {
+        size @ 0.1..100.0 if is_currency => format!("{size:.2}"),
+        size => number(size),
+    };
+
+    match unit {
+        _ if !value.is_finite() => MISSING.to_owned(),
+        "" => format!("{sign}{size}"),
+        _ if is_symbol => format!("{sign}{unit}{size}"),
+        _ => format!("{sign}{size} {unit}"),
+    }
+}
+
+/// A measured share, such as `10.2%` or `0.45%`.
+pub fn percent(share: f64) -> String {
+    match 100.0 * share {
+        percent if !percent.is_finite() => MISSING.to_owned(),
+        // With one decimal, nearly all would read as all.
+        percent @ (-10.0..10.0 | 99.9..100.0) => format!("{}%", (percent * 100.0).round() / 100.0),
+        percent => format!("{}%", number(percent)),
     }
 }
 
@@ -73,8 +115,9 @@ pub fn probability(value: f64) -> String {
     }
 }
 
+/// A share that someone has set, exactly.
 pub fn share(basis_points: u32) -> String {
-    percent(f64::from(basis_points) / 10_000.0)
+    format!("{}%", percent_field(basis_points))
 }
 
 /// The value of a field that takes a percentage.
@@ -136,7 +179,7 @@ impl Context {
 }
 
 /// A value above its interval.
-pub fn estimate([lower, value, upper]: [f64; 3], format: fn(f64) -> String) -> Markup {
+pub fn estimate([lower, value, upper]: [f64; 3], format: impl Fn(f64) -> String) -> Markup {
     html! {
         strong { (format(value)) }
         @if value.is_finite() { small {
@@ -151,7 +194,7 @@ pub fn rounded(text: &str) -> String {
         let figure = word.trim_end_matches(['.', ',', ';', ')']);
         match figure.parse() {
             Ok(value) if figure.contains('.') && figure.len() > 8 => {
-                word.replacen(figure, &number(value), 1)
+                word.replacen(figure, &digits(value, 4), 1)
             }
             _ => word.to_owned(),
         }
@@ -174,6 +217,41 @@ pub fn person(id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::{about, amount, percent};
+
+    #[test]
+    fn figures_are_rounded_as_a_person_would() {
+        let amounts = [
+            (7.8, "EUR"),
+            (-12.5, "$"),
+            (45_410.4, "USD"),
+            (0.0123, "EUR"),
+            (142.96, "ms"),
+            (2.241, ""),
+            (f64::NAN, "EUR"),
+        ];
+        assert_eq!(
+            amounts.map(|(value, unit)| amount(value, unit)),
+            [
+                "7.80 EUR",
+                "-$12.50",
+                "45,410 USD",
+                "0.0123 EUR",
+                "143 ms",
+                "2.24",
+                "–"
+            ]
+        );
+        assert_eq!(
+            [0.1022, 0.004_46, 0.9997, 1.0, 0.0].map(percent),
+            ["10.2%", "0.45%", "99.97%", "100%", "0%"]
+        );
+        assert_eq!(
+            [2_057.0, 801.0, 7.0, 0.0].map(about),
+            ["2,100", "800", "7", "0"]
+        );
+    }
+
     #[test]
     fn only_long_decimals_are_rounded() {
         assert_eq!(

@@ -100,6 +100,7 @@ fn says(
 ) -> Option<Again> {
     // An export has none of these.
     let given = &v1::Flag {
+        display_name: String::new(),
         description: String::new(),
         tags: Vec::new(),
         safe_variant: None,

@@ -61,6 +61,7 @@ impl Setup {
 
         let fields = [
             ("flag", key_of(&flag.name)),
+            ("display name", &flag.display_name),
             ("description", &flag.description),
             ("owner", &flag.owner),
             ("tags", &flag.tags.join(", ")),

@@ -154,6 +154,7 @@ pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>,
         .iter()
         .filter_map(|(flag, impact)| featureops_text::internal::review::impact(flag, impact));
 
+    review.warnings.append(&mut review.notes);
     review.warnings.extend(reach);
     review.warnings.extend(change.needs_approval.then(|| {
         format!(

@@ -26,6 +26,7 @@ const CONTEXT_LINES: usize = 2;
 pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
 const USAGE_DAYS: i64 = 7;
+const NOTES_LEVEL: u32 = 9;
 
 /// The keys of the flags that the steps name, and of those that an import changes.
 pub fn changed_flags(
@@ -267,6 +268,11 @@ pub fn of(
         review
             .warnings
             .extend(conflicts(environment, before, (&old, &new), change));
+    }
+
+    // A review is stored, and an older node would drop its notes.
+    if after.feature_level() < NOTES_LEVEL {
+        review.warnings.append(&mut review.notes);
     }
 
     if shown < change.flags.len() {
@@ -585,7 +591,7 @@ fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
         }));
 
     if !new.prerequisites.is_empty() || !new.forced.is_empty() {
-        review.warnings.push(format!(
+        review.notes.push(format!(
             "{key}: the shares leave out its overrides and prerequisites, which come first."
         ));
     }

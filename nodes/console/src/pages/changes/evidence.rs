@@ -1,116 +1,150 @@
-//! What a review shows beyond the diff: the predicted impact, and experiments' plans and results.
+//! What a review shows beyond the definitions: the predicted impact, and experiments' plans and results.
+
+use v1::impact_assessment::{Interval, Stage};
 
 use crate::pages::experiments::effects;
 use crate::pages::prelude::*;
 
-pub fn show(cx: &Context, review: &v1::ChangeReview) -> Markup {
-    html! {
-        @for (flag, assessment) in &review.impacts {
-            h3 { "Predicted impact" @if review.statuses.len() > 1 { " of " (ui::chip(flag)) } }
-            (impact(assessment))
-        }
-        @for reviewed_experiment in &review.experiments {
-            @let name = reviewed_experiment.experiment.as_ref().map_or("", |experiment| &experiment.name);
-            h3 { "Experiment " (cx.link("experiments", name)) }
-            dl.facts { @for (label, value) in featureops_text::internal::review::plan(reviewed_experiment).into_iter().skip(1) { (fact(label, value)) } }
-            @if let Some(result) = &reviewed_experiment.result { (effects::summary(result, html! { p.muted { "The result when the change was requested." } })) }
-        }
-    }
+const SEGMENTS_MAX: usize = 5;
+/// The metric or event from which the API takes the revenue at risk.
+const REVENUE: &str = "revenue";
+
+fn estimate(interval: Option<Interval>) -> f64 {
+    interval.map_or(f64::NAN, |interval| interval.estimate)
 }
 
-fn impact(assessment: &v1::ImpactAssessment) -> Markup {
-    if assessment.stages.is_empty() {
-        return html! { div.muted { (ui::bullets(&assessment.notes)) } };
-    }
-    let stage = assessment
+/// The stage at which the change is complete. `None` if no sampled user could be replayed.
+fn last_stage(assessment: &v1::ImpactAssessment) -> Option<Stage> {
+    assessment
         .stages
         .last()
         .copied()
-        .filter(|_| assessment.sampled_users > 0)
-        .unwrap_or_default();
+        .filter(|stage| assessment.sampled_users > 0 && stage.affected_share.is_some())
+}
 
-    let estimate = |interval: Option<v1::impact_assessment::Interval>| {
-        interval.map_or(f64::NAN, |interval| interval.estimate)
-    };
-    let Some(share) = stage.affected_share else {
-        let reason = Some(assessment.unknown_reason.as_str()).filter(|reason| !reason.is_empty());
-        return html! { p.muted { (ui::prose(reason.unwrap_or("Too few users were sampled to predict it."))) } };
-    };
+/// How many users get another variant, in a sentence for each flag.
+pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
+    html! { @for (flag, assessment) in &review.impacts {
+        @if review.statuses.len() > 1 { (cx.flag_name(flag)) ": " }
+        (affected(assessment)) " "
+    } }
+}
 
-    let affected = format!(
-        "{} ({} to {})",
-        text::percent(share.estimate),
-        text::percent(share.low),
-        text::percent(share.high)
-    );
-
-    let plan: Vec<String> = assessment
-        .recommended_stages
-        .iter()
-        .map(|stage| text::percent(stage.share))
-        .collect();
-
-    let segments = assessment.segments.iter().take(5).map(|segment| {
-        let share = estimate(segment.affected_share);
-        row![
-            format!("{} = {}", segment.attribute, segment.value),
-            chart::meter(share, &text::percent(share))
-        ]
-    });
-
-    let risk = match assessment.lowest_risk {
-        // A withdrawal is no rollout that could be rolled back.
-        _ if plan.is_empty() => text::MISSING.to_owned(),
-        Some(_) => "Unknown".to_owned(),
-        None if assessment.from_prior => text::label(&assessment.risk_level),
-        None => format!(
-            "{}, {}",
-            text::probability(assessment.risk),
-            assessment.risk_level
-        ),
-    };
-
-    let mut figures = vec![
-        ("Users affected", affected),
-        (
-            "Per day",
-            text::number(estimate(stage.affected_users).round()),
-        ),
-        ("Rollback risk", risk),
-        (
-            "Expected daily loss",
-            text::number(
-                stage
-                    .expected_loss
-                    .filter(|_| !assessment.from_prior)
-                    .unwrap_or(f64::NAN),
+fn affected(assessment: &v1::ImpactAssessment) -> String {
+    let unknown = assessment.unknown_attributes.join(" or ");
+    let Some(stage) = last_stage(assessment) else {
+        return match assessment.risk_level.as_str() {
+            "none" => "No user gets another variant.".to_owned(),
+            _ if !unknown.is_empty() => format!(
+                "The number of affected users is unknown, because the sample of users does not keep {unknown}."
             ),
-        ),
-        (
-            "Daily revenue at risk",
-            text::number(estimate(stage.revenue_at_risk)),
-        ),
-        (
-            "Worst case per day",
-            text::number(estimate(stage.exposed_revenue)),
-        ),
-    ];
+            _ => {
+                "The number of affected users is unknown, because too few users have been sampled."
+                    .to_owned()
+            }
+        };
+    };
 
-    figures.retain(|(_, value)| value != text::MISSING);
+    let share = estimate(stage.affected_share);
+    let daily_users = estimate(stage.affected_users).round();
+    let counted = match share {
+        0.0 => format!(
+            "It affects none of the {}.",
+            text::plural(assessment.sampled_users, "sampled user")
+        ),
+        _ if daily_users >= 2.0 => format!(
+            "It affects about {} users a day, or {}% of all.",
+            text::about(daily_users),
+            text::about(100.0 * share)
+        ),
+        _ => format!("It affects about {}% of users.", text::about(100.0 * share)),
+    };
 
-    // Revenue that a failure would cost says nothing about a withdrawal, nor where none is recorded.
-    let has_revenue = !plan.is_empty() && estimate(stage.exposed_revenue) != 0.0;
-    figures.retain(|(label, _)| {
-        has_revenue || matches!(*label, "Users affected" | "Per day" | "Rollback risk")
-    });
-    html! {
-        dl.facts { @for (label, value) in &figures { (fact(label, value)) } }
-        @if plan.len() > 1 && share.estimate > 0.0 { p { "Suggested rollout: " (plan.join(" → ")) } }
-        details {
-            summary { "Who is affected, and how this was estimated" }
-            p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
-            (table(&["Segment", "Affected"], segments, ""))
-            div.muted { (ui::bullets(&assessment.notes)) }
+    if unknown.is_empty() {
+        counted
+    } else {
+        format!("{counted} That leaves out the users whom rules on {unknown} reach.")
+    }
+}
+
+/// What the estimate suggests doing. Empty if it suggests nothing.
+pub fn advice(cx: &Context, review: &v1::ChangeReview) -> Markup {
+    html! { @for assessment in review.impacts.values() {
+        @if !assessment.unknown_attributes.is_empty() {
+            // In a new tab, so that the edit under review is not lost.
+            p {
+                a href=(cx.url_with("settings/history", &[("add", &assessment.unknown_attributes.join(","))])) target="_blank" {
+                    "Add " (assessment.unknown_attributes.join(" and ")) " to the sample"
+                }
+                " to get an estimate."
+            }
         }
+        @let stages: Vec<String> = assessment.recommended_stages.iter().map(|stage| text::percent(stage.share)).collect();
+        @if stages.len() > 1 && last_stage(assessment).is_some_and(|stage| estimate(stage.affected_share) > 0.0) {
+            p.muted {
+                @if assessment.lowest_risk.is_none() { "The risk of a rollback is " (assessment.risk_level) ". " }
+                "Suggested rollout: " (stages.join(" → "))
+            }
+        }
+    } }
+}
+
+pub fn experiments(cx: &Context, review: &v1::ChangeReview) -> Markup {
+    html! { @for reviewed in &review.experiments {
+        @let name = reviewed.experiment.as_ref().map_or("", |experiment| &experiment.name);
+        h3 { "Experiment " (cx.link("experiments", name)) }
+        dl.facts { @for (label, value) in featureops_text::internal::review::plan(reviewed).into_iter().skip(1) { (fact(label, value)) } }
+        @if let Some(result) = &reviewed.result { (effects::summary(&cx.names, result, html! { p.muted { "The result when the change was requested." } })) }
+    } }
+}
+
+/// The details of each estimate, folded away.
+pub fn estimates(cx: &Context, review: &v1::ChangeReview) -> Markup {
+    html! { @for (flag, assessment) in &review.impacts {
+        @let subject = if review.statuses.len() > 1 { format!(" for {}", cx.flag_name(flag)) } else { String::new() };
+        (ui::method(&format!("Details of the estimate{subject}"), html! {
+            @if let Some(stage) = last_stage(assessment) { (figures(cx, assessment, &stage)) }
+            @if !assessment.notes.is_empty() { div.muted { (ui::bullets(&assessment.notes)) } }
+        }))
+    } }
+}
+
+fn figures(cx: &Context, assessment: &v1::ImpactAssessment, stage: &Stage) -> Markup {
+    let share = stage.affected_share.unwrap_or_default();
+    let segments = assessment
+        .segments
+        .iter()
+        .take(SEGMENTS_MAX)
+        .map(|segment| {
+            let share = estimate(segment.affected_share);
+            row![
+                format!("{} = {}", segment.attribute, segment.value),
+                chart::meter(share, &text::percent(share))
+            ]
+        });
+
+    // A withdrawal is no rollout that could fail.
+    let can_fail = !assessment.recommended_stages.is_empty();
+    let has_learned_risk = can_fail && !assessment.from_prior && assessment.lowest_risk.is_none();
+    let has_revenue = can_fail && estimate(stage.exposed_revenue) > 0.0;
+    let revenue = |value: f64| {
+        if value.is_finite() {
+            cx.amount(REVENUE, value)
+        } else {
+            String::new()
+        }
+    };
+
+    html! {
+        dl.facts {
+            (fact("Users affected", text::estimate([share.low, share.estimate, share.high], text::percent)))
+            @if has_learned_risk { (fact("Chance of a rollback", text::probability(assessment.risk))) }
+            @if has_revenue {
+                (fact("Their revenue per day", revenue(estimate(stage.exposed_revenue))))
+                (fact("Lost per day if it fails", revenue(estimate(stage.revenue_at_risk))))
+            }
+        }
+        p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
+        (table(&["Segment", "Affected"], segments, ""))
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod amend;
 mod evidence;
+pub mod review;
 pub mod submit;
 pub mod timeline;
 
@@ -97,10 +98,12 @@ pub async fn show(cx: &Context) -> Result<Page> {
         })
         .await?;
 
+    cx.read_flag_names(change.flags.iter().map(String::as_str).collect())
+        .await?;
     let content = html! {
         (obstacles(cx, &change).await?)
         div.columns.with-aside {
-            div.stack { (card("What changes", submit::review(cx, &change))) (comments(cx, &change)) }
+            div.stack { (card("What changes", review::show(cx, &change))) (comments(cx, &change)) }
             (card("About", html! { dl.facts {
                 (fact("Reason", ui::linked(&change.reason)))
                 (fact("Requested by", html! { (text::author(change.author.as_ref())) ", " (cx.time(change.create_time)) }))
@@ -229,5 +232,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         ..Default::default()
     };
 
-    cx.write_method(method, request).await.and(cx.done(notice))
+    let change = cx.write_method(method, request).await?;
+    if cx.action() == "approve" {
+        super::experiments::conclusion::keep_reason(cx, &change).await;
+    }
+    cx.done(notice)
 }

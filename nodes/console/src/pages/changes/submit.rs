@@ -106,6 +106,7 @@ impl Change {
             })
             .await?;
 
+        crate::pages::experiments::conclusion::keep_reason(cx, &stored).await;
         match stored.state() {
             State::Pending => cx.done_at(
                 &format!("changes/{}", key_of(&stored.name)),
@@ -186,39 +187,6 @@ pub fn reason(cx: &Context) -> Markup {
     } @else if cx.has_changes() { (field.example("Optional")) } }
 }
 
-pub fn review(cx: &Context, change: &v1::ChangeRequest) -> Markup {
-    let review = change.review.clone().unwrap_or_default();
-    let is_rollout = change
-        .operations
-        .iter()
-        .any(|step| matches!(step.request, Some(Operation::StartRollout(_))));
-
-    // The audiences tell all that a switch or a share does. Another edit may also change a variant's value.
-    let is_switch = !change.operations.is_empty()
-        && change
-            .operations
-            .iter()
-            .all(|step| matches!(step.request, Some(Operation::EditFlag(_))));
-
-    let rows = review.audiences.iter().take(200).map(|audience_change| {
-        let audience = html! { @if change.flags.len() > 1 { (ui::chip(&audience_change.flag)) " " } (audience_change.audience) };
-        let after = html! { @if audience_change.before == audience_change.after && !audience_change.after.is_empty() { span.muted { "No change" } } @else { strong { (words::shares(&audience_change.after)) } } };
-        row![audience, words::shares(&audience_change.before), after]
-    });
-
-    html! {
-        @if !review.warnings.is_empty() { div.banner.warning { (ui::bullets(&review.warnings)) } }
-        @if is_rollout { p { (review.summary) } }
-        (table(&["Audience", "Before", if is_rollout { "At the last stage" } else { "After" }], rows, ""))
-        @if review.audiences.len() > 200 { p.muted { (text::plural(review.audiences.len() as u64 - 200, "more audience")) " are not shown." } }
-        @if review.diff.is_empty() { p { (review.summary) } } @else if review.audiences.is_empty() || !is_switch { (ui::diff(&review.diff)) } @else {
-            details { summary { "All changed settings" } (ui::diff(&review.diff)) }
-        }
-        @if !review.timeline.is_empty() { h3 { "Timeline" } (super::timeline::show(&review.timeline, |_| html! {})) }
-        (super::evidence::show(cx, &review))
-    }
-}
-
 /// What a confirmation answers if the review is no longer the one that the user saw.
 pub fn outdated() -> Outcome {
     Outcome::Show(
@@ -260,7 +228,7 @@ pub fn confirmation(
     html! { section #review .card tabindex="-1" {
         h2 { (title) }
         (more)
-        (review(cx, preview))
+        (super::review::with_summary(cx, preview))
         (hidden("reviewed", &reviewed(preview)))
         div.confirm {
             @if cx.has_changes() {

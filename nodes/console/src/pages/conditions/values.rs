@@ -1,6 +1,7 @@
 //! A condition as the text of its fields, and how that text becomes typed values.
 //!
-//! Values are separated by commas, tabs or lines. A value in double quotes is exactly that text.
+//! Values are separated by commas, tabs or lines. In several lines, a comma within a word belongs to it, as in `iPhone14,5`.
+//! A value in double quotes is exactly that text.
 
 use featureops_evaluation::{Bound, TARGETING_KEY_ATTRIBUTE};
 use featureops_proto::internal::flag::plain_condition;
@@ -75,9 +76,25 @@ const fn is_separator(c: char) -> bool {
     matches!(c, ',' | '\t' | '\n' | '\r')
 }
 
+/// The bytes of the unquoted value at the start of `text`.
+fn item_length(text: &str, has_lines: bool) -> usize {
+    let is_within_word = |at: usize| {
+        text.get(at + 1..)
+            .is_some_and(|after| after.starts_with(char::is_alphanumeric))
+    };
+    let ends_item = |(at, character): &(usize, char)| {
+        is_separator(*character) && !(has_lines && *character == ',' && is_within_word(*at))
+    };
+
+    text.char_indices()
+        .find(ends_item)
+        .map_or(text.len(), |(at, _)| at)
+}
+
 pub fn items(text: &str) -> Result<Vec<Item>, String> {
     let mut items = Vec::new();
     let mut rest = text;
+    let has_lines = text.trim_matches(is_blank).contains('\n');
     loop {
         rest = rest.trim_start_matches(|character| is_blank(character) || is_separator(character));
         if rest.is_empty() {
@@ -102,7 +119,7 @@ pub fn items(text: &str) -> Result<Vec<Item>, String> {
 
             (text, stream.byte_offset())
         } else {
-            let item = rest.split(is_separator).next().unwrap_or_default();
+            let item = rest.get(..item_length(rest, has_lines)).unwrap_or_default();
             (item.trim_end_matches(is_blank).to_owned(), item.len())
         };
 

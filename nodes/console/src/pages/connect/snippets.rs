@@ -11,6 +11,8 @@ pub struct Language {
     template: &'static str,
     /// The getter and its fallback for a boolean, string, number and object flag.
     getters: [(&'static str, &'static str); 4],
+    /// For a flag of whole numbers, if the getter for numbers refuses them.
+    integer_getter: Option<(&'static str, &'static str)>,
 }
 
 const JAVASCRIPT: [(&str, &str); 4] = [
@@ -41,6 +43,7 @@ client.track("purchase", user)"#,
             ("get_float_value", "0.0"),
             ("get_object_value", "{}"),
         ],
+        integer_getter: None,
     },
     Language {
         name: "Node.js",
@@ -54,6 +57,7 @@ const [client, user] = [OpenFeature.getClient(), { targetingKey: "user-1", count
 console.log(await client.$GETTER($FLAG, $FALLBACK, user));
 client.track("purchase", user);"#,
         getters: JAVASCRIPT,
+        integer_getter: None,
     },
     Language {
         name: "Browser",
@@ -66,6 +70,7 @@ await OpenFeature.setProviderAndWait(provider, { targetingKey: "user-1", country
 console.log(OpenFeature.getClient().$GETTER($FLAG, $FALLBACK));
 OpenFeature.getClient().track("purchase");"#,
         getters: JAVASCRIPT,
+        integer_getter: None,
     },
     Language {
         name: "Go",
@@ -83,6 +88,7 @@ value, err := openfeature.NewClient("app").$GETTER(ctx, $FLAG, $FALLBACK, user)"
             ("FloatValue", "0"),
             ("ObjectValue", "nil"),
         ],
+        integer_getter: None,
     },
     Language {
         name: "Java",
@@ -101,6 +107,7 @@ var value = OpenFeatureAPI.getInstance().getClient().$GETTER($FLAG, $FALLBACK, n
             ("getDoubleValue", "0.0"),
             ("getObjectValue", "new Value()"),
         ],
+        integer_getter: Some(("getIntegerValue", "0")),
     },
     Language {
         name: "HTTP",
@@ -112,8 +119,18 @@ curl "$url/featureops.v1.FactService/ReportOutcomes" -H "$auth" \
   --json '{"environment": $ENVIRONMENT, "producer": "app-1", "sequence": 1,
            "outcomes": [{"metric": "purchase", "unit": "user-1", "value": 1}]}'"#,
         getters: [("", ""); 4],
+        integer_getter: None,
     },
 ];
+
+/// Whether a node sends the flag's numbers as floats, such as `20.0`, and not as integers.
+fn has_fractions(flag: &v1::Flag) -> bool {
+    flag.float_variants
+        || flag
+            .variants
+            .values()
+            .any(|value| featureops_evaluation::as_integer(value).is_none())
+}
 
 impl Language {
     pub fn code(&self, cx: &Context, key: &str, flag: Option<&v1::Flag>) -> String {
@@ -121,7 +138,8 @@ impl Language {
         let (getter, fallback) = match flag.map_or(Type::Boolean, v1::Flag::r#type) {
             Type::Boolean | Type::Unspecified => boolean,
             Type::String => string,
-            Type::Number => number,
+            Type::Number if flag.is_some_and(has_fractions) => number,
+            Type::Number => self.integer_getter.unwrap_or(number),
             Type::Object => object,
         };
 

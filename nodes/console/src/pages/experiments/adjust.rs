@@ -26,7 +26,7 @@ pub fn dialogs(
         // Only the history can compute a metric from the start.
         @if result.source() == v1::experiment_result::Source::History && !unused.is_empty() {
             (cx.confirm("add-metric", "Add metric", "", html! {
-                (cx.field("metric", "Metric").select(unused.iter().map(|metric| (key_of(&metric.name), metrics::with_direction(metric)))))
+                (cx.field("metric", "Metric").select(unused.iter().map(|metric| (key_of(&metric.name), metrics::with_direction(cx, metric)))))
                 p { "Its events count from the start of the experiment. If it is worse under a winner, the result is mixed." }
             }))
         }

@@ -12,15 +12,15 @@ use crate::pages::{layers, metrics, segments};
 /// By the name of the policy or, for a bandit, of its algorithm.
 const POLICIES: [(&str, &str); 10] = [
     ("FIXED", "A/B test with a fixed split"),
-    ("BALANCED", "Bandit: balanced, for an early verdict"),
-    ("THOMPSON", "Bandit: Thompson sampling"),
-    ("TOP_TWO", "Bandit: top-two Thompson"),
-    ("UCB1", "Bandit: UCB1"),
-    ("KL_UCB", "Bandit: KL-UCB"),
-    ("EPSILON_GREEDY", "Bandit: epsilon-greedy"),
-    ("TREE", "Personalization: decision tree"),
-    ("LINUCB", "Personalization: LinUCB"),
-    ("GAUSSIAN_PROCESS", "Tune continuous parameters"),
+    ("BALANCED", "Optimize, for an early result"),
+    ("TREE", "Personalize with simple rules"),
+    ("LINUCB", "Personalize with a linear model (LinUCB)"),
+    ("GAUSSIAN_PROCESS", "Tune numbers, such as a discount"),
+    ("THOMPSON", "Optimize with Thompson sampling"),
+    ("TOP_TWO", "Optimize with top-two Thompson sampling"),
+    ("UCB1", "Optimize with UCB1"),
+    ("KL_UCB", "Optimize with KL-UCB"),
+    ("EPSILON_GREEDY", "Optimize with epsilon-greedy"),
 ];
 /// In basis points: the API's default cap on new variants, and none.
 const DEFAULT_CAP: u32 = 2_000;
@@ -71,7 +71,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Re
         (card("Other metrics", html! {
             fieldset.choices {
                 legend { "Secondary metrics: harm to one makes the result mixed" }
-                @for key in keys.clone().chain(unlisted) { (cx.checkbox("secondary", key, key, draft.secondary_metrics.iter().any(|secondary_metric| secondary_metric == key))) }
+                @for key in keys.clone().chain(unlisted) { (cx.checkbox("secondary", key, &cx.metric_name(key), draft.secondary_metrics.iter().any(|secondary_metric| secondary_metric == key))) }
             }
             (metrics::guardrail_choices(cx, &all, draft))
         }))
@@ -108,12 +108,6 @@ fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Mark
         (_, cap) => cap,
     };
 
-    let shown = if cx.posted {
-        with_traffic(cx, draft.clone()).unwrap_or_default()
-    } else {
-        draft.clone()
-    };
-
     let parameters: Vec<String> = bandit.parameters.iter().map(parameter_text).collect();
 
     // A ramp's steps have no fields here, so only a draft that is one already can stay one.
@@ -125,15 +119,15 @@ fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Mark
 
     html! {
         div.fields {
-            (cx.field("policy", "Policy").initial(if is_new { "" } else { policy_name(draft) }).select(policies))
-            (cx.field("control", "Control").initial(control).select(flag.variants.keys().map(|name| (name, name))))
-            (cx.field("cap", "Traffic to new variants (%)").kind("number").initial(cap.map(text::percent_field).unwrap_or_default()).example("Automatic").hint("At most. Automatic is no limit, or 20% for a bandit that is chosen here."))
+            (cx.field("policy", "Method").initial(if is_new { "" } else { policy_name(draft) }).select(policies))
+            (cx.field("control", "Control").initial(control).select(flag.variants.keys().map(|name| (name, cx.variant_name(name)))))
+            (cx.field("cap", "Traffic to new variants (%)").kind("number").initial(cap.map(text::percent_field).unwrap_or_default()).example("Automatic").hint("At most. Automatic is no limit, or 20% if you choose another method than an A/B test here."))
         }
         fieldset.choices {
             legend { "Variants to include" }
-            @for name in flag.variants.keys() { (cx.checkbox("arm", name, name, draft.arms.iter().any(|arm| arm.variant == *name))) }
+            @for name in flag.variants.keys() { (cx.checkbox("arm", name, &cx.variant_name(name), draft.arms.iter().any(|arm| arm.variant == *name))) }
         }
-        div data-check="split" aria-live="polite" { (starting_split(&shown)) }
+        div data-check="split" aria-live="polite" { (starting_split(cx, &shown(cx, draft))) }
         div data-when="policy" data-is="TREE LINUCB" { (cx.field("attributes", "Attributes to personalize on").initial(bandit.attributes.join(", ")).example("country, device, visits")) }
         div data-when="policy" data-is="GAUSSIAN_PROCESS" {
             (cx.field("parameters", "Parameters").initial(parameters.join("\n")).example("discount 0.0 0.3\npage_size 10 50 integer").hint("One per line: name, minimum and maximum. Trials take the place of the variants above.").area())
@@ -142,11 +136,20 @@ fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Mark
     }
 }
 
-pub fn starting_split(draft: &v1::Experiment) -> Markup {
+/// The draft with the traffic fields that the form has sent.
+pub fn shown(cx: &Context, draft: &v1::Experiment) -> v1::Experiment {
+    if cx.posted && cx.form.get(MARK).is_some() {
+        with_traffic(cx, draft.clone()).unwrap_or_default()
+    } else {
+        draft.clone()
+    }
+}
+
+pub fn starting_split(cx: &Context, draft: &v1::Experiment) -> Markup {
     let (variants, established): (Vec<_>, Vec<_>) = draft
         .arms
         .iter()
-        .map(|arm| (arm.variant.clone(), arm.established))
+        .map(|arm| (cx.variant_name(&arm.variant), arm.established))
         .unzip();
     let is_plain = draft.policy() != Policy::Ramp
         && draft

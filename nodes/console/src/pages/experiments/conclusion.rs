@@ -32,3 +32,32 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
 
     cx.save(request, "Conclusion saved").await
 }
+
+/// Makes the reason of a change that has just ended an experiment its conclusion, unless it has one.
+///
+/// The change itself has succeeded and keeps its reason, so a failure here, such as an approver who may not edit, is no error.
+pub async fn keep_reason(cx: &Context, change: &v1::ChangeRequest) {
+    if change.state() != v1::change_request::State::Applied || change.reason.is_empty() {
+        return;
+    }
+
+    for step in &change.operations {
+        let Some(Operation::StopExperiment(stop)) = &step.request else {
+            continue;
+        };
+        let status = cx
+            .read(v1::GetExperimentStatusRequest {
+                name: stop.name.clone(),
+            })
+            .await;
+
+        if status.is_ok_and(|status| status.conclusion.unwrap_or_default().conclusion.is_empty()) {
+            let request = v1::ConcludeExperimentRequest {
+                name: stop.name.clone(),
+                conclusion: Some(change.reason.clone()),
+                ..Default::default()
+            };
+            let _ = cx.write(request).await;
+        }
+    }
+}

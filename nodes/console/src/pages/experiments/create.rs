@@ -29,6 +29,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         })
         .await?;
 
+    cx.remember_names(&flag);
     let draft = definition(cx, &flag, "");
     let is_open = matches!(cx.action(), "estimate" | "create")
         || cx.form.get("more").is_some()
@@ -40,7 +41,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (basic_fields(cx, &flag).await?)
         }))
         details.advanced open[is_open] { summary { "Advanced" } div.stack {
-            (card("", html! { (cx.field("key", "Key").initial(free_key(cx, &flag).await?)) (cx.field("hypothesis", "Hypothesis").example("A shorter form raises purchases by 5%")) }))
+            (card("", html! { (cx.field("key", "Key").initial(free_key(cx, &flag).await?)) }))
             // The short form has none of these fields, so it must not clear them.
             @if cx.posted && cx.form.get(advanced::MARK).is_none() {
                 (advanced::fields(&cx.embed(&cx.environment, PATH).await?, &flag, &draft).await?)
@@ -75,30 +76,36 @@ pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 }
 
 async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    let variants = run::variants(flag);
+    let variants: Vec<String> = run::variants(flag)
+        .iter()
+        .map(|variant| cx.variant_name(variant))
+        .collect();
+    let split = advanced::starting_split(cx, &advanced::shown(cx, &definition(cx, flag, "")));
     let optimizes = optimizes(cx);
     Ok(html! {
         (hidden("flag", key_of(&flag.name)))
         @match (run::obstacle(flag), variants.split_first()) {
             (Some(obstacle), _) => p.banner.warning { "The flag " (obstacle.problem()) ". " (remedy(&obstacle)) },
             (None, Some((control, others))) => p {
-                "Compares " (ui::chip(&others.join(", "))) " with " (ui::chip(control))
+                "Compares " strong { (others.join(", ")) } " with " strong { (control) }
                 @if flag.rules.is_empty() { " among all users." } @else { " among the users whom no rule matches." }
             },
             (None, None) => {},
         }
         (metric_field(cx, cx.form.raw("metric")).await?)
+        (cx.field("hypothesis", "Hypothesis").example("Optional, such as: A shorter form raises purchases by 5%"))
         div.options role="radiogroup" aria-label="Kind of experiment" {
-            (ui::option_card("kind", "test", !optimizes, "A/B test", "An even split. You read the result and ship."))
-            (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic moves to the leaders, hopeless variants leave, and the winner ships by itself."))
+            (ui::option_card("kind", "test", !optimizes, "A/B test", "The split stays fixed. You read the result and ship."))
+            (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic then moves to the leaders, and the winner ships by itself."))
         }
+        div data-check="first-split" { @if !split.0.is_empty() { "It starts with this split:" (split) } }
         @if cx.requires_approval { (change::reason(cx)) }
     })
 }
 
 const fn remedy(obstacle: &Obstacle) -> &'static str {
     match obstacle {
-        Obstacle::Archived => "Restore it from its history first.",
+        Obstacle::Archived => "Restore it first.",
         Obstacle::Tripped => "Resume it first.",
         Obstacle::Off => "Remove its rules, or turn it on.",
         Obstacle::Rule(_) => {
@@ -130,7 +137,7 @@ async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
     let stored = metrics.iter().map(|metric| {
         (
             key_of(&metric.name).to_owned(),
-            metrics::with_direction(metric),
+            metrics::with_direction(cx, metric),
         )
     });
 
@@ -242,8 +249,8 @@ async fn stored_draft(cx: &Context) -> Result<v1::Experiment> {
 pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     let found = flags::list::matches(cx).await?;
     let rows = found.flags.iter().map(|flag| {
-        let link = html! { a.key href=(cx.url_with(&cx.path, &[("flag", key_of(&flag.name))])) { (key_of(&flag.name)) } };
-        row![ui::titled(link, &flag.description), html! { @for name in flag.variants.keys().take(6) { (ui::chip(name)) " " } }]
+        let link = html! { a.key href=(cx.url_with(&cx.path, &[("flag", key_of(&flag.name))])) { (names::of_flag(flag)) } };
+        row![ui::titled(link, &flag.description), html! { @for name in flag.variants.keys().take(6) { span.tag { (names::of_variant(flag, name)) } " " } }]
     });
     let empty = ui::empty("No flags found", create_button(cx, "flags", "Create flag"));
     Ok(

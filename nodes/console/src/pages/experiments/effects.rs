@@ -5,12 +5,14 @@ use featureops_text::internal::sheet;
 use v1::experiment_result::{Reading, Source};
 
 use super::headline;
+use crate::names::Names;
 use crate::pages::prelude::*;
 
 const INTERVAL: &str = "Change against control, with its 95% interval";
 
 /// The headline, the action and when to expect a verdict, with `context` below the headline. Then the warnings.
-pub fn summary(result: &v1::ExperimentResult, context: Markup) -> Markup {
+pub fn summary(names: &Names, measured: &v1::ExperimentResult, context: Markup) -> Markup {
+    let result = &names.in_result(measured);
     let is_blocked = result.reading() == Reading::Blocked;
     html! {
         section.banner.verdict.(Tone::from(result.reading())) {
@@ -19,14 +21,61 @@ pub fn summary(result: &v1::ExperimentResult, context: Markup) -> Markup {
             (headline::further_harms(result))
             @if !result.action.is_empty() { p.action { strong { (ui::prose(&result.action)) } " " (expectation(result)) } }
             @if !headline::says_all(result) { p { (ui::prose(&result.headline)) } }
-            @let remarks = format::after_verdict(result);
-            @if !remarks.is_empty() { p { (remarks.join(" ")) } }
+            p { (gain(names, measured)) }
             @for warning in result.warnings.iter().filter(|warning| warning.blocks && is_blocked) { p { (ui::prose(&warning.text)) } }
         }
         @for warning in result.warnings.iter().filter(|warning| !(warning.blocks && is_blocked)) {
             p.banner.(if warning.blocks { Tone::Bad } else { Tone::Warning }) { span { (ui::prose(&warning.text)) } }
         }
     }
+}
+
+/// The lift to plan for, and what it is worth per month. Empty without a winner.
+pub fn gain(names: &Names, result: &v1::ExperimentResult) -> Markup {
+    let primary = result.metrics.first().and_then(|row| row.metric.as_ref());
+    let Some((gain, primary)) = result.expected_gain.as_ref().zip(primary) else {
+        return html! {};
+    };
+    let is_rate = primary.form() == v1::result_metric::Form::Proportion;
+    let size = |value: f64| {
+        text::amount(
+            text::roughly(value.abs()),
+            if is_rate { "" } else { &gain.unit },
+        )
+    };
+
+    html! {
+        "Plan for " (text::lift(gain.lift))
+        @if let (Some(change), Some(lower), Some(upper)) = (gain.monthly_change, gain.monthly_lower, gain.monthly_upper) {
+            ": about " (size(change)) " "
+            @match (is_rate, change > 0.0) {
+                (true, true) => "more conversions",
+                (true, false) => { "fewer users in " (names.metric(&primary.metric)) },
+                (false, true) => "more",
+                (false, false) => "less",
+            }
+            " a month (" (size(lower.abs().min(upper.abs()))) " to " (size(lower.abs().max(upper.abs()))) ")"
+            @if let Some(users) = gain.monthly_users { ", at " (text::about(users)) " new users a month" }
+        }
+        "."
+    }
+}
+
+/// The leading variant's lift in the primary metric, with its interval as text and as a bar. Empty without a lift.
+pub fn small_chart(result: &v1::ExperimentResult) -> Markup {
+    let cell = result.metrics.first().and_then(|primary| {
+        primary
+            .cells
+            .iter()
+            .find(|cell| cell.variant == result.variant)
+    });
+    html! { @if let Some(cell) = cell.filter(|cell| cell.lift.is_some()) {
+        @let tone = Tone::from(cell.reading());
+        div.small-chart {
+            (chart::interval(bounds(cell), chart::LiftAxis::new(bounds(cell)).scale, tone))
+            div.figure.(tone) { strong { (text::lift(cell.lift())) } small { (format::interval_text(cell.lift_lower, cell.lift_upper)) } }
+        }
+    } }
 }
 
 fn detectable(effect: &v1::DetectableEffect) -> Markup {
@@ -59,10 +108,10 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
 
     html! {
         section.card.result.untrusted[result.reading() == Reading::Blocked] {
-            (metrics(&result.metrics))
+            (metrics(&cx.names, &result.metrics))
             // These say what the data cover, and why a change is not the ratio of the two values beside it.
             @for note in result.notes.iter().filter(is_about_lifts) { small { (ui::prose(&note.text)) } }
-            details.more {
+            details.more.method {
                 summary { "Show counts, intervals and method" @if !source.is_empty() { small { (source) ", " (cx.time(result.data_time)) } } }
                 ul.bullets {
                     @if headline::says_all(result) { li { (ui::prose(&result.headline)) } }
@@ -73,21 +122,31 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
             }
             (ui::csv_download(key_of(&result.name), &sheet::of_result(result)))
         }
-        @if !result.after_stop.is_empty() { (card(format::AFTER_STOP, metrics(&result.after_stop))) }
+        @if !result.after_stop.is_empty() { (card(format::AFTER_STOP, metrics(&cx.names, &result.after_stop))) }
     }
 }
 
-/// How a difference in the primary metric reads: in percentage points for a rate.
-pub fn difference_format(result: &v1::ExperimentResult) -> fn(f64) -> String {
-    let form = result
+/// How a difference in the primary metric reads: in percentage points for a rate, and otherwise in the metric's unit.
+pub fn difference_format(
+    names: &Names,
+    result: &v1::ExperimentResult,
+) -> impl Fn(f64) -> String + use<> {
+    let primary = result
         .metrics
         .first()
-        .and_then(|metric| metric.metric.as_ref())
-        .map(v1::ResultMetric::form);
-    if form == Some(v1::result_metric::Form::Proportion) {
-        text::points
-    } else {
-        text::number
+        .and_then(|metric| metric.metric.as_ref());
+    let is_rate =
+        primary.is_some_and(|metric| metric.form() == v1::result_metric::Form::Proportion);
+    let unit = primary
+        .map(|metric| names.unit(&metric.metric))
+        .unwrap_or_default();
+
+    move |difference| {
+        if is_rate {
+            text::points(difference)
+        } else {
+            text::amount(difference, &unit)
+        }
     }
 }
 
@@ -114,10 +173,9 @@ fn bounds(cell: &v1::MetricCell) -> [f64; 3] {
 }
 
 /// One row for each metric and treatment: the primary metric first, then those that are harmed.
-pub fn metrics(all: &[v1::MetricResult]) -> Markup {
+pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
     let axis = chart::LiftAxis::new(all.iter().flat_map(|metric| &metric.cells).flat_map(bounds));
     let on_demand = |shown: &str, detail: &str| html! { span title=(detail) { (shown) } small.detail { (detail) } };
-    let value = |row: &Row| on_demand(&row.value, &row.counts);
     let mut ordered: Vec<_> = all.iter().enumerate().collect();
     ordered.sort_by_key(|(at, metric)| {
         (
@@ -141,40 +199,53 @@ pub fn metrics(all: &[v1::MetricResult]) -> Markup {
     let mut rows = Vec::new();
     for (_, metric) in ordered {
         let mut cells = format::rows(metric).enumerate();
-        let Some((_, (_, control))) = cells.next() else {
+        let Some((_, (control_cell, control))) = cells.next() else {
             continue;
+        };
+
+        let name = names.metric(format::metric_key(metric));
+        let is_rate = metric
+            .metric
+            .iter()
+            .any(|metric| metric.form() == v1::result_metric::Form::Proportion);
+        let unit = names.unit(format::metric_key(metric));
+        let value = |cell: &v1::MetricCell, row: &Row| match cell.mean {
+            Some(mean) if !is_rate => on_demand(&text::amount(mean, &unit), &row.counts),
+            _ => on_demand(&row.value, &row.counts),
         };
         rows.extend(cells.map(|(index, (cell, row))| {
             let tone = Tone::from(row.reading);
-            let key = format::metric_key(metric);
             let mut cells = row![
-                html! { @if index == 1 { strong { (key) } small { (marks(metric)) } } @else { span.muted { (key) } } },
-                value(&control),
-                value(&row),
+                html! { @if index == 1 { strong { (name) } small { (marks(metric)) } } @else { span.muted { (name) } } },
+                value(control_cell, &control),
+                value(cell, &row),
                 html! { div.figure.(tone) { strong { (on_demand(&row.lift, &row.interval)) } } },
                 chart::interval(bounds(cell), axis.scale, tone),
                 html! { (ui::reading(row.reading)) small.detail { "p-value " (row.p_value) } @for remark in &row.remarks { small.detail { (remark) } } },
             ];
 
-            cells.splice(1..1, (variants.len() > 2).then(|| chart::swatch(index, &cell.variant)));
+            cells.splice(1..1, (variants.len() > 2).then(|| chart::swatch(index, &names.variant(&cell.variant))));
             cells
         }));
     }
 
     let (control, treatment) = match variants.as_slice() {
-        [control, only] => (format!("#{control} (control)"), format!("#{only}")),
+        [control, only] => (
+            format!("#{} (control)", names.variant(control)),
+            format!("#{}", names.variant(only)),
+        ),
         _ => ("#Control".to_owned(), "#Value".to_owned()),
     };
 
     let mut headings = vec![
-        "Metric", &control, &treatment, "#Change", INTERVAL, "Reading",
+        "Metric", &control, &treatment, "#Change", INTERVAL, "Result",
     ];
     headings.splice(1..1, (variants.len() > 2).then_some("Variant"));
     html! {
         @if rows.is_empty() { (ui::empty("No results yet", "They appear once users have seen the flag.")) }
         @else { (ui::grid(&headings, &rows, Some((INTERVAL, &axis.labels())))) }
         @for metric in all.iter().filter(|metric| !metric.unavailable.is_empty()) {
-            p { strong { (format::metric_key(metric)) } ": " (ui::prose(&metric.unavailable)) }
+            p { strong { (names.metric(format::metric_key(metric))) } ": " (ui::prose(&metric.unavailable)) }
         }
     }
 }
@@ -208,11 +279,14 @@ mod tests {
             ..Default::default()
         });
 
-        let page = metrics(&[v1::MetricResult {
-            metric,
-            cells: vec![cell("off", 160.0), treatment],
-            ..Default::default()
-        }])
+        let page = metrics(
+            &Names::default(),
+            &[v1::MetricResult {
+                metric,
+                cells: vec![cell("off", 160.0), treatment],
+                ..Default::default()
+            }],
+        )
         .into_string();
 
         for shown in [
@@ -235,7 +309,7 @@ mod tests {
             action: action.into(),
             ..Default::default()
         };
-        let page = summary(&result, html! {}).into_string();
+        let page = summary(&Names::default(), &result, html! {}).into_string();
         assert!(
             page.contains("<h2>Mixed result") && page.contains(action),
             "{page}"

@@ -75,9 +75,9 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
     let form = cx.query(html! {
         (ui::suggestions("attributes", &attributes))
         div.fields {
-            (cx.field("metric", "Metric").select([key].into_iter().chain(keys.filter(|other| *other != key)).filter(|key| !key.is_empty()).map(|key| (key, key))))
+            (cx.field("metric", "Metric").select([key].into_iter().chain(keys.filter(|other| *other != key)).filter(|key| !key.is_empty()).map(|key| (key, cx.metric_name(key)))))
             (cx.field("by", "Break down by").initial(by).list("attributes").example("country"))
-            div.actions.beside-fields { button.primary { "Show" } }
+            div.actions.beside-fields { button { "Show" } }
         }
         details open[["attribute", "exclude", "cap", "from", "through", "skip"].iter().any(|name| !cx.form.raw(name).is_empty())] {
             summary { "Filter users" }
@@ -146,20 +146,27 @@ fn lift(row: &v1::QueryRow) -> [f64; 3] {
 }
 
 fn rows(
+    cx: &Context,
     metric: &v1::Metric,
     rows: &[v1::QueryRow],
     heading: &str,
     label: fn(&v1::QueryRow) -> &str,
 ) -> Markup {
     let is_rate = metric.kind() == v1::metric::Kind::Proportion;
-    let format = if is_rate { text::percent } else { text::number };
+    let format = |value: f64| {
+        if is_rate {
+            text::percent(value)
+        } else {
+            cx.amount(key_of(&metric.name), value)
+        }
+    };
     let axis = chart::LiftAxis::new(rows.iter().flat_map(lift));
     let cells = rows.iter().take(ROWS_MAX).map(|row| {
         let conversions = html! { @if is_rate { (text::number(row.total)) " converted" } };
         let change = html! { @if row.lift.is_some() { (text::estimate(lift(row), text::lift)) } };
         row![
             html! { strong { (label(row)) } },
-            ui::chip(&row.variant),
+            cx.variant_name(&row.variant),
             text::count(row.users.into()),
             ui::titled(format(row.mean.unwrap_or(f64::NAN)), conversions),
             change,
@@ -171,7 +178,7 @@ fn rows(
         heading,
         "Variant",
         "#Users",
-        &format!("#{}", key_of(&metric.name)),
+        &format!("#{}", cx.metric_name(key_of(&metric.name))),
         "#Lift",
         "95% interval",
     ];
@@ -183,17 +190,30 @@ fn rows(
     }
 }
 
+/// The API's sentences for these two notes name options of the command line.
+fn note_text(note: &v1::QueryNote) -> Markup {
+    match note.id.as_str() {
+        "early" => {
+            html! { "Some users joined too recently for the metric's whole window. A variant that only makes people act sooner therefore looks better." }
+        }
+        "no_interval" => {
+            html! { "Some groups have too few users for an interval of the lift. The CSV file has the interval of the difference." }
+        }
+        _ => ui::prose(&note.text),
+    }
+}
+
 fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
     html! {
         @if !result.complete { (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text)))) }
-        @if let Some(whole) = &result.result { (effects::summary(whole, html! {})) (effects::details(cx, whole)) }
+        @if let Some(whole) = &result.result { (effects::summary(&cx.names, whole, html! {})) (effects::details(cx, whole)) }
         @else { (card("", html! {
-            (rows(metric, &result.rows, "Group", |row| &row.segment))
+            (rows(cx, metric, &result.rows, "Group", |row| &row.segment))
             @if result.exploratory { small { "This question was chosen after the start. Confirm a finding with a new experiment before acting on it." } }
-            div.muted { (ui::bullets(result.notes.iter().map(|note| &note.text))) }
+            ul.bullets.muted { @for note in &result.notes { li { (note_text(note)) } } }
             (ui::csv_download(&format!("{}-breakdown", cx.key()), &sheet::of_query(result, false)))
         })) }
-        @if !result.steps.is_empty() { (card("Funnel steps", rows(metric, &result.steps, "Step", |row| &row.step))) }
-        @if result.result.is_some() || cx.form.get("by") == Some("") { (over_time::daily_lift(result)) }
+        @if !result.steps.is_empty() { (card("Funnel steps", rows(cx, metric, &result.steps, "Step", |row| &row.step))) }
+        @if result.result.is_some() || cx.form.get("by") == Some("") { (over_time::daily_lift(cx, result)) }
     }
 }

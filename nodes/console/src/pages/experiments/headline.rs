@@ -77,8 +77,13 @@ fn is_primary_worse(result: &v1::ExperimentResult) -> bool {
     row.is_some_and(|row| row.reading == Reading::Worse)
 }
 
+/// A variant that is shown by its text has its quotation marks already.
+fn quoted(variant: &str) -> Markup {
+    html! { @if variant.starts_with('“') { (variant) } @else { q { (variant) } } }
+}
+
 pub fn title(result: &v1::ExperimentResult) -> Markup {
-    let variant = html! { q { (result.variant) } };
+    let variant = quoted(&result.variant);
     let changes = changes(result);
     html! {
         @match result.reading() {
@@ -112,7 +117,7 @@ pub fn further_harms(result: &v1::ExperimentResult) -> Markup {
     html! { @for variant_result in result.variants.iter().filter(|_| result.reading() != Reading::Blocked) {
         @let harms = harms(result, variant_result);
         @let rest = harms.get(if variant_result.variant == result.variant { NAMED_HARMS_MAX } else { 0 }..).unwrap_or_default();
-        @if !rest.is_empty() { p { "Also worse under " q { (variant_result.variant) } ": " (listed(rest)) "." } }
+        @if !rest.is_empty() { p { "Also worse under " (quoted(&variant_result.variant)) ": " (listed(rest)) "." } }
     } }
 }
 

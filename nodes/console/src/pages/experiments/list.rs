@@ -51,7 +51,8 @@ pub async fn matching(
     Ok((experiments, page_token))
 }
 
-async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::ExperimentResult> {
+/// The final result of an ended experiment, or else the current one.
+pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::ExperimentResult> {
     match super::final_analysis(cx, experiment).await? {
         Some(analysis) => Ok(fallback::of_analysis(&analysis).into_owned()),
         None if experiment.state() == State::Draft => Ok(v1::ExperimentResult::default()),
@@ -72,13 +73,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let mut rows = Vec::new();
     for experiment in &experiments {
-        let result = result(cx, experiment).await?;
+        cx.read_flag_names(vec![&experiment.flag]).await?;
+        let result = cx.names.in_result(&result(cx, experiment).await?);
         rows.push(row![
             ui::titled(
                 cx.link("experiments", &experiment.name),
                 &experiment.hypothesis
             ),
-            ui::titled(super::status(experiment), &experiment.shipped_variant),
+            ui::titled(
+                super::status(experiment),
+                cx.variant_name(&experiment.shipped_variant)
+            ),
             ui::titled(ui::reading(result.reading()), headline::changes(&result)),
             html! { @if experiment.start_time.is_some() { (text::count(result.enrolled_users)) } },
             cx.time(experiment.start_time)

@@ -2,7 +2,7 @@
 
 mod adjust;
 mod advanced;
-mod conclusion;
+pub mod conclusion;
 pub mod create;
 pub mod effects;
 pub mod explore;
@@ -33,6 +33,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .await?;
 
     let experiment = current.experiment.take().unwrap_or_default();
+    cx.read_flag_names(vec![&experiment.flag]).await?;
     let has_started = experiment.start_time.is_some();
     let check = shipping::check(cx, cx.key()).await?;
     let is_breakdown = has_started && matches!(cx.segment(2), "explore" | "segments" | "uplift");
@@ -49,12 +50,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
             )
             .await?;
 
-            let difference = effects::difference_format(&fallback::of_analysis(&analysis));
+            let difference =
+                effects::difference_format(&cx.names, &fallback::of_analysis(&analysis));
             is_live = uplift::is_training(&model);
             html! {
                 (breakdown)
-                (segments::show(&analysis, difference))
-                (uplift::show(cx, &experiment, &model, difference))
+                (segments::show(cx, &analysis, &difference))
+                (uplift::show(cx, &experiment, &model, &difference))
             }
         }
         _ => {
@@ -80,7 +82,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
     let summary = html! {
         @if !experiment.hypothesis.is_empty() { (experiment.hypothesis) " · " }
-        @if experiment.external.is_some() { "Assigned by another system" } @else { "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (experiment.flag) } }
+        @if experiment.external.is_some() { "Assigned by another system" } @else { "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (cx.flag_name(&experiment.flag)) } }
         @if has_started { " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time)) }
     };
 
@@ -164,6 +166,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
         }
         "ship" => {
+            if cx.form.raw("winner").is_empty() {
+                return Err(invalid("winner", "Choose the variant to ship."));
+            }
+
             let shipped = v1::Experiment {
                 shipped_variant: cx.form.raw("winner").to_owned(),
                 ..cx.read(v1::GetExperimentRequest { name: name.clone() })
@@ -202,6 +208,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         "close" | "add-metric" => adjust::act(cx).await,
         "conclude" => conclusion::save(cx).await,
         "train" => uplift::train(cx).await,
+        "target" => uplift::target(cx).await,
         _ => unknown_action(),
     }
 }
@@ -223,12 +230,6 @@ fn actions(
     metrics: &[v1::Metric],
 ) -> Markup {
     let result = fallback::of_status(current);
-    let winner = result
-        .variants
-        .iter()
-        .find(|variant_result| variant_result.verdict == "ship")
-        .map(|variant_result| variant_result.variant.as_str());
-
     let kept = format!(
         "Keep the flag's level, {}",
         text::autonomy(current.autonomy.unwrap_or_default().growth)
@@ -244,11 +245,6 @@ fn actions(
     } else {
         v1::AutonomyLevel::Unspecified
     };
-
-    let arms = experiment
-        .arms
-        .iter()
-        .map(|arm| (&arm.variant, &arm.variant));
 
     if experiment.external.is_some() {
         let text = "The result stops changing once late loads are in, and is kept for later designs. No traffic changes.";
@@ -266,9 +262,9 @@ fn actions(
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
-                @for metric in metrics.iter().filter(|metric| key_of(&metric.name) == experiment.primary_metric) { p { "The goal is " (super::metrics::with_direction(metric)) "." } }
+                @for metric in metrics.iter().filter(|metric| key_of(&metric.name) == experiment.primary_metric) { p { "The goal is " (super::metrics::with_direction(cx, metric)) "." } }
                 @for point in check.points.iter().filter(|point| point.id == "flag" && point.open) { (shipping::notice(point)) }
-                (cx.field("autonomy", "Autonomy").initial(level as i32).hint("A2 asks for approval before each move, A4 moves traffic by itself, and A5 also ships the winner.").select(levels))
+                (cx.field("autonomy", "Autonomy").initial(level as i32).hint(text::AUTONOMY_HINT).select(levels))
                 (change::reason(cx))
             })),
             State::Running => {
@@ -282,19 +278,7 @@ fn actions(
         @if matches!(experiment.state(), State::Running | State::Paused) { (adjust::dialogs(cx, experiment, &result, metrics)) }
         @if experiment.state() != State::Draft {
             (cx.confirm("stop", "Stop", "danger", html! { p { "The experiment ends for good, without changing the flag's default variant." } }))
-            (cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
-                @if winner.is_none() { p { "No variant has won yet." } }
-                (shipping::caution(&result, &result.variant))
-                @for variant_result in result.variants.iter().filter(|variant_result| variant_result.variant != result.variant) {
-                    // The script matches single words. Without it, all cautions show.
-                    div data-when=[(!variant_result.variant.contains(' ')).then_some("winner")] data-is=(variant_result.variant) { (shipping::caution(&result, &variant_result.variant)) }
-                }
-                p { "The experiment ends, and this variant becomes the flag's default. The flag's rules and overrides stay." }
-                (shipping::model_note(experiment))
-                @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }
-                (cx.field("winner", "Variant").initial(winner.unwrap_or_default()).select(arms))
-                (change::reason(cx))
-            }))
+            (shipping::dialog(cx, experiment, &result, check))
         }
     }
 }

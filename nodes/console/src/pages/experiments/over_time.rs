@@ -19,7 +19,15 @@ pub async fn lift(cx: &Context, key: &str) -> Result<Markup> {
         .and_then(|history| history.settings)
         .is_some_and(|settings| settings.enabled);
     match cx.read(request).await {
-        Ok(answer) => Ok(daily_lift(&answer)),
+        Ok(answer) => {
+            let experiment = cx
+                .read_or_empty(v1::GetExperimentRequest {
+                    name: cx.name("experiments", key),
+                })
+                .await?;
+            cx.read_flag_names(vec![&experiment.flag]).await?;
+            Ok(daily_lift(cx, &answer))
+        }
         Err(_) if !is_kept => Ok(html! { p.muted {
             "The lift over time needs the event history. " a href=(cx.url("settings/history")) { "Turn it on" } " for later experiments."
         } }),
@@ -28,7 +36,7 @@ pub async fn lift(cx: &Context, key: &str) -> Result<Markup> {
 }
 
 /// With the interval of the leading variant.
-pub fn daily_lift(answer: &v1::QueryResult) -> Markup {
+pub fn daily_lift(cx: &Context, answer: &v1::QueryResult) -> Markup {
     let metric = answer.rows.first().map_or("", |row| row.metric.as_str());
     let mut lines: BTreeMap<&str, Vec<(i64, &v1::QueryRow)>> = BTreeMap::new();
     for row in answer
@@ -71,7 +79,10 @@ pub fn daily_lift(answer: &v1::QueryResult) -> Markup {
     }
     let mut daily = chart::Chart::of(chart::Unit::Lift);
     for (variant, days) in &lines {
-        daily.line(variant, days.iter().map(|(time, row)| (*time, row.lift())));
+        daily.line(
+            &cx.variant_name(variant),
+            days.iter().map(|(time, row)| (*time, row.lift())),
+        );
         if *variant == leader || lines.len() == 1 {
             daily.band(
                 days.iter()
@@ -81,7 +92,10 @@ pub fn daily_lift(answer: &v1::QueryResult) -> Markup {
     }
 
     daily.card(
-        &format!("Lift in {metric} over time, by the day that users joined"),
+        &format!(
+            "Lift in {} over time, by the day that users joined",
+            cx.metric_name(metric)
+        ),
         "",
     )
 }
@@ -131,7 +145,10 @@ pub async fn traffic(
             share(weight(experiment, arm, is_partly_shipped).unwrap_or(arm.weight_basis_points)),
         );
 
-        traffic.line(&arm.variant, weights.chain(first).chain([latest]));
+        traffic.line(
+            &cx.variant_name(&arm.variant),
+            weights.chain(first).chain([latest]),
+        );
         let chances = history.points.iter().filter_map(|point| {
             Some((
                 point.time?.seconds,
@@ -140,7 +157,7 @@ pub async fn traffic(
         });
 
         best.line(
-            &arm.variant,
+            &cx.variant_name(&arm.variant),
             chances.chain(arm.probability_best.map(|chance| (last, chance))),
         );
     }
@@ -169,7 +186,7 @@ pub async fn enrollment(cx: &Context, experiment: &v1::Experiment) -> Result<Mar
     let mut users = chart::Chart::default();
     for (index, variant) in series.variants.iter().enumerate() {
         users.line(
-            variant,
+            &cx.variant_name(variant),
             series.periods.iter().filter_map(|period| {
                 Some((
                     period.start?.seconds,

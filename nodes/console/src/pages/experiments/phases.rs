@@ -14,7 +14,7 @@ pub fn show(cx: &Context, phases: &[v1::PhaseResult]) -> Markup {
             phase.number,
             ui::titled(cx.time(phase.end_time), format!("By {}", phase_end_text(phase))),
             text::count(phase.arms.iter().map(|arm| arm.units).sum()),
-            html! { @for arm in result.variants.iter().filter(|arm| has_users(&arm.variant)) { (line(&result, arm)) } }
+            html! { @for arm in result.variants.iter().filter(|arm| has_users(&arm.variant)) { (line(cx, &result, arm)) } }
         ]
     });
     html! { @if !phases.is_empty() { (card("Earlier phases", html! {
@@ -23,9 +23,9 @@ pub fn show(cx: &Context, phases: &[v1::PhaseResult]) -> Markup {
     })) } }
 }
 
-fn line(result: &v1::ExperimentResult, arm: &v1::VariantResult) -> Markup {
+fn line(cx: &Context, result: &v1::ExperimentResult, arm: &v1::VariantResult) -> Markup {
     html! { p {
-        (ui::chip(&arm.variant)) " "
+        (cx.variant_name(&arm.variant)) " "
         @if let Some(row) = result.metrics.first().and_then(|metric| row_of(metric, &arm.variant)) {
             strong { (row.lift) } " (" (row.interval) ") "
         }

@@ -4,7 +4,12 @@ use featureops_text::internal::effects::personalization_texts;
 
 use crate::pages::prelude::*;
 
-pub fn show(experiment: &v1::Experiment, status: &v1::PolicyStatus, is_early: bool) -> Markup {
+pub fn show(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    status: &v1::PolicyStatus,
+    is_early: bool,
+) -> Markup {
     if status.notes.is_empty()
         && status.rules.is_empty()
         && status.lifts.is_empty()
@@ -52,14 +57,17 @@ pub fn show(experiment: &v1::Experiment, status: &v1::PolicyStatus, is_early: bo
     });
 
     card(
-        &format!("Policy: {}", status.policy),
+        "What it has learned",
         html! {
-            @for sentence in personalization_texts(status, &experiment.primary_metric) { p { (sentence) } }
-            (ui::bullets(&status.notes))
+            @for sentence in personalization_texts(status, &cx.metric_name(&experiment.primary_metric)) { p { (sentence) } }
             @if !status.rules.is_empty() { h3 { "Who gets what" } (ui::command(&status.rules.join("\n"))) }
             (table(&["Personalization against", "#Its mean", "#Difference", "95% interval", "Result"], lifts, ""))
-            (table(&["Off-policy estimate for", "#Doubly robust", "#SNIPS", "#Effective users"], estimates, ""))
-            (table(&["Trial", "Parameters", "#Users", &experiment.primary_metric, "Status"], trials, ""))
+            (table(&["Trial", "Parameters", "#Users", &cx.metric_name(&experiment.primary_metric), "Status"], trials, ""))
+            (ui::method("How this was estimated", html! {
+                p { "The policy is " (status.policy) "." }
+                (ui::bullets(&status.notes))
+                (table(&["Off-policy estimate for", "#Doubly robust", "#SNIPS", "#Effective users"], estimates, ""))
+            }))
         },
     )
 }

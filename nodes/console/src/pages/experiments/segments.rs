@@ -5,14 +5,18 @@ use featureops_text::internal::sheet;
 
 use crate::pages::prelude::*;
 
-pub fn show(analysis: &v1::ExperimentAnalysis, difference: fn(f64) -> String) -> Markup {
+pub fn show(
+    cx: &Context,
+    analysis: &v1::ExperimentAnalysis,
+    difference: &impl Fn(f64) -> String,
+) -> Markup {
     let search = analysis.segments.clone().unwrap_or_default();
     let rows = search.findings.iter().map(|finding| {
         let segment = html! { @for condition in &finding.conditions {
             (ui::chip(&format!("{} = {}", condition.attribute, if condition.value.is_empty() { "(not set)" } else { &condition.value }))) " "
         } };
         let p_value = featureops_text::internal::result::p_text(finding.adjusted_p_value);
-        row![segment, finding.variant, text::percent(finding.share), difference(finding.effect), difference(finding.others_effect), p_value]
+        row![segment, cx.variant_name(&finding.variant), text::percent(finding.share), difference(finding.effect), difference(finding.others_effect), p_value]
     });
 
     let empty = if search.unavailable.is_empty() {
@@ -27,9 +31,9 @@ pub fn show(analysis: &v1::ExperimentAnalysis, difference: fn(f64) -> String) ->
             @if let Some(first) = search.findings.first() { p { (segment_text(&search, first, &conditions_text(first))) } }
             @if search.units > 0 { p.muted {
                 (text::plural(search.candidates, "segment")) " tested on " (text::plural(search.units, "sampled user")) ". Effects are absolute changes in "
-                (search.metric) ". Confirm a finding with a new experiment before acting on it."
+                (cx.metric_name(&search.metric)) ". Confirm a finding with a new experiment before acting on it."
             } }
-            (table(&["Segment", "Variant", "#Users", "#Effect", "#Effect on others", "#Adjusted p"], rows, empty))
+            (table(&["Segment", "Variant", "#Users", "#Effect", "#Effect on others", "#p-value"], rows, empty))
             @if !search.findings.is_empty() { (ui::csv_download("segments", &sheet::of_segments(&search))) }
         },
     )

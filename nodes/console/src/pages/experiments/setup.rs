@@ -51,17 +51,17 @@ pub async fn show(
 
     Ok(html! {
         (card("Design", html! { dl.facts {
-            (fact("Variants, control first", html! { @for (index, arm) in experiment.arms.iter().enumerate() { p { (chart::swatch(index, &arm.variant)) } } }))
-            @if experiment.start_time.is_none() { (fact("Starting split", super::advanced::starting_split(experiment))) }
+            (fact("Variants, control first", html! { @for (index, arm) in experiment.arms.iter().enumerate() { p { (chart::swatch(index, &cx.variant_name(&arm.variant))) } } }))
+            @if experiment.start_time.is_none() { (fact("Starting split", super::advanced::starting_split(cx, experiment))) }
             (fact("Audience", cx.link("segments", &experiment.audience)))
             (fact("Randomized by", &experiment.unit_attribute))
             (fact("Holdouts", experiment.holdouts.join(", ")))
-            (fact("Primary metric", primary.as_ref().map_or_else(|| experiment.primary_metric.clone(), metrics::with_direction)))
+            (fact("Primary metric", primary.as_ref().map_or_else(|| experiment.primary_metric.clone(), |metric| metrics::with_direction(cx, metric))))
             @if experiment.duration_seconds > 0 { (fact("Enrolls for", span_text(experiment.duration_seconds))) }
             (fact("Enrollment closed", cx.time(experiment.enrollment_close_time)))
-            (fact("Guardrails", html! { @for guardrail in &experiment.guardrails { p { (guardrail.metric) } } }))
-            (fact("Secondary metrics", experiment.secondary_metrics.join(", ")))
-            (fact("Policy", super::advanced::policy_label(experiment)))
+            (fact("Guardrails", html! { @for guardrail in &experiment.guardrails { p { (cx.metric_name(&guardrail.metric)) } } }))
+            (fact("Secondary metrics", html! { @for metric in &experiment.secondary_metrics { p { (cx.metric_name(metric)) } } }))
+            (fact("Method", super::advanced::policy_label(experiment)))
             (fact("Autonomy", text::autonomy(current.autonomy.unwrap_or_default().growth)))
             (fact("Cap on new variants", experiment.new_arm_cap_basis_points.filter(|cap| *cap < 10_000).map(text::share).unwrap_or_default()))
             @if let Some(users) = planned_users(experiment) { (fact("Planned users", text::count(users))) }
@@ -73,6 +73,6 @@ pub async fn show(
         } }))
         (checklist)
         @if experiment.start_time.is_some() { (super::over_time::enrollment(cx, experiment).await?) }
-        @if !current.verdicts.is_empty() { (card("Events received", table(&["Outcome", "#Events"], events, ""))) }
+        @if !current.verdicts.is_empty() { (card("Events received", table(&["What became of them", "#Events"], events, ""))) }
     })
 }

@@ -57,8 +57,9 @@ pub async fn proposed_result(
 }
 
 /// What speaks against shipping the variant. Empty if nothing does.
-pub fn caution(result: &v1::ExperimentResult, variant: &str) -> Markup {
-    html! { @if let Some(caution) = format::caution(result, variant) {
+pub fn caution(cx: &Context, result: &v1::ExperimentResult, variant: &str) -> Markup {
+    let variant = &cx.variant_name(variant);
+    html! { @if let Some(caution) = format::caution(&cx.names.in_result(result), variant) {
         section.banner.warning {
             h3 { (format::reading_title(caution.reading)) ": " (ui::chip(variant)) }
             @for line in &caution.lines { p { (ui::prose(line)) } }
@@ -80,7 +81,7 @@ pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup
             ..
         })) = &step.request
         {
-            all.push(caution(&result(cx, name).await?, variant));
+            all.push(caution(cx, &result(cx, name).await?, variant));
         }
     }
     Ok(html! { @for one in all { (one) } })
@@ -92,7 +93,7 @@ pub fn notice(point: &Point) -> Markup {
     } else {
         Tone::Neutral
     };
-    html! { p.banner.(tone) { (sentence(point)) } }
+    html! { p.banner.(tone) { span { (sentence(point)) } } }
 }
 
 pub fn sentence(point: &Point) -> Markup {
@@ -102,6 +103,70 @@ pub fn sentence(point: &Point) -> Markup {
 /// The checklist's points about starting.
 pub fn start_points(check: &v1::ExperimentCheck) -> impl Iterator<Item = &Point> {
     check.points.iter().filter(|point| !is_ship_point(point))
+}
+
+/// The Ship button. Its dialog starts without a choice, and describes the variant that is chosen.
+pub fn dialog(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    result: &v1::ExperimentResult,
+    check: &v1::ExperimentCheck,
+) -> Markup {
+    let winner = result
+        .variants
+        .iter()
+        .find(|variant_result| variant_result.verdict == "ship")
+        .map(|winner| &winner.variant);
+    let choices = experiment.arms.iter().enumerate().map(|(index, arm)| {
+        let role = match index {
+            0 => " (control)",
+            _ if Some(&arm.variant) == winner => " (the winner)",
+            _ => "",
+        };
+        (
+            arm.variant.as_str(),
+            format!("{}{role}", cx.variant_name(&arm.variant)),
+        )
+    });
+
+    cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
+        p { @if winner.is_none() { "No variant has won yet. " } "Shipping ends the experiment for good." }
+        (cx.field("winner", "Variant").required().select([("", "Choose…".to_owned())].into_iter().chain(choices)))
+        // Without the script, all descriptions show. Each names its variant.
+        @for arm in &experiment.arms { div.stack data-when="winner" data-equals=(arm.variant) { (description(cx, experiment, result, check, &arm.variant)) } }
+        (super::change::reason(cx))
+    })
+}
+
+/// Who gets the variant once it is shipped, and what the experiment found about it.
+fn description(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    result: &v1::ExperimentResult,
+    check: &v1::ExperimentCheck,
+    variant: &str,
+) -> Markup {
+    let is_control = experiment
+        .arms
+        .first()
+        .is_some_and(|control| control.variant == variant);
+    let measured = result
+        .metrics
+        .first()
+        .filter(|_| !is_control)
+        .and_then(|primary| format::row_of(primary, variant));
+    let caution = caution(cx, result, variant);
+
+    html! {
+        @if variant == PERSONALIZED_ARM && experiment.bandit.iter().any(v1::BanditSettings::is_contextual) { (model_note(experiment)) }
+        @else { p { strong { (cx.variant_name(variant)) } " becomes the flag's default. The flag's rules and overrides stay." } }
+        @if is_control { p { "This is the control, so the variants under test reach nobody any more." } }
+        @if let Some(row) = measured.filter(|_| caution.0.is_empty()) {
+            p { (ui::reading(row.reading)) " " (cx.metric_name(&experiment.primary_metric)) " changed by " (row.lift) " (" (row.interval) ")." }
+        }
+        (caution)
+        @if let Some(point) = ship_point(check, variant) { (notice(point)) }
+    }
 }
 
 pub fn is_model_shipped(experiment: &v1::Experiment) -> bool {
@@ -116,6 +181,6 @@ pub fn is_model_shipped(experiment: &v1::Experiment) -> bool {
 pub fn model_note(experiment: &v1::Experiment) -> Markup {
     html! { @if let Some(bandit) = experiment.bandit.as_ref().filter(|bandit| bandit.is_contextual()) { p {
         "Shipping " (ui::chip(PERSONALIZED_ARM)) " adds the learned rules after the flag's own, and leaves its default as it is. The flag's history can revert that."
-        @if bandit.algorithm() == Algorithm::Linucb { " The rules are the decision tree that approximates LinUCB, so their lift can differ from the measured one." }
+        @if bandit.algorithm() == Algorithm::Linucb { " The rules only approximate the model, so their lift can differ from the measured one." }
     } } }
 }

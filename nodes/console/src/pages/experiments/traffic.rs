@@ -10,7 +10,7 @@ pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Markup {
     html! {
         (cx.confirm("weights", "Set split", "", html! {
             div.fields { @for (index, (variant, weight)) in allocation.variants.iter().zip(&allocation.weights_basis_points).enumerate() {
-                (cx.field(&format!("weight{index}"), &format!("{variant} (%)")).kind("number").initial(text::percent_field(*weight)).required())
+                (cx.field(&format!("weight{index}"), &format!("{} (%)", cx.variant_name(variant))).kind("number").initial(text::percent_field(*weight)).required())
             } }
             (ui::field_error(cx.error_of("weight")))
             @if cx.has_changes() { (cx.checkbox("new_users_only", "on", "Only for new users", true)) }

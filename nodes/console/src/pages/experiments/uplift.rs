@@ -1,11 +1,10 @@
 //! The uplift model of an experiment: which users a variant helps.
 
-use featureops_text::rule::describe_rule;
-
+use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
 
 /// Formats a difference in the primary metric.
-type Format = fn(f64) -> String;
+type Format<'a> = &'a (dyn Fn(f64) -> String + Sync);
 
 pub async fn read(cx: &Context) -> Result<v1::Uplift> {
     cx.read_or_empty(v1::GetUpliftRequest {
@@ -26,28 +25,28 @@ pub fn show(
     cx: &Context,
     experiment: &v1::Experiment,
     uplift: &v1::Uplift,
-    format: Format,
+    format: Format<'_>,
 ) -> Markup {
     let treatments = experiment
         .arms
         .iter()
         .skip(1)
-        .map(|arm| (&arm.variant, &arm.variant));
+        .map(|arm| (&arm.variant, cx.variant_name(&arm.variant)));
 
     html! {
-        @if let Some(found) = &uplift.report { (report(found, format)) }
+        @if let Some(found) = &uplift.report { (report(cx, experiment, found, format)) }
         (card("Find out whom a variant helps", html! {
             @if let Some(run) = uplift.run.as_ref().filter(|run| run.state() != v1::training_run::State::Promoted) {
                 p { (ui::state(run.state().as_str_name())) " " (run.message) }
             }
             (cx.post(html! { fieldset.stack disabled[!cx.may(Role::Edit)] {
-                p.muted { "An uplift model looks at all recorded attributes together. It does not change traffic." }
+                p.muted { "A model looks at all recorded attributes together, such as country and platform. Training it does not change traffic." }
                 div.fields {
-                    (cx.field("treatment", "Treatment").select(treatments))
+                    (cx.field("treatment", "Variant").select(treatments))
                     (cx.field("groups", "Check fairness across").hint("Attributes, separated by commas."))
-                    (cx.field("cost", "Cost per treated user").kind("number").hint("In the unit of the primary metric."))
+                    (cx.field("cost", "Cost per user who gets it").kind("number").hint("In the unit of the primary metric."))
                 }
-                div.actions { (submit("train", "Train model", "primary")) }
+                div.actions { (submit("train", "Train model", "")) }
             } }))
         }))
     }
@@ -69,7 +68,93 @@ pub async fn train(cx: &Context) -> Result<Outcome> {
     cx.save(request, "Training started").await
 }
 
-fn report(report: &v1::UpliftReport, format: Format) -> Markup {
+fn rules(suggested: &[v1::Rule]) -> Markup {
+    html! { ol.bullets { @for rule in suggested { li { (text::sentence(&words::rule(rule))) } } } }
+}
+
+fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rule]) -> Markup {
+    let reviewed = v1::Flag {
+        rules: suggested.to_vec(),
+        ..Default::default()
+    };
+
+    html! { @if cx.may(Role::Edit) && experiment.external.is_none() { (cx.confirm("target", "Serve these rules", "primary", html! {
+        (ui::hidden_message("rules", &reviewed))
+        p {
+            @if experiment.end_time.is_none() { "The experiment ends for good. " }
+            "These rules are added after the flag's own. The flag's history can revert that."
+        }
+        (rules(suggested))
+        @if !experiment.audience.is_empty() { p { "They apply only to the experiment's audience, the segment " (experiment.audience) "." } }
+        (change::reason(cx))
+    })) } }
+}
+
+/// Adds the rules that the dialog showed to the flag, and ends the experiment.
+pub async fn target(cx: &Context) -> Result<Outcome> {
+    let suggested = cx.form.message::<v1::Flag>("rules")?.rules;
+    let experiment = cx
+        .read(v1::GetExperimentRequest {
+            name: cx.resource(),
+        })
+        .await?;
+    let flag = cx
+        .read(v1::GetFlagRequest {
+            name: cx.name("flags", &experiment.flag),
+        })
+        .await?;
+    if experiment.end_time.is_some() && flag.allocation.is_some() {
+        return Err(Status::failed_precondition(
+            "Another experiment is running on this flag. End it first.",
+        ));
+    }
+
+    // The model has learned nothing about users outside the audience.
+    let in_audience = (!experiment.audience.is_empty()).then(|| v1::Condition {
+        operator: v1::condition::Operator::InSegment.into(),
+        values: vec![experiment.audience.as_str().into()],
+        ..Default::default()
+    });
+
+    let mut rules = flag.rules;
+    rules.retain(|rule| suggested.iter().all(|added| added.id != rule.id));
+    rules.extend(suggested.into_iter().map(|mut rule| {
+        rule.conditions.extend(in_audience.clone());
+        rule
+    }));
+
+    let edited = v1::Flag {
+        name: flag.name,
+        rules,
+        ..Default::default()
+    };
+    let edit = Operation::SetFlag(featureops_proto::internal::flag::set_fields(
+        edited,
+        vec!["rules".to_owned()],
+        flag.etag,
+    ));
+    let stop = experiment.end_time.is_none().then(|| {
+        Operation::StopExperiment(v1::StopExperimentRequest {
+            name: experiment.name,
+            ..Default::default()
+        })
+    });
+
+    Change::new(cx, [edit].into_iter().chain(stop))?
+        .submit(
+            cx,
+            &format!("flags/{}", experiment.flag),
+            "Rules added to the flag",
+        )
+        .await
+}
+
+fn report(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    report: &v1::UpliftReport,
+    format: Format<'_>,
+) -> Markup {
     let title = if report.heterogeneity {
         "The effect differs between users"
     } else {
@@ -85,15 +170,15 @@ fn report(report: &v1::UpliftReport, format: Format) -> Markup {
     });
 
     html! {
-        (ui::banner(Tone::Info, title, html! { p { (report.summary) } (ui::bullets(&report.notes)) }))
-        (card(&format!("Effect of {} on {}", report.treatment, report.outcome), html! {
+        (ui::banner(Tone::Info, title, html! { p { (report.summary) } (ui::method_notes("About this model", &report.notes)) }))
+        (card(&format!("Effect of {} on {}", cx.variant_name(&report.treatment), cx.metric_name(&report.outcome)), html! {
             dl.facts {
                 (fact("Users", text::count(report.users.into())))
                 (fact("Average effect", text::estimate(bounds(report.average_effect), format)))
                 (fact("Gain from targeting", text::estimate(bounds(report.targeting_gain), format)))
             }
             (groups("By predicted effect", &report.quintiles, format))
-            details.more {
+            details.more.method {
                 summary { "Show the model's score" }
                 p {
                     "The Qini coefficient is " (text::estimate([report.qini_lower, report.qini, report.qini_upper], text::number))
@@ -104,7 +189,7 @@ fn report(report: &v1::UpliftReport, format: Format) -> Markup {
         }))
         @if report.heterogeneity { (card("Whom to target", html! {
             (groups("Segment", &report.segments, format))
-            @if !report.rules.is_empty() { h3 { "Suggested rules" } (ui::command(&report.rules.iter().map(describe_rule).collect::<Vec<_>>().join("\n"))) }
+            @if !report.rules.is_empty() { h3 { "Suggested rules" } (rules(&report.rules)) div.actions { (target_button(cx, experiment, &report.rules)) } }
             (table(&["Trait", "#Most responsive fifth", "#Others"], traits, ""))
         })) }
         @for fairness in &report.fairness { (card(&format!("Fairness by {}", fairness.attribute), html! {
@@ -114,7 +199,7 @@ fn report(report: &v1::UpliftReport, format: Format) -> Markup {
     }
 }
 
-fn groups(heading: &str, groups: &[v1::UpliftSegment], format: Format) -> Markup {
+fn groups(heading: &str, groups: &[v1::UpliftSegment], format: Format<'_>) -> Markup {
     let scale = chart::scale(groups.iter().flat_map(|group| bounds(group.effect)));
     let rows = groups.iter().map(|group| {
         let effect = bounds(group.effect);

@@ -28,6 +28,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     variants.resize(variants.len().max(2), Default::default());
     let form = cx.editor("create", html! {
         (cx.field("key", "Key").example("new-checkout").hint("What your code asks for. Letters, digits and . _ - :").required())
+        (super::settings::display_name_field(cx, ""))
         (cx.field("description", "Description"))
         div.fields {
             (cx.field("type", "Type").select(types.map(|(kind, label)| (kind as i32, label))))
@@ -97,6 +98,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         name: cx.name("flags", &key),
         r#type: cx.form.choice("type"),
         purpose: cx.form.choice("purpose"),
+        display_name: cx.form.text("display_name"),
         description: cx.form.text("description"),
         owner: cx.form.text("owner"),
         tags: cx.form.list("tags"),

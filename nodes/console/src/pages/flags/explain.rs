@@ -1,6 +1,11 @@
 //! Why a user gets a variant. The form is posted, which keeps user data out of URLs.
 
+use std::collections::BTreeSet;
+
+use prost_types::Struct;
+
 use crate::pages::prelude::*;
+use crate::pages::segments;
 
 pub fn show(cx: &Context) -> Markup {
     card("Why does this user get this?", cx.post(html! {
@@ -10,46 +15,140 @@ pub fn show(cx: &Context) -> Markup {
     }))
 }
 
+/// The attributes that the flag's rules or their segments read, and that the context lacks.
+async fn missing_attributes(
+    cx: &Context,
+    flag: &v1::Flag,
+    context: &Struct,
+) -> Result<Vec<String>> {
+    let segments = segments::all(cx).await?;
+    let mut conditions: Vec<&v1::Condition> = flag
+        .rules
+        .iter()
+        .flat_map(|rule| &rule.conditions)
+        .collect();
+    let mut read_segments = BTreeSet::new();
+    let mut attributes = BTreeSet::new();
+
+    while let Some(condition) = conditions.pop() {
+        if !matches!(
+            condition.operator(),
+            v1::condition::Operator::InSegment | v1::condition::Operator::NotInSegment
+        ) {
+            attributes.insert(condition.attribute.as_str());
+            continue;
+        }
+
+        let is_named =
+            |segment: &&v1::Segment| condition.values.contains(&key_of(&segment.name).into());
+        for segment in segments
+            .iter()
+            .filter(is_named)
+            .filter(|segment| read_segments.insert(&segment.name))
+        {
+            conditions.extend(segment.clauses.iter().flat_map(|clause| &clause.conditions));
+        }
+    }
+
+    // A dot may descend into an object.
+    let is_given = |name: &str| {
+        context.fields.contains_key(name)
+            || name
+                .split_once('.')
+                .is_some_and(|(outer, _)| context.fields.contains_key(outer))
+    };
+    Ok(attributes
+        .into_iter()
+        .filter(|name| !name.is_empty() && !is_given(name))
+        .map(str::to_owned)
+        .collect())
+}
+
+/// The step that decided, as a sentence. Empty if only the steps can tell.
+fn cause(flag: &v1::Flag, steps: &[v1::ExplainStep], evaluation: &v1::EvaluateResponse) -> String {
+    let has_matched = |subject: &str| {
+        steps
+            .iter()
+            .any(|step| step.matched && step.subject == subject)
+    };
+    let rule = flag
+        .rules
+        .iter()
+        .enumerate()
+        .find(|(_, rule)| has_matched(&format!("rule {}", rule.id)));
+
+    match rule {
+        _ if !evaluation.error_message.is_empty() => {
+            ui::problem::finished(&evaluation.error_message)
+        }
+        _ if flag.trip.is_some() => {
+            "The flag is rolled back, so everyone gets its safe variant.".to_owned()
+        }
+        _ if flag.disabled => "The flag is off.".to_owned(),
+        _ if has_matched("forced") => "The user has an override.".to_owned(),
+        _ if !flag.prerequisites.is_empty() || !flag.targeting.is_empty() => String::new(),
+        Some((index, rule)) => format!("Rule {} matches: {}.", index + 1, words::rule(rule)),
+        None if flag.allocation.is_some() => {
+            "No rule matches, and an experiment is running on the flag.".to_owned()
+        }
+        None => "No rule matches.".to_owned(),
+    }
+}
+
 pub async fn act(cx: &Context) -> Result<Outcome> {
-    let context = Some(cx.form.user_context()?);
-    let response = cx
-        .read(v1::ExplainRequest {
-            environment: cx.parent(),
-            flag: cx.key().to_owned(),
-            context,
+    let context = cx.form.user_context()?;
+    let flag = cx
+        .read(v1::GetFlagRequest {
+            name: cx.resource(),
         })
         .await?;
+    let rules_apply = flag.trip.is_none() && !flag.disabled;
+    let missing = if rules_apply {
+        missing_attributes(cx, &flag, &context).await?
+    } else {
+        Vec::new()
+    };
 
+    let request = v1::ExplainRequest {
+        environment: cx.parent(),
+        flag: cx.key().to_owned(),
+        context: Some(context),
+    };
+    let response = cx.read(request).await?;
     let evaluation = response.evaluation.unwrap_or_default();
-    let title = format!(
-        "This user gets {}",
-        evaluation
-            .variant
-            .as_deref()
-            .unwrap_or("the default in code")
+    let served = evaluation.variant.as_ref().map_or_else(
+        || "the fallback value in your code".to_owned(),
+        |variant| names::of_variant(&flag, variant),
     );
 
+    let title = match missing.as_slice() {
+        [] => format!("This user gets {served}"),
+        names => format!(
+            "This user gets {served}, if they have no {}",
+            names.join(" and no ")
+        ),
+    };
     let steps = response.steps.iter().map(|step| {
-        row![
-            step.subject,
-            step.finding,
-            if step.matched {
-                ui::badge(Tone::Good, "Yes")
-            } else {
-                ui::badge(Tone::Neutral, "No")
-            }
-        ]
+        let matched = if step.matched {
+            ui::badge(Tone::Good, "Yes")
+        } else {
+            ui::badge(Tone::Neutral, "No")
+        };
+        row![step.subject, step.finding, matched]
     });
 
     Ok(Outcome::Show(card(
         &title,
         html! {
-            dl.facts {
-                (fact("Value", ui::chip(&evaluation.value.as_ref().map(text::value_text).unwrap_or_default())))
-                (fact("Reason", text::label(evaluation.reason().as_str_name())))
-                (fact("Error", &evaluation.error_message))
+            p { (cause(&flag, &response.steps, &evaluation)) }
+            @if let Some(first) = missing.first() {
+                p.banner.warning {
+                    "The flag's rules read " (missing.join(" and ")) ", which you did not enter. featureops does not look users up, so the real user may get another variant. "
+                    "Add a line such as " (ui::chip(&format!("{first} = …"))) " under Attributes."
+                }
             }
-            (table(&["Step", "Finding", "Matched"], steps, ""))
+            dl.facts { (fact("Value", ui::chip(&evaluation.value.as_ref().map(text::value_text).unwrap_or_default()))) }
+            (ui::method("Every step of the evaluation", table(&["Step", "Finding", "Matched"], steps, "")))
         },
     )))
 }

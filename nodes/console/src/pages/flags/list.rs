@@ -97,7 +97,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
 
     let content = html! {
-        (cx.search_with("Search by key, description, owner or tag", controls))
+        (cx.search_with("Search by name, key, description, owner or tag", controls))
         @if found.flags.is_empty() { (card("", empty(cx))) } @else { (selectable(cx, &found).await?) }
         (pager(cx, &found))
         @if !found.elsewhere.is_empty() { p.muted {
@@ -151,7 +151,7 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
         let key = key_of(&flag.name);
         let status = |id: &&str| html! {
             @match summary.statuses.get(*id) {
-                Some(status) => div.status { (switch::toggle(cx, id, flag, status)) (super::served_badge(status, summary.served.get(*id))) },
+                Some(status) => div.status { (switch::toggle(cx, id, flag, status)) (super::served_badge(status, summary.served.get(*id).map(|variant| names::of_variant(flag, variant)).as_ref())) },
                 None if *id == cx.environment => (super::status(cx, flag)),
                 None => a.muted href=(url_in(id, &format!("flags/{key}"), &[])) { "Not there" },
             }
@@ -160,7 +160,7 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
 
         let name = html! { div.selectable {
             @if may_select { label.check { input type="checkbox" name=(bulk::SELECTED) value=(key) aria-label={ "Select " (key) }; } }
-            div { (cx.link("flags", key)) @for tag in flag.tags.iter().take(3) { " " span.tag { (tag) } } small.clipped { (flag.description) } }
+            div { a.key href=(cx.url_of("flags", key)) { (names::of_flag(flag)) } @if !flag.display_name.is_empty() { " " (ui::chip(key)) } @for tag in flag.tags.iter().take(3) { " " span.tag { (tag) } } small.clipped { (flag.description) } }
         } };
 
         let last = row![usage(cx, summary), ui::titled(cx.time(flag.update_time), if flag.team.is_empty() { &flag.owner } else { &flag.team })];
@@ -260,9 +260,9 @@ pub fn serving(flag: &v1::Flag) -> Markup {
 
     let name = |variant: &String| {
         if variant.is_empty() {
-            "default in code".to_owned()
+            "fallback value".to_owned()
         } else {
-            variant.clone()
+            names::of_variant(flag, variant)
         }
     };
 

@@ -1,5 +1,6 @@
 //! One flag: its heading, environments, tabs and kill switch.
 
+pub mod archive;
 pub mod bulk;
 mod copy_and_rename;
 pub mod create;
@@ -35,6 +36,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         flag => flag?,
     };
 
+    cx.remember_names(&flag);
     let is_foreign = !cx.may_change(&flag.team) && cx.is_foreign.set(()).is_ok();
     let content = match cx.segment(2) {
         "settings" => settings::show(cx, &amend::draft(cx, &flag).await?).await?,
@@ -64,9 +66,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (content)
     };
 
-    let page = Page::new(cx.key(), content)
+    let page = Page::new(names::of_flag(&flag), content)
         .status(html! { (status(cx, &flag)) @if !flag.team.is_empty() { " " span.tag title="Team" { (flag.team) } } })
-        .summary(&flag.description)
+        .summary(html! { @if !flag.display_name.is_empty() { (ui::chip(cx.key())) " " } (flag.description) })
         .actions(actions(cx, &flag).await?)
         .tabs(html! { (environments::tabs(cx).await?) (cx.tabs(&tabs)) })
         .live();
@@ -178,7 +180,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
     served_badge(
         &featureops_evaluation::lint::status(flag, cx.now_ms),
-        featureops_text::title::served(flag, cx.now_ms).as_ref(),
+        featureops_text::title::served(flag, cx.now_ms)
+            .map(|variant| names::of_variant(flag, &variant))
+            .as_ref(),
     )
 }
 
@@ -202,17 +206,19 @@ pub fn badge(status: &v1::FlagStatus) -> Markup {
 }
 
 async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    Ok(html! { @if !flag.archived {
-        a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
-        @if flag.trip.is_some() { (resume_button(cx, flag)) } @else {
-            @if cx.may(Role::Operate) || cx.may(Role::Member) { (kill_switch(cx, flag)) }
-            (switch::button(cx, flag))
-            @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
-        }
-    } })
+    Ok(
+        html! { @if flag.archived { (archive::restore_button(cx, flag).await?) } @else {
+            a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
+            @if flag.trip.is_some() { (resume_button(cx, flag, "primary")) } @else {
+                @if cx.may(Role::Operate) || cx.may(Role::Member) { (kill_switch(cx, flag)) }
+                (switch::button(cx, flag))
+                @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
+            }
+        } },
+    )
 }
 
-pub fn resume_button(cx: &Context, flag: &v1::Flag) -> Markup {
+pub fn resume_button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
     let may_only_request = !cx.may(Role::Operate)
         && cx.may(Role::Member)
         && cx.may_request(&cx.environment)
@@ -223,7 +229,7 @@ pub fn resume_button(cx: &Context, flag: &v1::Flag) -> Markup {
     } else {
         "Resume"
     };
-    html! { @if cx.may(Role::Operate) || may_only_request { (cx.confirm("resume", label, "primary", html! {
+    html! { @if cx.may(Role::Operate) || may_only_request { (cx.confirm("resume", label, style, html! {
         @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
         p { "The rules of " (ui::chip(cx.key())) " apply again." @if flag.rollout_basis_points.is_some() { " Its rollout starts from the first stage." } }
         @if flag.allocation.as_ref().is_some_and(|allocation| !allocation.salt.is_empty()) {
@@ -238,7 +244,7 @@ fn kill_switch(cx: &Context, flag: &v1::Flag) -> Markup {
         @if let Some(safe) = &flag.safe_variant {
             p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " at once, until a person resumes the flag. It needs no approval." }
         } @else if cx.requires_approval && cx.caller.feature_level >= 6 {
-            p { "This flag has no safe variant. Everyone gets the variant that is false or, without one, the default in their code." }
+            p { "This flag has no safe variant. Everyone gets the variant that is false or, without one, the fallback value in their code." }
         } @else {
             p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }
         }
@@ -293,19 +299,19 @@ async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             }))
         }
         @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
-        @if flag.archived { (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the default in their code. Restore a version from its history to bring it back.")) }
+        @if flag.archived { (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the fallback value in their code.")) }
         @if !flag.warnings.is_empty() { (ui::banner(Tone::Warning, "Part of this imported flag does not work", ui::bullets(&flag.warnings))) }
     })
 }
 
 /// The flag's variants as choices, after one for none.
-fn variant_choices<'a>(flag: &'a v1::Flag, none: &'a str) -> Vec<(&'a str, &'a str)> {
-    [("", none)]
+fn variant_choices<'a>(flag: &'a v1::Flag, none: &str) -> Vec<(&'a str, String)> {
+    let variants = flag
+        .variants
+        .keys()
+        .map(|name| (name.as_str(), names::of_variant(flag, name)));
+    [("", none.to_owned())]
         .into_iter()
-        .chain(
-            flag.variants
-                .keys()
-                .map(|name| (name.as_str(), name.as_str())),
-        )
+        .chain(variants)
         .collect()
 }

@@ -15,7 +15,7 @@ pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     Ok(html! {
         button.primary type="button" popovertarget="release" { "Release" }
         dialog #release .stack popover closedby="any" aria-label="Release" data-reopen[cx.action() == "rollout-start" && cx.problem.get().is_some()] {
-            h2 { "Release " (cx.key()) " in " (ui::environment(&cx.environment)) }
+            h2 { "Release " (names::of_flag(flag)) " in " (ui::environment(&cx.environment)) }
             div.options role="radiogroup" aria-label="Way to release" {
                 @if has_rollouts { (way("rollout", true, "Guarded rollout", "Grows in stages, and rolls back on harm.")) }
                 @if cx.has_changes() { (way("share", false, "Share", "A fixed percentage, until you change it.")) }
@@ -42,7 +42,7 @@ pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
         .filter(|variant| Some(*variant) != off_variant(flag))
         .collect();
     variants.sort_by_key(|variant| *variant == flag.default_variant());
-    html! { @if on_variant(flag).is_none() || flag.variants.len() > 2 { (cx.field(name, "Variant").select(variants.into_iter().map(|variant| (variant, variant)))) } }
+    html! { @if on_variant(flag).is_none() || flag.variants.len() > 2 { (cx.field(name, "Variant").select(variants.into_iter().map(|variant| (variant, names::of_variant(flag, variant))))) } }
 }
 
 /// The fields that choose who takes part, and what they are split by.

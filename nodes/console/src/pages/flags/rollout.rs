@@ -1,6 +1,5 @@
 //! A flag's rollout: starting it, its stages and evidence, and the buttons that steer it.
 
-use featureops_guard::wording;
 use featureops_text::internal::review::parse_stages;
 use v1::change_rollout_request::Action;
 use v1::rollout::State;
@@ -46,7 +45,10 @@ async fn standing_guardrails(cx: &Context) -> Result<Vec<v1::GuardRule>> {
 pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let standing = standing_guardrails(cx).await?;
     let metrics = metrics::all(cx).await?;
-    let watched: Vec<String> = standing.iter().map(wording::label).collect();
+    let watched: Vec<String> = standing
+        .iter()
+        .map(|rule| guardrails::rule_name(cx, rule))
+        .collect();
     let (label, none) = if standing.is_empty() {
         ("Metric to watch", "Choose…")
     } else {
@@ -55,15 +57,15 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 
     let keys = metrics
         .iter()
-        .map(|metric| (key_of(&metric.name), key_of(&metric.name)));
+        .map(|metric| (key_of(&metric.name), cx.metric_name(key_of(&metric.name))));
     Ok(cx.post(html! {
         @if standing.is_empty() {
             p { "No traces of requests arrive in " (cx.environment) ". Choose a metric to watch instead, or " a href=(cx.url("connect/events")) { "send telemetry" } "." }
         } @else {
-            p { "Watches " (watched.join(", ")) "." }
+            p { "It watches: " (watched.join(", ")) "." }
         }
         div.fields {
-            (cx.field("rollout_guardrail", label).select([("", none)].into_iter().chain(keys)))
+            (cx.field("rollout_guardrail", label).select([("", none.to_owned())].into_iter().chain(keys)))
             (cx.field("rollout_stages", "Stages (%)").example("1, 5, 25, 50, 100").hint("A stage may have a time, as 25:2h, or wait for a person, as 100:approve."))
             (release::variant_field(cx, flag, "rollout_variant"))
         }
@@ -154,7 +156,7 @@ pub fn next_step(rollout: &v1::Rollout) -> Markup {
 }
 
 /// The stages, what they wait for, and the evidence so far.
-pub fn progress(rollout: &v1::Rollout) -> Markup {
+pub fn progress(cx: &Context, rollout: &v1::Rollout) -> Markup {
     let gate = rollout
         .status
         .iter()
@@ -165,7 +167,7 @@ pub fn progress(rollout: &v1::Rollout) -> Markup {
         let rule = check.rule.clone().unwrap_or_default();
         let amount = |value: f64| {
             if check.events > 0.0 {
-                wording::amount(&rule, value)
+                guardrails::amount(cx, &rule, value)
             } else {
                 text::MISSING.to_owned()
             }
@@ -182,7 +184,7 @@ pub fn progress(rollout: &v1::Rollout) -> Markup {
         };
 
         row![
-            text::sentence(&wording::label(&rule)),
+            guardrails::rule_name(cx, &rule),
             amount(check.expected),
             amount(check.value),
             text::plural(
@@ -214,7 +216,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let breach_label = if has_returned {
         "Increases paused"
     } else {
-        "Stepped back"
+        "Traffic reduced"
     };
     Ok(html! { section.card {
         div.heading {
@@ -230,8 +232,8 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             }
             (buttons(cx, &rollout))
         }
-        (progress(&rollout))
-    } (guardrails::trends(rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.trends).take(CHARTS_MAX))) })
+        (progress(cx, &rollout))
+    } (guardrails::trends(cx, rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.trends).take(CHARTS_MAX))) })
 }
 
 async fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {

@@ -29,7 +29,7 @@ pub fn audience(conditions: &[v1::Condition]) -> Markup {
 
 /// A variant, in the colour that it has throughout the flag's page.
 pub fn variant(flag: &v1::Flag, name: &str) -> Markup {
-    html! { @if name.is_empty() { (words::CODE_DEFAULT) } @else { (chart::swatch(colour(flag, name), name)) } }
+    html! { @if name.is_empty() { (words::CODE_DEFAULT) } @else { (chart::swatch(colour(flag, name), &names::of_variant(flag, name))) } }
 }
 
 /// The variant that means off is grey.
@@ -43,11 +43,14 @@ fn colour(flag: &v1::Flag, name: &str) -> usize {
 }
 
 pub fn split<'a>(flag: &v1::Flag, parts: impl Iterator<Item = (&'a str, u32)>) -> Markup {
-    chart::coloured_split(
-        &parts
-            .map(|(name, weight)| (colour(flag, name), name, weight))
-            .collect::<Vec<_>>(),
-    )
+    let named: Vec<_> = parts
+        .map(|(name, weight)| (colour(flag, name), names::of_variant(flag, name), weight))
+        .collect();
+    let parts: Vec<_> = named
+        .iter()
+        .map(|(colour, name, weight)| (*colour, name.as_str(), *weight))
+        .collect();
+    chart::coloured_split(&parts)
 }
 
 pub fn served(flag: &v1::Flag, rule: &v1::Rule) -> Markup {

@@ -8,7 +8,6 @@ use v1::{Purpose, ValueType};
 
 use super::{review, variant_choices};
 use crate::form::Form;
-use crate::pages::changes;
 use crate::pages::prelude::*;
 
 pub const PURPOSES: [(i32, &str); 5] = [
@@ -88,6 +87,7 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     let mut flag = v1::Flag {
         for_clients: !form.all("client").is_empty(),
         variants: parse_variants(flag.r#type(), submitted_variants(form))?,
+        display_name: form.text("display_name"),
         description: form.text("description"),
         owner: form.text("owner"),
         // A tag set through the API may hold a comma.
@@ -104,6 +104,15 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     Ok(flag)
 }
 
+pub fn display_name_field(cx: &Context, initial: &str) -> Markup {
+    let field = cx
+        .field("display_name", "Display name")
+        .initial(initial)
+        .example("New checkout")
+        .hint("Optional. Pages show it instead of the key.");
+    html! { @if cx.has_display_names() { (field) } }
+}
+
 /// The checkbox for `for_clients`.
 pub fn client_field(cx: &Context, is_set: bool) -> Markup {
     html! { @if cx.caller.feature_level >= 6 { (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set)) } }
@@ -112,36 +121,22 @@ pub fn client_field(cx: &Context, is_set: bool) -> Markup {
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
     let editor = review::editor(cx, flag, fields(cx, flag), review, html! {});
-    let usage = cx
-        .read_or_empty(v1::GetFlagUsageRequest {
-            name: cx.resource(),
-            days: 7,
-        })
-        .await?;
-
     let levels = flag.autonomy.unwrap_or_default();
     Ok(html! { (editor) div.columns.with-aside { div.columns {
         (crate::pages::teams::card_of(cx, flag).await?)
         @if cx.may(Role::Edit) && cx.caller.environments.len() > 1 { (card("Other environments", cx.post(html! {
-            p.muted { "Each environment has its own description, owner, tags and purpose." }
+            p.muted { "Each environment has its own display name, description, owner, tags and purpose." }
             div.actions { (submit("labels", "Use the saved ones everywhere", "")) }
         }))) }
         (super::copy_and_rename::show(cx, flag))
         (card("Autonomy", cx.post(html! { fieldset.stack disabled[!cx.may(Role::Operate)] {
-            (cx.field("growth", "Growth").initial(levels.growth).hint("Giving a variant more traffic.").select(text::AUTONOMY))
-            (cx.field("protection", "Protection").initial(levels.protection).hint("Reducing traffic and rolling back.").select(text::AUTONOMY))
+            (cx.field("growth", "Increasing traffic").initial(levels.growth).select(text::AUTONOMY))
+            (cx.field("protection", "Reducing traffic and rolling back").initial(levels.protection).hint(text::AUTONOMY_HINT).select(text::AUTONOMY))
             (submit("autonomy", "Save autonomy", ""))
         } })))
         @if cx.may(Role::Edit) && !flag.archived { (card("Archive", html! {
             p.muted { "Remove the flag from your code first. " a href=(cx.url_of("stale", cx.key())) { "Check whether it is still used." } }
-            (cx.confirm("archive", "Archive flag", "danger", html! { (hidden("etag", &flag.etag))
-                @if usage.evaluations > 0 {
-                    p.banner.warning { "It is still in use: " (text::plural(usage.evaluations, "evaluation")) " in the last 7 days, the latest " (cx.time(usage.last_use_time)) "." }
-                } @else { p { "No single evaluations were counted in the last 7 days." } }
-                @if usage.hidden_clients { p { "Some clients read all flags at once, so they may use it without being counted." } }
-                p { "Clients get the error \"flag not found\" and use the default in their code. The history is kept." }
-                (changes::submit::reason(cx))
-            }))
+            div.actions { (super::archive::button(cx, flag, "danger").await?) }
         })) }
     } } })
 }
@@ -239,6 +234,7 @@ fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
 
     html! {
         (card("Details", html! {
+            (display_name_field(cx, &flag.display_name))
             (cx.field("description", "Description").initial(&flag.description).area())
             div.fields {
                 (cx.field("owner", "Owner").initial(&flag.owner))

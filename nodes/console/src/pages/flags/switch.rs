@@ -123,7 +123,7 @@ async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             |variant: &str| cx.url_with(&cx.path, &[&fields[..], &[("variant", variant)]].concat());
         return Ok(card(
             &format!("Which variant of {} should users get?", cx.key()),
-            html! { div.actions { @for variant in variants { a.button data-sheet href=(link(variant)) { (variant) } } } },
+            html! { div.actions { @for variant in variants { a.button data-sheet href=(link(variant)) { (names::of_variant(flag, variant)) } } } },
         ));
     };
 
@@ -136,7 +136,8 @@ async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     };
 
     let preview = change(cx, edit)?.preview(cx).await?;
-    let title = html! { (label) " " (cx.key()) " in " (ui::environment(&cx.environment)) };
+    let title =
+        html! { (label) " " (names::of_flag(flag)) " in " (ui::environment(&cx.environment)) };
     Ok(cx.post(html! {
         @for (name, value) in fields { (hidden(name, value)) }
         (change::confirmation(cx, &preview, (title, label), true, html! { p.muted { (note) } }))
@@ -152,11 +153,12 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = review(cx, &flag)
         .await
         .unwrap_or_else(|error| ui::error(&error));
-    Ok(
-        Page::new(cx.key(), html! { div #sheet .narrow { (content) } })
-            .status(super::status(cx, &flag))
-            .actions(html! { a.button href=(cx.url_of("flags", cx.key())) { "Back to the flag" } }),
+    Ok(Page::new(
+        names::of_flag(&flag),
+        html! { div #sheet .narrow { (content) } },
     )
+    .status(super::status(cx, &flag))
+    .actions(html! { a.button href=(cx.url_of("flags", cx.key())) { "Back to the flag" } }))
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {

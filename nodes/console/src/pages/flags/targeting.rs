@@ -306,26 +306,31 @@ fn rule_fields(
     (index, total): (usize, usize),
 ) -> Markup {
     let name = |field: &str| format!("{}.{field}", prefix(index));
-    let variants = flag
-        .variants
-        .keys()
-        .map(|variant| (format!("{VARIANT}{variant}"), variant.as_str()));
+    let variants = flag.variants.keys().map(|variant| {
+        (
+            format!("{VARIANT}{variant}"),
+            names::of_variant(flag, variant),
+        )
+    });
 
     let choices = variants.chain([
-        ("split".to_owned(), "A percentage of users"),
-        ("ramp".to_owned(), "A timed ramp"),
+        ("split".to_owned(), "A percentage of users".to_owned()),
+        ("ramp".to_owned(), "A timed ramp".to_owned()),
     ]);
 
-    let unused = flag
+    // The default comes last, as after "+ Add percentage".
+    let mut unused: Vec<&String> = flag
         .variants
         .keys()
-        .filter(|variant| rule.shares.iter().all(|(used, _)| used != *variant));
+        .filter(|variant| rule.shares.iter().all(|(used, _)| used != *variant))
+        .collect();
+    unused.sort_by_key(|variant| *variant == flag.default_variant());
 
-    let shares = rule
-        .shares
-        .iter()
-        .cloned()
-        .chain(unused.map(|variant| (variant.clone(), String::new())));
+    let shares = rule.shares.iter().cloned().chain(
+        unused
+            .into_iter()
+            .map(|variant| (variant.clone(), String::new())),
+    );
 
     html! { fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
         div.rule-head {
@@ -347,7 +352,7 @@ fn rule_fields(
             @for (variant, share) in shares {
                 (hidden(&name("variant"), &variant))
                 div.share {
-                    label { span { (variant) " (%)" } input name=(name("share")) value=(share) inputmode="decimal" placeholder="0"; }
+                    label { span { (names::of_variant(flag, &variant)) " (%)" } input name=(name("share")) value=(share) inputmode="decimal" placeholder="0"; }
                     input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
                 }
             }
@@ -386,7 +391,7 @@ fn about(cx: &Context, flag: &v1::Flag) -> Markup {
         html! { dl.facts {
             @if flag.allocation.is_some() { (fact("Experiment", html! { a href=(cx.url_with("experiments", &[("q", cx.key())])) { "See its result" } })) }
             (fact("Variants", html! { @for (name, value) in &flag.variants {
-                p.clipped { (sentences::variant(flag, name)) " " span.muted { (text::value_text(value).chars().take(100).collect::<String>()) } }
+                p.clipped { (sentences::variant(flag, name)) @if names::of_variant(flag, name) == *name { " " span.muted { (text::value_text(value).chars().take(100).collect::<String>()) } } }
             } }))
             (fact("Safe variant", ui::chip(flag.safe_variant())))
             @if !flag.dependent_flags.is_empty() {

@@ -159,12 +159,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
         fieldset.stack disabled[!cx.may(Role::Edit)] {
             (card("", html! {
                 @if is_new { (cx.field("key", "Key").example("purchase").required()) }
+                div.fields {
+                    @if cx.has_display_names() { (cx.field("display_name", "Display name").initial(&metric.display_name).example("Revenue per user").hint("Optional. Pages show it instead of the key.")) }
+                    (cx.field("unit", "Unit or currency").initial(&metric.unit).example("EUR").hint("Optional, such as EUR, $ or ms. A rate needs none."))
+                }
                 (cx.field("description", "Description").initial(&metric.description))
                 div.fields {
                     (cx.field("type", "Type").initial(type_of(&metric).id).select(TYPES.iter().map(|metric_type| (metric_type.id, metric_type.label))))
                     (cx.field("direction", "Goal").initial(if is_new { "" } else { metric.direction().as_str_name() }).required().select(DIRECTIONS))
                 }
-                (cx.field("window", "Window").initial(window_of(&metric)).hint("How long after a user first sees a variant their events count. A verdict waits for it.").select(WINDOWS))
+                (cx.field("window", "Window").initial(window_of(&metric)).hint("How long after a user first sees a variant their events count. The result waits for it.").select(WINDOWS))
             }))
             (card("What it counts", definition(cx, &metric, &known)))
             div.actions {
@@ -177,11 +181,15 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let summary = if is_new {
         "You can also apply it to experiments that have already run."
     } else {
-        "While an experiment uses it, only its description can change."
+        "While an experiment uses it, only its name, unit and description can change."
     };
 
     Ok(Page::new(
-        if is_new { "Create metric" } else { cx.key() },
+        &if is_new {
+            "Create metric".to_owned()
+        } else {
+            cx.metric_name(cx.key())
+        },
         html! { div.narrow { (form) } },
     )
     .summary(summary))
@@ -254,6 +262,8 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
         aggregation: chosen.aggregation.into(),
         direction: direction.into(),
         direction_assumed: false,
+        display_name: cx.form.text("display_name"),
+        unit: cx.form.text("unit"),
         description: cx.form.text("description"),
         attribution_window_seconds: if is_same_window {
             stored.attribution_window_seconds

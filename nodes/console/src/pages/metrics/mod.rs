@@ -29,8 +29,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let rows = page.metrics.iter().map(|metric| {
         let source = html! { (metric.event) @if !metric.filter.is_empty() { " where " (words::conditions(&metric.filter)) } (metric.steps.join(" → ")) };
         row![
-            ui::titled(cx.link("metrics", &metric.name), &metric.description),
-            ui::titled(builder::type_of(metric).label, source),
+            ui::titled(html! { (cx.link("metrics", &metric.name)) @if !metric.display_name.is_empty() { " " (ui::chip(key_of(&metric.name))) } }, &metric.description),
+            ui::titled(html! { (builder::type_of(metric).label) @if !metric.unit.is_empty() { ", in " (metric.unit) } }, source),
             text::label(metric.direction().as_str_name()),
             window_label(metric)
         ]
@@ -63,7 +63,7 @@ pub async fn choices(cx: &Context) -> Result<Markup> {
     let metrics = all(cx).await?;
     let keys = metrics
         .iter()
-        .map(|metric| (key_of(&metric.name), with_direction(metric)));
+        .map(|metric| (key_of(&metric.name), with_direction(cx, metric)));
     Ok(html! {
         @if metrics.is_empty() { p.banner.warning { span { "There are no metrics yet. " a href=(cx.url("new/metrics")) { "Create one first." } } } }
         (cx.field("metric", "Primary metric").required().select([("", "Choose…".to_owned())].into_iter().chain(keys)))
@@ -105,7 +105,11 @@ pub fn guardrail_choices(cx: &Context, metrics: &[v1::Metric], draft: &v1::Exper
             .filter(|limit| *limit > 0)
             .unwrap_or(500);
 
-        format!("{key} {harm} by more than {}", text::share(limit))
+        format!(
+            "{} {harm} by more than {}",
+            cx.metric_name(key),
+            text::share(limit)
+        )
     };
 
     html! {
@@ -128,11 +132,11 @@ pub fn chosen_guardrails(cx: &Context) -> Vec<v1::Guardrail> {
 }
 
 /// `purchase (higher is better)`, for wherever a metric is chosen as a goal.
-pub fn with_direction(metric: &v1::Metric) -> String {
+pub fn with_direction(cx: &Context, metric: &v1::Metric) -> String {
     let way = if metric.direction() == Direction::LowerIsBetter {
         "lower"
     } else {
         "higher"
     };
-    format!("{} ({way} is better)", key_of(&metric.name))
+    format!("{} ({way} is better)", cx.metric_name(key_of(&metric.name)))
 }

@@ -50,8 +50,15 @@ impl List {
                 plural(self.skipped as u64, "row")
             )
         };
+        let addresses = if self.keys.iter().any(|key| key.contains('@')) {
+            " These look like email addresses. They match only if your application sends the address as the user's key. \
+             If it sends an attribute such as `email`, add a condition on that attribute instead."
+        } else {
+            ""
+        };
+
         Some(format!(
-            "{} to {verb}, starting with `{first}`.{heading}{skipped}",
+            "{} to {verb}, starting with `{first}`.{heading}{skipped}{addresses}",
             plural(self.keys.len() as u64, "user")
         ))
     }

@@ -3,10 +3,11 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use featureops_datafile::{Row, Table};
 use featureops_decision::analysis::distribution::normal_quantile;
 use featureops_text::format::parse_fraction;
 use prost_types::Timestamp;
+
+use crate::{Row, Table};
 
 pub type Names = &'static [&'static str];
 
@@ -179,9 +180,10 @@ pub fn check(table: &Table) -> Result<(), String> {
         true => "se",
         false => "effect",
     };
-    table.column(missing).map(drop).map_err(|error| {
-        format!("{error}; counts per arm, an interval or a p-value also work, see --help")
-    })
+    table
+        .column(missing)
+        .map(drop)
+        .map_err(|error| format!("{error}; counts per variant, an interval or a p-value also work"))
 }
 
 /// The relative lift, with its standard error by the delta method.

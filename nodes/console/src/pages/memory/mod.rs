@@ -1,5 +1,7 @@
 //! What past experiments found: search, forecasts and success rates by kind of change.
 
+pub mod import;
+
 use featureops_text::results::fallback::reading_of;
 use v1::search_model::State as Progress;
 
@@ -11,12 +13,13 @@ fn page(cx: &Context, content: Markup) -> Page {
     Page::new("Past results", content)
         .summary("What past experiments found.")
         .tabs(cx.tabs(&[("memory", "Experiments"), ("memory/patterns", "What works")]))
+        .actions(html! { @if cx.may(Role::Edit) { a.button href=(cx.url("memory/import")) { "Import results" } } })
 }
 
 fn nothing_found() -> Markup {
     ui::empty(
-        "No past experiments found",
-        html! { "They appear here when they end. Add results from another tool with " code { "featureops memory import" } "." },
+        "No past experiments yet",
+        "They appear here when they end. You can also import the results of earlier tests.",
     )
 }
 
@@ -46,15 +49,35 @@ pub async fn search(cx: &Context) -> Result<Page> {
         .search_model
         .unwrap_or_default();
 
+    for effect in found
+        .matches
+        .iter()
+        .flat_map(|found| &found.entry)
+        .flat_map(|entry| &entry.effects)
+    {
+        effect
+            .value
+            .iter()
+            .for_each(|value| cx.remember_variant(&effect.variant, value));
+    }
+    let empty = if cx.form.text("q").is_empty() {
+        nothing_found()
+    } else {
+        ui::empty(
+            "No past experiment matches",
+            "Try other words, or clear the search to see all.",
+        )
+    };
+
     let rows = found.matches.iter().filter_map(|found| found.entry.as_ref()).map(|entry| {
         let name = html! { @if entry.source.is_empty() { (cx.link("experiments", &entry.id)) } @else { strong { (entry.id) } " " span.tag { (entry.source) } } };
-        let effects = html! { @for effect in entry.effects.iter().filter(|effect| !effect.secondary).take(5) { (result(effect)) } };
+        let effects = html! { @for effect in entry.effects.iter().filter(|effect| !effect.secondary).take(5) { (result(cx, effect)) } };
         let about = html! {
             (ui::titled(name, &entry.description))
             @if !entry.conclusion.is_empty() { p { (entry.conclusion) } }
             @if !entry.learned.is_empty() { p { "Learned: " (entry.learned) } }
         };
-        row![about, effects, ui::chip(&entry.shipped_variant), cx.time(entry.end_time)]
+        row![about, effects, cx.variant_name(&entry.shipped_variant), cx.time(entry.end_time)]
     });
 
     Ok(page(
@@ -65,14 +88,14 @@ pub async fn search(cx: &Context) -> Result<Page> {
                 ("Expected improvement", text::lift(if forecast.basis == "text" { f64::NAN } else { forecast.improvement })),
                 ("Chance that it helps", text::probability(forecast.probability_better)),
                 ("Chance of a clear win", text::probability(forecast.probability_of_success)),
-                ("Based on", match forecast.basis.as_str() { "similar" => "Close matches", "text" => "The wording", _ => "The base rate" }.to_owned()),
+                ("Based on", match forecast.basis.as_str() { "similar" => "Close matches", "text" => "The wording", _ => "All past results" }.to_owned()),
                 ("Experiments behind this", text::count(forecast.experiments.into())),
             ])) }
             @if let Some(forecast) = found.forecast.as_ref().filter(|forecast| !forecast.evidence.is_empty()) {
                 p { "These close matches moved the forecast: " (forecast.evidence.join(", ")) "." }
             }
-            (card("", table(&["Experiment", "Measured change", "Shipped", "Ended"], rows, nothing_found())))
-            div.muted { (ui::bullets(&found.notes)) }
+            (card("", table(&["Experiment", "Measured change", "Shipped", "Ended"], rows, empty)))
+            (ui::method_notes("About this search", &found.notes))
             (search_by_meaning(cx, &search_model))
         },
     ))
@@ -122,17 +145,17 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 }
 
 /// An experiment that ran here has the interval and the verdict of its results page. An import has neither.
-fn result(effect: &v1::MemoryEffect) -> Markup {
+fn result(cx: &Context, effect: &v1::MemoryEffect) -> Markup {
     html! {
         p {
-            (ui::chip(&effect.variant)) " " (effect.metric) " " strong { (text::lift(effect.lift)) }
+            @if !effect.variant.is_empty() { (cx.variant_name(&effect.variant)) ": " } (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) }
             @if let Some(measured) = effect.measured {
                 " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") " (ui::reading(reading_of(&effect.verdict, effect.early)))
             }
         }
         @if let Some(lift) = effect.planning_lift { small { "Plan for " (text::lift(lift)) } }
         @if let Some(shrunken) = effect.shrunken.filter(|_| effect.measured.is_none()) { small {
-            "Shrunken toward other experiments: " (text::lift(shrunken.estimate))
+            "Likely true change, given your other results: " (text::lift(shrunken.estimate))
             " (" (text::lift(shrunken.lower)) " to " (text::lift(shrunken.upper)) ")"
         } }
     }
@@ -188,25 +211,25 @@ pub async fn patterns(cx: &Context) -> Result<Page> {
         cx,
         html! {
             (card("By kind of change", html! {
-                (groups(&stats.patterns))
-                @if !stats.patterns.is_empty() { small { "Wins and losses are the experiments' own verdicts; for imports, significant results. The mean of several variants is no verdict on any of them." } }
+                (groups(cx, &stats.patterns))
+                @if !stats.patterns.is_empty() { small { "Wins and losses are the experiments' own recommendations. For imported tests, they are the significant results. The mean of several variants says nothing about a single one." } }
             }))
             @if !stats.graph.is_empty() {
-                (card("By change and metric", groups(&stats.graph)))
+                (card("By change and metric", groups(cx, &stats.graph)))
                 (card("How past forecasts held up", table(&["Predicted win rate", "Observed", "#Forecasts"], bins, "There are too few experiments to tell.")))
             }
             @if !stats.benchmarks.is_empty() { (card("Against benchmarks", table(&["Change", "#Yours", "#Benchmark", "Result"], benchmarks, ""))) }
-            div.muted { (ui::bullets(&stats.notes)) }
+            (ui::method_notes("About these figures", &stats.notes))
         },
     ))
 }
 
-fn groups(groups: &[v1::MemoryGroup]) -> Markup {
+fn groups(cx: &Context, groups: &[v1::MemoryGroup]) -> Markup {
     let scale = chart::scale(groups.iter().flat_map(|group| bounds(group.improvement)));
     let rows = groups.iter().map(|group| {
         let effect = bounds(group.improvement);
         row![
-            ui::titled(group_name(group), &group.metric),
+            ui::titled(group_name(group), cx.metric_name(&group.metric)),
             group.variants,
             group.wins,
             group.losses,

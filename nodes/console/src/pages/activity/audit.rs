@@ -17,7 +17,8 @@ const LINKED: [&str; 8] = [
     "changes",
 ];
 
-pub async fn show(cx: &Context) -> Result<Page> {
+/// The filters and the records.
+pub async fn list(cx: &Context) -> Result<Markup> {
     // A date without a time stands for its whole day, in UTC.
     let bound = |field: &str, seconds: i64| match cx.form.raw(field) {
         day if day.is_empty() || day.contains('T') => cx.form.time(field),
@@ -68,11 +69,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
         "None of the newest records matches. The next page searches older ones."
     };
 
-    let content = html! { (filters) (card("", table(&["What happened", "Environment", "Time", "#Number"], rows, empty))) (cx.pager(&page.next_page_token)) };
-    Ok(Page::new("Audit log", content)
-        .summary("Who changed what, in all environments.")
-        .actions(cx.post(submit("verify", "Verify hash chain", "")))
-        .live())
+    Ok(html! {
+        (filters)
+        (card("", table(&["What happened", "Environment", "Time", "#Number"], rows, empty)))
+        (cx.pager(&page.next_page_token))
+    })
 }
 
 fn verb(action: &str, collection: &str) -> String {
@@ -147,6 +148,8 @@ fn detail(record: &v1::AuditRecord) -> Markup {
     };
 
     let readable = match record.action.as_str() {
+        // Their details name resources by path. The title and the flags say the same.
+        "flag.promote" => None,
         "record.put" | "record.delete" | "blob.put" | "oversight.set" => None,
         "change.comment" => return html! { (record.detail) },
         // The decision's name and its status.

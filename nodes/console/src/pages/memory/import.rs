@@ -1,0 +1,159 @@
+//! Imports the results of earlier tests from a sheet.
+
+use featureops_datafile::past_results::{self, Reader, Remark};
+use featureops_datafile::{Options, Table};
+
+use crate::pages::metrics;
+use crate::pages::prelude::*;
+
+const PREVIEWED_MAX: usize = 5;
+const ERRORS_MAX: usize = 10;
+const EXAMPLE: &str = "Test name,Hypothesis,Metric,Control visitors,Control conversions,Variant visitors,Variant conversions,Learnings\n\
+                       reviews,Show customer reviews,purchase,12000,480,12100,545,Stars help most on phones";
+
+struct Sheet {
+    entries: Vec<v1::MemoryEntry>,
+    notes: Vec<String>,
+    /// One for each row that cannot be read.
+    errors: Vec<String>,
+}
+
+pub fn show(cx: &Context) -> Page {
+    let form = cx.post(html! { fieldset.stack disabled[!cx.may(Role::Edit)] {
+        (cx.field("source", "Name of the import").example("tests-2025").hint("Importing under the same name again replaces the earlier import.").required())
+        (ui::file_picker("Upload a CSV file", "sheet"))
+        (cx.field("sheet", "Results").example(EXAMPLE).hint("Or paste the cells from a spreadsheet, with their headings.").required().area())
+        (ui::folded("Which columns it needs", html! {
+            p { "Each row is one variant against control, on one metric. Its result is one of these:" }
+            ul.bullets {
+                li { "Control visitors, Control conversions, Variant visitors and Variant conversions" }
+                li { "Visitors and Conversions, with one row per variant and control first" }
+                li { "Lift (%), with Confidence, with P value, or with CI lower and CI upper" }
+            }
+            p { "It also reads Test name, Hypothesis, Metric, Variant, Date, Conclusion, Learnings and Lower is better, and names each column that it does not use." }
+        }))
+        div.actions { (submit("check", "Review import", "primary")) a.button href=(cx.url("memory")) { "Cancel" } }
+    } });
+
+    Page::new(
+        "Import past results",
+        html! { div.narrow { (card("", form)) } },
+    )
+    .summary("Results from another tool or a spreadsheet improve the search and the forecasts.")
+    .result_last()
+}
+
+fn sentence(remark: Remark) -> String {
+    match remark {
+        Remark::Clipped(start) => {
+            format!("The note that starts with “{start}” is too long, so its end is left out.")
+        }
+        Remark::LastRowIsTotal(label) => format!(
+            "The last row, “{label}”, counts as an experiment. Remove it if it is a summary."
+        ),
+        Remark::ReadInPercent(heading) => {
+            format!("The column “{heading}” is read in percent, so 6.5 is +6.5%.")
+        }
+        Remark::LargeLifts(largest) => format!(
+            "The lifts are unusually large, up to {}. If they are percentages, name their column “Lift (%)”.",
+            text::lift(largest)
+        ),
+        Remark::WithoutMetric(results) => format!(
+            "No metric is named for {}, so a rise counts as a win. Add a column “Metric”.",
+            text::plural(results, "result")
+        ),
+        Remark::UndefinedMetrics(names) => format!(
+            "Higher counts as better for {:.200}. If lower is better, create that metric first.",
+            names.join(", ")
+        ),
+        Remark::UnusedColumns(columns) => {
+            format!("These columns are not used: {:.1000}.", columns.join(", "))
+        }
+    }
+}
+
+fn read(text: String, source: &str, metrics: &[v1::Metric]) -> Result<Sheet, String> {
+    let options = Options {
+        expected: past_results::headings(),
+        ..Options::default()
+    };
+    let mut table = Table::from_bytes(text, &options)?;
+    let mut reader = Reader::new(&table, source, metrics)?;
+
+    let mut errors = Vec::new();
+    while let Some(record) = table.next_record()? {
+        errors.extend(
+            record
+                .and_then(|row| reader.add(row).map_err(|message| row.error(&message)))
+                .err(),
+        );
+    }
+
+    let (entries, remarks) = reader.finish(&table);
+    let notes = table
+        .notes()
+        .into_iter()
+        .chain(remarks.into_iter().map(sentence))
+        .collect();
+    Ok(Sheet {
+        entries,
+        notes,
+        errors,
+    })
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let source = cx.form.key("source")?;
+    let metrics = metrics::all(cx).await?;
+    let text = cx.form.raw("sheet").to_owned();
+    let name = source.clone();
+
+    // A table is parsed on a thread of its own, for which reading waits.
+    let sheet = tokio::task::spawn_blocking(move || read(text, &name, &metrics))
+        .await
+        .map_err(|_| Status::internal("The sheet could not be read. Try again."))?
+        .map_err(|error| invalid("sheet", format!("The sheet cannot be read: {error}.")))?;
+
+    if cx.action() != "import" || sheet.entries.is_empty() {
+        return Ok(Outcome::Show(html! { div.narrow { (review(cx, &sheet)) } }));
+    }
+
+    let request = v1::ImportMemoryRequest {
+        name: cx.name("memory-imports", &source),
+        entries: sheet.entries,
+        ..Default::default()
+    };
+    let stored = cx.write(request).await?;
+    cx.done_at(
+        "memory",
+        &format!(
+            "Imported {}",
+            text::plural(stored.experiments.into(), "experiment")
+        ),
+    )
+}
+
+fn review(cx: &Context, sheet: &Sheet) -> Markup {
+    let rows = sheet.entries.iter().take(PREVIEWED_MAX).map(|entry| {
+        let lifts = html! { @for effect in entry.effects.iter().take(PREVIEWED_MAX) { p { (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) } } } };
+        row![ui::titled(&entry.id, &entry.description), lifts]
+    });
+    let experiments = text::plural(sheet.entries.len() as u64, "experiment");
+
+    card(
+        &format!("The sheet has {experiments}"),
+        html! {
+            @if !sheet.errors.is_empty() {
+                (ui::banner(Tone::Warning, &format!("{} cannot be read, and would be left out", text::plural(sheet.errors.len() as u64, "row")), ui::bullets(sheet.errors.iter().take(ERRORS_MAX))))
+            }
+            (ui::bullets(&sheet.notes))
+            (table(&["Experiment", "Measured change"], rows, ""))
+            @if sheet.entries.len() > PREVIEWED_MAX { small { "These are the first " (PREVIEWED_MAX) "." } }
+            @if !sheet.entries.is_empty() { (cx.post(html! {
+                (hidden("source", cx.form.raw("source")))
+                (hidden("sheet", cx.form.raw("sheet")))
+                div.actions { (submit("import", &format!("Import {experiments}"), "primary")) }
+            })) }
+        },
+    )
+}

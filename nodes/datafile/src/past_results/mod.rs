@@ -1,0 +1,349 @@
+//! Reads a team's sheet of past experiments. Each row is one variant against control on one metric.
+
+mod sheet;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_memory::MAX_TEXT_BYTES;
+use featureops_memory::entry::is_usable;
+use featureops_proto::v1::metric::Direction;
+use featureops_proto::v1::{MemoryEffect, MemoryEntry, Metric};
+use featureops_text::format::key_of;
+use prost::Message as _;
+pub use sheet::headings;
+use sheet::{Counts, Measure, Names, Used, find};
+
+use crate::{Row, Table};
+
+/// Control's counts by experiment and metric, in a table with one row per arm.
+type Controls = BTreeMap<(String, String), Counts>;
+
+const NAME: Names = &[
+    "experiment",
+    "experiment_id",
+    "experiment_name",
+    "id",
+    "name",
+    "test",
+    "test_name",
+];
+const METRIC: Names = &[
+    "metric",
+    "primary_metric",
+    "metric_name",
+    "main_metric",
+    "success_metric",
+    "goal_metric",
+    "kpi",
+    "primary_kpi",
+    "primary_goal",
+    "goal",
+];
+const LEARNED: Names = &[
+    "learned",
+    "learnings",
+    "learning",
+    "key_learnings",
+    "lessons",
+    "lesson",
+    "lessons_learned",
+    "what_we_learned",
+    "takeaways",
+    "takeaway",
+    "insights",
+    "insight",
+];
+const CONCLUSION: Names = &["conclusion", "decision"];
+const MAX_METRIC_BYTES: usize = 128;
+/// Few experiments move a metric by half, and hardly any triple it.
+const LARGE_LIFT: f64 = 0.5;
+const UNLIKELY_LIFT: f64 = 2.0;
+
+/// Something about the sheet that its reader should check. The command line and the console each put it into their own words.
+#[derive(Debug, PartialEq)]
+pub enum Remark {
+    /// The start of a lesson or conclusion that was too long to keep whole.
+    Clipped(String),
+    /// The last row's label suggests that it sums up the other rows.
+    LastRowIsTotal(String),
+    /// Under this heading, 6.5 means 6.5%.
+    ReadInPercent(String),
+    /// The lifts may be percentages that were read as fractions. This is the largest.
+    LargeLifts(f64),
+    /// This many results name no metric, so a rise counts as a win.
+    WithoutMetric(u64),
+    /// The environment does not define these metrics, so a rise counts as a win.
+    UndefinedMetrics(Vec<String>),
+    UnusedColumns(Vec<String>),
+}
+
+/// Whether a row's label suggests that it sums up other rows.
+#[must_use]
+pub fn is_total(label: &str) -> bool {
+    ["total", "grand total", "overall", "pooled", "average"]
+        .contains(&label.to_lowercase().as_str())
+}
+
+/// The metrics of the environment.
+struct Metrics {
+    all: Vec<String>,
+    lower_is_better: Vec<String>,
+}
+
+impl Metrics {
+    fn of(metrics: &[Metric]) -> Self {
+        let key = |metric: &Metric| key_of(&metric.name).to_owned();
+        let costs = metrics
+            .iter()
+            .filter(|metric| metric.direction() == Direction::LowerIsBetter);
+
+        Self {
+            all: metrics.iter().map(key).collect(),
+            lower_is_better: costs.map(key).collect(),
+        }
+    }
+
+    /// The key of the metric that a sheet means, as `cancellation` for "Cancellation".
+    fn key(&self, name: &str) -> Option<&String> {
+        let exact = self.all.iter().find(|key| *key == name);
+        exact.or_else(|| self.all.iter().find(|key| crate::same_name(key, name)))
+    }
+}
+
+/// A cell as JSON, or else as text.
+fn value_of(cell: &str) -> prost_types::Value {
+    serde_json::from_str(cell).map_or_else(|_| cell.into(), featureops_text::json::value)
+}
+
+/// Cuts a note to what the memory stores, so that a long note does not fail the import.
+fn clip(note: &mut String) -> Option<Remark> {
+    let length = (0..=MAX_TEXT_BYTES)
+        .rfind(|at| note.is_char_boundary(*at))
+        .filter(|_| note.len() > MAX_TEXT_BYTES)?;
+    note.truncate(length);
+
+    Some(Remark::Clipped(format!("{note:.40}")))
+}
+
+/// The row's experiment without effects, and its effect. `None` for the row of a control.
+fn parse(
+    row: Row<'_>,
+    controls: &mut Controls,
+    metrics: &Metrics,
+    used: &Used,
+) -> Result<Option<(MemoryEntry, MemoryEffect)>, String> {
+    // A column that the table lacks reads as missing.
+    let column = |names: &[&str]| used.mark(find(row.table(), names)).unwrap_or(usize::MAX);
+    let text = |names: &[&str]| row.text(column(names)).unwrap_or_default().to_owned();
+
+    let id = text(NAME);
+    let variant = text(&["variant", "arm", "variation", "group"]);
+
+    // A column such as "Goal" may hold a sentence instead of a metric.
+    let named_metric = text(METRIC);
+    let metric = match metrics.key(&named_metric) {
+        Some(key) => key.clone(),
+        None if named_metric.len() > MAX_METRIC_BYTES => String::new(),
+        None => named_metric,
+    };
+
+    let (lift, standard_error) = match sheet::measure(row, used)? {
+        Measure::Lift(lift, error) => (lift, error),
+        Measure::Arm(counts) => match controls.get(&(id.clone(), metric.clone())) {
+            Some(_) if sheet::is_control(&variant) => {
+                return Err(
+                    "control must be its experiment's first row; sort the rows so".to_owned(),
+                );
+            }
+            Some(control) => sheet::lift(*control, counts)?,
+            None => {
+                controls.insert((id, metric), counts);
+                return Ok(None);
+            }
+        },
+    };
+
+    let effect = MemoryEffect {
+        lower_is_better: row
+            .boolean(column(&["lower_is_better"]))?
+            .unwrap_or_else(|| metrics.lower_is_better.contains(&metric)),
+        metric,
+        variant,
+        pattern: text(&["pattern", "change_type", "category"]),
+        lift,
+        standard_error,
+        value: row.text(column(&["value"])).map(value_of),
+        ..MemoryEffect::default()
+    };
+
+    if !is_usable(&effect) {
+        return Err(
+            "the effect must be a relative lift above -1 (0.05 is +5%), and its standard error positive"
+                .to_owned(),
+        );
+    }
+
+    let descriptions = ["title", "description", "hypothesis"]
+        .into_iter()
+        .filter_map(|name| row.text(column(&[name])));
+    let entry = MemoryEntry {
+        id,
+        flag: text(&["flag"]),
+        learned: text(LEARNED),
+        conclusion: text(CONCLUSION),
+        description: descriptions.collect::<Vec<_>>().join("; "),
+        tags: text(&["tags"])
+            .split([',', ';', '|'])
+            .map(str::trim)
+            .filter(|tag| !tag.is_empty())
+            .map(str::to_owned)
+            .collect(),
+        end_time: sheet::date(row, column(&["date", "end_time", "end_date", "ended"]))?,
+        control_value: row.text(column(&["control_value"])).map(value_of),
+        ..MemoryEntry::default()
+    };
+
+    Ok(Some((entry, effect)))
+}
+
+/// Collects the rows of one sheet into experiments.
+pub struct Reader {
+    source: String,
+    metrics: Metrics,
+    controls: Controls,
+    used: Used,
+    entries: Vec<MemoryEntry>,
+    /// Each experiment's place in `entries`, by its name.
+    positions: BTreeMap<String, usize>,
+    remarks: Vec<Remark>,
+    bytes: usize,
+}
+
+impl Reader {
+    /// `source` is the import's name, and `metrics` are those of its environment. Fails if the table has no columns for a result.
+    pub fn new(table: &Table, source: &str, metrics: &[Metric]) -> Result<Self, String> {
+        sheet::check(table)?;
+
+        Ok(Self {
+            source: source.to_owned(),
+            metrics: Metrics::of(metrics),
+            controls: Controls::new(),
+            used: Used::default(),
+            entries: Vec::new(),
+            positions: BTreeMap::new(),
+            remarks: Vec::new(),
+            bytes: 0,
+        })
+    }
+
+    /// Fails if the row is malformed. The other rows can still be added.
+    pub fn add(&mut self, row: Row<'_>) -> Result<(), String> {
+        let Some((mut entry, mut effect)) =
+            parse(row, &mut self.controls, &self.metrics, &self.used)?
+        else {
+            return Ok(());
+        };
+
+        self.remarks.extend(clip(&mut entry.learned));
+        self.remarks.extend(clip(&mut entry.conclusion));
+        if entry.id.is_empty() {
+            entry.id = format!("{}-{}", self.source, self.entries.len() + 1);
+        }
+
+        let at = *self
+            .positions
+            .entry(entry.id.clone())
+            .or_insert(self.entries.len());
+        if let Some(earlier) = self.entries.get_mut(at) {
+            // A sheet may have the notes on any row of an experiment.
+            for (kept, note) in [
+                (&mut earlier.learned, entry.learned),
+                (&mut earlier.conclusion, entry.conclusion),
+            ] {
+                if kept.is_empty() {
+                    self.bytes += note.len();
+                    *kept = note;
+                }
+            }
+        } else {
+            self.bytes += entry.encoded_len() + 4;
+            self.entries.push(entry);
+        }
+
+        if let Some(entry) = self.entries.get_mut(at) {
+            effect.secondary = entry
+                .effects
+                .first()
+                .is_some_and(|first| first.metric != effect.metric);
+            self.bytes += effect.encoded_len() + 3;
+            entry.effects.push(effect);
+        }
+
+        Ok(())
+    }
+
+    /// About how large the stored import would be.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    #[must_use]
+    pub fn finish(mut self, table: &Table) -> (Vec<MemoryEntry>, Vec<Remark>) {
+        let mut remarks = std::mem::take(&mut self.remarks);
+        let last = self.entries.last().filter(|entry| is_total(&entry.id));
+        remarks.extend(last.map(|entry| Remark::LastRowIsTotal(entry.id.clone())));
+        remarks.extend(self.about_sizes(table));
+
+        if find(table, &["lower_is_better"]).is_none() {
+            remarks.extend(self.about_directions());
+        }
+
+        let unused: Vec<String> = self
+            .used
+            .others(table)
+            .into_iter()
+            .map(String::from)
+            .collect();
+        if !unused.is_empty() {
+            remarks.push(Remark::UnusedColumns(unused));
+        }
+
+        (self.entries, remarks)
+    }
+
+    fn effects(&self) -> impl Iterator<Item = &MemoryEffect> {
+        self.entries.iter().flat_map(|entry| &entry.effects)
+    }
+
+    /// How the lifts were read, where they may be off by a factor of 100.
+    fn about_sizes(&self, table: &Table) -> Option<Remark> {
+        if let Some(heading) = sheet::heading_in_percent(table) {
+            return Some(Remark::ReadInPercent(heading.clone()));
+        }
+
+        let largest = self.effects().map(|effect| effect.lift).fold(0.0, f64::max);
+        let large = self
+            .effects()
+            .filter(|effect| effect.lift.abs() > LARGE_LIFT)
+            .count();
+
+        (largest > UNLIKELY_LIFT || 2 * large > self.effects().count())
+            .then_some(Remark::LargeLifts(largest))
+    }
+
+    /// Which metrics count a rise as a win only because nothing says otherwise.
+    fn about_directions(&self) -> impl Iterator<Item = Remark> {
+        let names = || self.effects().map(|effect| &effect.metric);
+        let unnamed = names().filter(|name| name.is_empty()).count() as u64;
+        let undefined: BTreeSet<&String> = names()
+            .filter(|name| !name.is_empty() && self.metrics.key(name).is_none())
+            .collect();
+        let undefined: Vec<String> = undefined.into_iter().cloned().collect();
+
+        let without_metric = (unnamed > 0).then_some(Remark::WithoutMetric(unnamed));
+        without_metric
+            .into_iter()
+            .chain((!undefined.is_empty()).then_some(Remark::UndefinedMetrics(undefined)))
+    }
+}
