@@ -4,7 +4,7 @@ import { execSync } from "node:child_process";
 import axe from "axe-core";
 import { type Browser, type Locator, type Page, chromium } from "playwright-core";
 
-export const DESKTOP = { width: 1440, height: 900 };
+export const DESKTOP = { width: 1360, height: 900 };
 export const PHONE = { width: 390, height: 844 };
 
 export function launch(): Promise<Browser> {

@@ -18,6 +18,7 @@ test("create a flag, add a rule, explain it and revert it", async () => {
   await tab.press("+ Add rule");
   await tab.fill({ Attribute: "country", Values: "DE, AT" });
   await tab.press("Review changes");
+  await tab.expand("All changed settings");
   await tab.see(/^\+.*country is one of "DE", "AT", serve on/);
   await tab.see("Too few users were sampled");
   await tab.check();

@@ -293,3 +293,59 @@ test("a stage that waits for a person is approved on the flag's page", async () 
   await tab.confirm("Approve 100%");
   await until("the last stage", async () => (await node.call("RolloutService/GetRollout", { name: `${PRODUCTION}/rollouts/last-step` })).basisPoints === 10_000);
 });
+
+test("a review folds the audiences of one exclusion away, and does not warn about an override", async () => {
+  const rules = ["plan", "country", "platform", "language"].flatMap((attribute) => ["--rule", `${attribute} = "a" -> on`]);
+  node.run("flag create layered");
+  node.run("flag set layered --update", ...rules);
+  node.run("flag force layered qa-1 on");
+  node.run("change submit --id exclusion --request-approval --reason Legal -- flag off layered --for", 'age < 18');
+
+  await tab.go("changes/exclusion");
+  const shown = await tab.page.innerText("main");
+  assert.match(shown, /\+.*age is less than 18, serve off/);
+  assert.doesNotMatch(shown, /leave out its overrides/);
+  assert.equal(await tab.page.locator("main tbody tr:visible, main .banner.warning").count(), 0);
+});
+
+test("the old addresses open Activity, and a missing page names no resource path", async () => {
+  for (const [path, view] of [["decisions", "Automatic decisions"], ["digest?filter=86400", "Automatic decisions"], ["audit", "Everything"]]) {
+    await tab.go(path);
+    assert.deepEqual([await tab.page.innerText("h1"), await tab.page.innerText(".tabs [aria-current]")], ["Activity", view]);
+  }
+
+  assert.equal(await tab.go("experiments/nope"), 404);
+  await tab.see("There is no experiment nope in production.");
+  tab.problems.length = 0;
+});
+
+test("the code for Java reads whole numbers as integers", async () => {
+  for (const [key, value, getter] of [["page-size", "20", "getIntegerValue"], ["ratio", "20.0", "getDoubleValue"], ["rate", "0.5", "getDoubleValue"]]) {
+    node.run(`flag create ${key} --variant only=${value}`);
+    await tab.go(`connect?flag=${key}`);
+    await tab.follow("Java");
+    await tab.see(`${getter}("${key}"`);
+  }
+});
+
+test("a guardrail on a count is charted as a count", async () => {
+  node.run("telemetry configure --period 1s");
+  node.run("flag create noisy");
+  node.run("flag on noisy --share 50%");
+  node.run("guardrail set noisy --metric error:hold-only");
+
+  let visitor = 0;
+  await until("a chart", async () => {
+    const outcomes = [];
+    for (let count = 0; count < 20; count++) {
+      const unit = `noisy-${visitor++}`;
+      await node.variant("noisy", { targetingKey: unit });
+      outcomes.push({ metric: "error", unit });
+    }
+    await node.call("FactService/ReportOutcomes", { environment: PRODUCTION, outcomes });
+    await tab.go("flags/noisy/guardrails");
+    return tab.page.locator("[data-chart]").count();
+  });
+  assert.doesNotMatch((await tab.page.locator("[data-chart]").first().getAttribute("aria-label")) ?? "", /%/);
+  await tab.see(/occurrences in a period/);
+});

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
@@ -71,6 +71,20 @@ export class Node {
     this.process = child;
     for await (const line of createInterface(child.stdout)) if (line.startsWith("Press Ctrl-C")) return this;
     return assert.fail("the demo did not finish");
+  }
+
+  /** Starts another node on a copy of this demo's data. The demo is killed first, because a clean stop deletes its data. */
+  async startCopy(): Promise<Node> {
+    const saved = join(this.folder, "saved");
+    if (this.process?.kill("SIGKILL")) {
+      await once(this.process, "exit");
+      const [data] = readdirSync(this.folder).filter((name) => name.startsWith("featureops-demo"));
+      renameSync(join(this.folder, data), saved);
+    }
+
+    const copy = new Node();
+    cpSync(saved, join(copy.folder, "data"), { recursive: true });
+    return copy.start("data_dir=data");
   }
 
   async stop(): Promise<void> {

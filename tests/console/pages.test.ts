@@ -21,9 +21,14 @@ for (const path of PAGES) {
     const prose = await tab.page.locator("main").evaluate((main) => {
       const copy = main.cloneNode(true) as Element;
       for (const code of copy.querySelectorAll("code.chip")) if (code.textContent.startsWith("featureops stale ")) code.remove();
+      for (const method of copy.querySelectorAll("details.method")) method.remove();
       return copy.textContent;
     });
     if (!/^(connect|cluster)/.test(path)) assert.doesNotMatch(prose, JARGON);
+    const primaryButtons = await tab.page
+      .locator("main :is(.card, .heading)")
+      .evaluateAll((parts) => parts.map((part) => [...part.querySelectorAll(".primary")].filter((button) => button.checkVisibility()).length));
+    assert(Math.max(...primaryButtons) <= 1, "a card has several primary actions");
     for (const [size, colorScheme] of [
       [PHONE, "dark"],
       [DESKTOP, "light"],
@@ -95,7 +100,7 @@ for (const [path, button, notice] of [
 }
 
 for (const [path, button, fields, result] of [
-  ["flags/search-ranking/guardrails", "Add guardrail", { Metric: "error" }, "Hold, reduce or roll back"],
+  ["flags/search-ranking/guardrails", "Add guardrail", { Metric: "error" }, "Pause, reduce or roll back"],
   ["incidents/1", "Resolve", { "What fixed": "A larger pool" }, "A larger pool"],
   ["stale/dark-mode", "Keep for 90 days", { Reason: "Seasonal" }, "Marked healthy"],
 ] as const) {
@@ -108,7 +113,7 @@ for (const [path, button, fields, result] of [
 
 test("form: limits, a freeze and the first token", async () => {
   await tab.go("settings");
-  await tab.fill({ Growth: "Recommend" });
+  await tab.fill({ "Increasing traffic": "Recommend" });
   await tab.press("Save limits");
   await tab.fill({ Until: new Date(Date.now() + 86_400_000).toISOString().slice(0, 16), Reason: "Sale" });
   await tab.press("Add freeze");

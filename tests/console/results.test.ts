@@ -77,6 +77,7 @@ test("among fifteen metrics, every harmed one shows without scrolling", async ()
 test("the Ship dialog, the approver's page and the inbox name every harm", async () => {
   await tab.go("experiments/offer-test");
   await tab.press("Ship a variant");
+  await tab.fill({ Variant: "on" });
   const dialog = await tab.page.getByRole("dialog", { name: "Ship a variant" }).innerText();
   node.run("change submit --id ship --request-approval --reason Orders -- experiment stop offer-test --ship on");
   await tab.go("changes/ship");

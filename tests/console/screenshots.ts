@@ -1,8 +1,9 @@
-// Photographs every console page, with simulated data and in an empty environment: node screenshots.js FOLDER [PAGE...]
+// Photographs every page of the demo, and of an empty environment: node screenshots.js FOLDER [PAGE...]
+// With DEMO_URL, it uses a demo that is already running.
 import { join } from "node:path";
 import { DESKTOP, PHONE, Tab, launch } from "./browser.js";
+import { demoPages } from "./demo.js";
 import { Node } from "./node.js";
-import { PAGES, populate, visit } from "./shop.js";
 
 const VIEWS = [
   ["desktop", DESKTOP, "light"],
@@ -12,13 +13,19 @@ const VIEWS = [
 ] as const;
 
 const [folder = "target/console/screenshots", ...chosen] = process.argv.slice(2);
-const [node, browser] = await Promise.all([new Node().start(), launch()]);
-await populate(node);
-node.run("environment set empty");
+const node = new Node();
+node.url = process.env.DEMO_URL ?? (await node.startDemo()).url;
+const browser = await launch();
 const tab = await Tab.open(browser, node.url);
-const empty = PAGES.filter((page) => !page.includes("/")).map((page) => `${page}?env=empty`);
-for (const page of chosen.length ? chosen : [...PAGES, ...empty]) {
-  console.log(await visit(tab, page), `/console/${page}`);
+
+async function allPages(): Promise<string[]> {
+  const pages = await demoPages(tab);
+  node.run("environment set empty");
+  return [...pages, ...["", "flags", "experiments", "activity", "memory"].map((page) => `${page}?env=empty`)];
+}
+
+for (const page of chosen.length ? chosen : await allPages()) {
+  console.log(await tab.go(page), `/console/${page}`);
   await tab.settle();
   for (const [view, size, colorScheme] of VIEWS) {
     await tab.page.emulateMedia({ colorScheme });

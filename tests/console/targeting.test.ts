@@ -180,3 +180,10 @@ test("an experiment takes only its audience, in a layer, with a split set by han
   assert.equal(await share("free"), 0);
   assert((await share("pro")) > 75);
 });
+
+test("a segment's list of email addresses says when they match", async () => {
+  await tab.go("new/segments");
+  await tab.fill({ Key: "customers", "Users to add": "ada@shop.example\nben@shop.example" });
+  await tab.press("Review changes");
+  await tab.see("They match only if your application sends the address as the user's key");
+});

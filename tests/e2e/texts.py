@@ -1,4 +1,4 @@
-"""Runs the demo, and checks every text that its commands and console pages show to a person.
+"""Runs the demo, checks every text that its commands and console pages show to a person, and walks its journeys.
 
 python tests/e2e/texts.py target/debug/featureops
 """
@@ -31,6 +31,15 @@ FAULTS = {
     "an enum's name": r"(?i)unspecified",
     "seven digits or more": r"(?<![\w.:/+-])(?=(?:0\.0*)?[1-9](?:\.?\d){6})\d+\.\d+(?![\w.])",
 }
+# A page may show these only in a disclosure about the method, or in code to copy.
+JARGON = {
+    "a term of the method": r"(?i)gross harm|\bqini\b|log.odds|\bregret\b|log loss|\bbrier\b|e-value|\bsnips\b",
+    "a level's code": r"\bA[0-5]\b",
+    "a resource path": r"\benvironments/",
+    "a command-line option": r"(?<![\w-])(?:--[a-z]{2}|-o json)",
+    "a generated variant's key": r"\b[a-z]+-(?=[a-f]*\d)[0-9a-f]{6}\b",
+}
+JOURNEYS = ["node", "--test", "--test-reporter=spec", "target/console/out/journeys.test.js"]
 PAGES_OF_ONE_SHAPE = 3
 # The demo's earlier releases have a hundred flags that are alike.
 PAST_RELEASE = r"\w+-(?:layout|filters|cache|hints|sorting|images|(?<!legacy-)search|badges|sharing|paging)"
@@ -49,6 +58,19 @@ def faults(text: str, words: set[str]) -> Iterator[str]:
     for command in re.findall(r"(?:['`]|: +|run )featureops ([a-z][^\n'`]*)", text):
         if command.split()[0] != "help" and any(manual.unknown_words(command.split()[:2], known)):
             yield f"an unknown command: {command!r}"
+
+
+def jargon(page: str) -> Iterator[str]:
+    plain = text_of(re.sub(r'<details class="[^"]*method.*?</details>', " ", page, flags=re.DOTALL))
+    for what, pattern in JARGON.items():
+        for found in re.finditer(pattern, plain):
+            yield f"{what}: {plain[max(0, found.start() - 50) : found.end() + 30]!r}"
+
+
+def text_of(page: str) -> str:
+    """Form fields and code, which hold exact values, are left out."""
+    shown = re.sub(r"<(script|style|textarea|pre)\b.*?</\1>|<[^>]*>", " ", page, flags=re.DOTALL)
+    return " ".join(html.unescape(shown).split())
 
 
 def command_texts(binary: str, address: str) -> Iterator[tuple[str, str]]:
@@ -76,8 +98,8 @@ def command_texts(binary: str, address: str) -> Iterator[tuple[str, str]]:
             yield from texts
 
 
-def page_texts(address: str) -> Iterator[tuple[str, str]]:
-    """Follows the console's links. Form fields and code, which hold exact values, are left out."""
+def console_pages(address: str) -> Iterator[tuple[str, str]]:
+    """Follows the console's links, and yields each path with its markup."""
     paths, shapes = ["/console/"], list[str]()
     for path in paths:
         with (
@@ -92,8 +114,7 @@ def page_texts(address: str) -> Iterator[tuple[str, str]]:
                 if link not in paths and shapes.count(shape) < PAGES_OF_ONE_SHAPE:
                     paths.append(link)
                     shapes.append(shape)
-            shown = re.sub(r"<(script|style|textarea|pre)\b.*?</\1>|<[^>]*>", " ", page, flags=re.DOTALL)
-            yield path, " ".join(html.unescape(shown).split())
+            yield path, page
 
 
 def check_scenes(tour: str) -> None:
@@ -105,14 +126,17 @@ def check_scenes(tour: str) -> None:
 
 
 def check_home(text: str) -> None:
-    """A rollback and its incident are one item, and a result's lift has one figure."""
+    """It answers its three questions in order, and shows each item once."""
+    assert re.search(r"Needs you .* Running .* Gained and prevented .* Plan for .* a month \(", text), text
     assert text.count("wallet-pay serves its safe variant") == text.count("Incident 1: wallet-pay") == 1, text
-    assert len(re.findall(r"\border (?:is up|changes by)", text)) == 1, text
+    assert text.count("POST /payments failed") == text.count("Order rate is up") == 1, text
 
 
 def main(binary: str) -> None:
     planted = "25 basis points, Unspecified, 0.1234567, a conver…, run 'featureops campaign show'"
     assert len(list(faults(planted, {"conversion"}))) == 5
+    planted = '<p>Regret, A4, environments/x, --cap, urgency-b82658</p><details class="method">Qini</details>'
+    assert len(list(jargon(planted))) == 5
     address = free_address()
     command = [binary, "demo", "--headless", "--assert", "--keep", "--port", address.rpartition(":")[2]]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
@@ -122,16 +146,23 @@ def main(binary: str) -> None:
                 tour += line
             print(tour)
             assert "Ctrl-C" in tour, "the demo failed"
-            commands, pages = dict(command_texts(binary, address)), dict(page_texts(address))
+            commands, pages = dict(command_texts(binary, address)), dict(console_pages(address))
+            # Last, because they change the shop.
+            journeys = subprocess.run(JOURNEYS, env=os.environ | {"DEMO_URL": f"http://{address}"}, check=False)
         finally:
             demo.terminate()
     print(f"read {len(commands)} outputs of commands and {len(pages)} pages")
     assert len(commands) > 100 and len(pages) > 50
     check_scenes(tour)
-    check_home(pages["/console/"])
-    texts = {"demo": tour} | commands | pages
+    check_home(text_of(pages["/console/"]))
+    texts = {"demo": tour} | commands | {path: text_of(page) for path, page in pages.items()}
     words = {word.lower() for text in texts.values() for word in re.findall(r"\b[A-Za-z]+\b(?!…|\.\.\.)", text)}
-    sys.exit("\n".join(f"{source}: {fault}" for source, text in texts.items() for fault in faults(text, words)) or None)
+
+    found = [f"{source}: {fault}" for source, text in texts.items() for fault in faults(text, words)]
+    found += [f"{path}: {fault}" for path, page in pages.items() for fault in jargon(page)]
+    if journeys.returncode:
+        found.append("a journey failed; see above")
+    sys.exit("\n".join(found) or None)
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ class Guarded(WorldTest):
         self.assertEqual(
             [event["type"].split(".")[1] for event in receiver.events], ["started", *["stage"] * 4, "completed"]
         )
-        self.assertIn("from 50% to 100%: the data exclude gross harm", receiver.of("rollout.stage")[3]["summary"])
+        self.assertIn("from 50% to 100%: the data rule out serious harm", receiver.of("rollout.stage")[3]["summary"])
         self.assertEqual((world.rollout()["state"], world.flag()["rules"][0]["variant"]), ("COMPLETED", "on"))
         self.assertIn("no guarded flags", world.run("guardrail list"))
         for decision in world.listed("Decision"):

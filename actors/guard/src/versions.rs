@@ -103,6 +103,8 @@ pub struct Policy {
     pub totals_give_way: bool,
     /// A failure rate is also tested for being only a little beyond an absolute limit.
     pub seeks_small_breaches: bool,
+    /// Earlier policies recorded the same as "gross harm".
+    pub says_serious_harm: bool,
 }
 
 impl Policy {
@@ -140,6 +142,7 @@ impl Policy {
         compares_like_with_like: true,
         totals_give_way: true,
         seeks_small_breaches: true,
+        says_serious_harm: true,
     };
 
     /// The policy of feature level 8.
@@ -150,6 +153,7 @@ impl Policy {
         compares_like_with_like: false,
         totals_give_way: false,
         seeks_small_breaches: false,
+        says_serious_harm: false,
         ..Self::LIVE
     };
 

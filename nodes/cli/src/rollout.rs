@@ -92,7 +92,7 @@ person or an approval, is overdue, or is still running at the time limit."
   featureops rollout start banner --by-time --stage-time 1d
   featureops rollout start checkout --release build-8 --after-rollback
 
-A stage ends when its time has passed and, beyond 25%, when the data exclude gross harm. After the last stage the
+A stage ends when its time has passed and, beyond 25%, when the data rule out serious harm. After the last stage the
 guardrails retire. With -o json it prints the rollout, or the change request for a dry run and while approval is pending.")]
 pub struct StartArgs {
     /// The flag's key.

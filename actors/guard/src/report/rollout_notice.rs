@@ -125,17 +125,22 @@ fn per_user(stage: &GuardStage, inputs: &GuardInputs) -> String {
 
 pub(crate) fn advance(stage: &GuardStage, inputs: &GuardInputs) -> String {
     let [from, to] = [stage.basis_points, stage.next_basis_points].map(percent);
+    let excluded = if Policy::of(inputs).says_serious_harm {
+        "the data rule out serious harm"
+    } else {
+        "the data exclude gross harm"
+    };
     let reason = match (stage.next_basis_points, &inputs.scope) {
         _ if inputs.comparisons == 0 => "its time has passed",
         (0, Some(scope)) => &completion(scope, stage, &Policy::of(inputs)),
         (0, None) => "its watch period has passed without harm",
         (_, Some(_)) if inputs.gate.is_empty() => "its time has passed, and no guardrail objects",
         _ if inputs.gate.is_empty() => "its time has passed without harm",
-        _ if inputs.gate.iter().all(|check| check.passed) => "the data exclude gross harm",
+        _ if inputs.gate.iter().all(|check| check.passed) => excluded,
         _ if Policy::of(inputs).limits_wait_for_evidence
             && stage.next_basis_points > GATHERING_BASIS_POINTS =>
         {
-            "the data exclude gross harm, except on routes with too few requests"
+            &format!("{excluded}, except on routes with too few requests")
         }
         _ => "no harm shows, and this share is too small to tell more",
     };

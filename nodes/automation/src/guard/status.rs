@@ -77,7 +77,7 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
             "{growth} when the events match the split. To go on anyway, set the guardrail again with missing=ignore"
         ),
         ("dominant_user" | "undecided", _) => format!(
-            "{growth} when the data exclude gross harm. To go on anyway, change the flag's share or the guardrail"
+            "{growth} when the data rule out serious harm. To go on anyway, change the flag's share or the guardrail"
         ),
         ("untagged", _) => format!(
             "Its events do not name the flag, so harm to a small share can pass. Add OpenFeature's OpenTelemetry hook, or the attribute feature_flag.{flag}"

@@ -124,6 +124,8 @@ async fn start(tour: &mut Tour) -> Result<(), Failure> {
         "experiment run {FLAG} --metric purchase --window {WINDOW_DAYS}d --autopilot"
     ))
     .await?;
+    tour.run("metric set purchase --display-name 'Purchase rate'")
+        .await?;
 
     tour.screen.say("");
     Ok(())

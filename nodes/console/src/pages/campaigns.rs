@@ -162,7 +162,7 @@ fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
         &format!("Round {} needs approval", round.number),
         cx.post(html! { fieldset.stack disabled[!cx.may(Role::Approve)] {
             (hidden("etag", etag))
-            p.muted { (text::sentence(&round.opportunity)) }
+            p.muted { "These variants would be tested next, because " (round.opportunity) "." }
             (table(&["What users would see", "Your decision"], rows, ""))
             div.actions { (submit("review", "Approve all but the rejected", "primary")) }
         } }),

@@ -199,7 +199,9 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         }
         Kind::Experiment => {
             let result = shipping::result(cx, &name).await?;
-            let evidence = html! { p { (ui::prose(&item.detail)) } @if result.enrolled_users > 0 && result.reading() == v1::experiment_result::Reading::Mixed { (effects::metrics(&cx.names, &result.metrics)) } };
+            let evidence = html! { @if result.reading() == v1::experiment_result::Reading::Mixed {
+                p { "Decide whether the gain is worth the harm." } (effects::metrics(&cx.names, &result.metrics))
+            } @else { p { (ui::prose(&item.detail)) } } };
             (
                 evidence,
                 html! { a.button.primary href=(cx.url(&cx.path)) { "Open" } },

@@ -190,19 +190,14 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
     card(
         "Evidence",
         html! {
-            dl.facts {
-                (fact("Flag", cx.link("flags", &incident.flag)))
-                (fact("Variant", ui::chip(&incident.variant)))
-                @if incident.users_protected > 0 { (fact("Users protected", text::count(incident.users_protected))) }
-                @if incident.recovery != 0 { (fact("Recovery", ui::state(incident.recovery().as_str_name()))) }
-                @if !incident.trace_ids.is_empty() { (fact("Failed traces", html! { @for id in &incident.trace_ids { (ui::chip(id)) " " } })) }
-                (fact("Other metrics that shifted", incident.shifted_metrics.join(", ")))
-            }
+            @if !incident.flag.is_empty() { p { "Flag: " (cx.link("flags", &incident.flag)) } }
+            @if !incident.shifted_metrics.is_empty() { p { "Other metrics that shifted: " (incident.shifted_metrics.join(", ")) } }
             (guardrails::readings(cx, &incident.findings))
             (table(&["Suspected flag", "Variant", "Probability"], suspects, ""))
             (table(&["Affected segment", "#Observed", "#Expected"], segments, ""))
             (table(&["Exception", "#Observed", "#Expected"], exceptions, ""))
             (table(&["Log message", "#Observed", "#Expected"], logs, ""))
+            @if !incident.trace_ids.is_empty() { p { "Failed traces: " @for id in &incident.trace_ids { (ui::chip(id)) " " } } }
         },
     )
 }

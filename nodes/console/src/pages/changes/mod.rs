@@ -232,9 +232,14 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         ..Default::default()
     };
 
+    let before = cx
+        .read_or_empty(v1::GetChangeRequest {
+            name: cx.resource(),
+        })
+        .await?;
     let change = cx.write_method(method, request).await?;
     if cx.action() == "approve" {
-        super::experiments::conclusion::keep_reason(cx, &change).await;
+        super::experiments::conclusion::keep_reason(cx, &change, &before.operations).await;
     }
     cx.done(notice)
 }

@@ -51,7 +51,10 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
         .lines()
         .filter(|line| line.starts_with(['+', '-']))
         .collect();
-    let is_told = shows_audiences && change.operations.iter().all(changes_only_audiences);
+    // An applied change no longer lists its operations.
+    let is_told = shows_audiences
+        && !change.operations.is_empty()
+        && change.operations.iter().all(changes_only_audiences);
     // The lines of several flags make no sense without the headings between them.
     let shows_lines =
         !is_told && change.flags.len() <= 1 && (1..=OPEN_LINES_MAX).contains(&changed_lines.len());

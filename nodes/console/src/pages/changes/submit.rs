@@ -98,6 +98,7 @@ impl Change {
             etag = earlier.etag;
         }
 
+        let steps = change.operations.clone();
         let stored = cx
             .write(v1::SubmitChangeRequest {
                 change: Some(change),
@@ -106,7 +107,7 @@ impl Change {
             })
             .await?;
 
-        crate::pages::experiments::conclusion::keep_reason(cx, &stored).await;
+        crate::pages::experiments::conclusion::keep_reason(cx, &stored, &steps).await;
         match stored.state() {
             State::Pending => cx.done_at(
                 &format!("changes/{}", key_of(&stored.name)),

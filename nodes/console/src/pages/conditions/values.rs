@@ -360,6 +360,24 @@ impl ConditionForm {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_comma_within_a_word_separates_only_in_a_single_line() {
+        let texts = |typed| {
+            Vec::from_iter(
+                super::items(typed)
+                    .unwrap()
+                    .into_iter()
+                    .map(|item| item.text),
+            )
+        };
+
+        assert_eq!(
+            texts("iPhone14,5\niPhone15,2,\nDE, AT"),
+            ["iPhone14,5", "iPhone15,2", "DE", "AT"]
+        );
+        assert_eq!(texts("DE,AT\n"), ["DE", "AT"]);
+    }
+
     use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
     use featureops_proto::v1;
     use featureops_text::json;

@@ -34,14 +34,15 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
 }
 
 /// Makes the reason of a change that has just ended an experiment its conclusion, unless it has one.
+/// `steps` are the change's operations, which the API no longer lists once it is applied.
 ///
 /// The change itself has succeeded and keeps its reason, so a failure here, such as an approver who may not edit, is no error.
-pub async fn keep_reason(cx: &Context, change: &v1::ChangeRequest) {
+pub async fn keep_reason(cx: &Context, change: &v1::ChangeRequest, steps: &[v1::AskStep]) {
     if change.state() != v1::change_request::State::Applied || change.reason.is_empty() {
         return;
     }
 
-    for step in &change.operations {
+    for step in steps {
         let Some(Operation::StopExperiment(stop)) = &step.request else {
             continue;
         };

@@ -72,7 +72,7 @@ pub fn small_chart(result: &v1::ExperimentResult) -> Markup {
     html! { @if let Some(cell) = cell.filter(|cell| cell.lift.is_some()) {
         @let tone = Tone::from(cell.reading());
         div.small-chart {
-            (chart::interval(bounds(cell), chart::LiftAxis::new(bounds(cell)).scale, tone))
+            (chart::interval(bounds(cell), chart::scale(bounds(cell)), tone))
             div.figure.(tone) { strong { (text::lift(cell.lift())) } small { (format::interval_text(cell.lift_lower, cell.lift_upper)) } }
         }
     } }

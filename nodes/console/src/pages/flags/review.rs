@@ -161,7 +161,8 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
     let more = html! {
         (hidden("reviewed_etag", &current.etag))
         @if cx.form.raw("base") != current.etag {
-            (ui::banner(Tone::Warning, "Someone else changed this flag while you were editing", "Your input is kept above and has not been saved. The lines marked - under \"All changed settings\" are in their version: add the ones you want to keep and review again, or save to overwrite them. Their version stays in the history."))
+            (ui::banner(Tone::Warning, "Someone else changed this flag while you were editing", "Your input is kept above and has not been saved. The lines marked - are in their version: add the ones you want to keep and review again, or save to overwrite them. Their version stays in the history."))
+            @if let Some(review) = &preview.review { (ui::diff(&review.diff)) }
         }
     };
 

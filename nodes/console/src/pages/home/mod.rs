@@ -83,6 +83,26 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
                 .await?;
             shown.insert(format!("flags/{}", incident.flag));
         }
+        Kind::Rollout => {
+            let flag = key_of(&waiting.name);
+            let rollout = cx
+                .read_or_empty(v1::GetRolloutRequest {
+                    name: cx.name("rollouts", flag),
+                    ..Default::default()
+                })
+                .await?;
+            if rollout.state() == v1::rollout::State::RolledBack {
+                cx.read_flag_names(vec![flag]).await?;
+                let title = format!("The rollout of {} was undone", cx.flag_name(flag));
+                let status = ui::titled(ui::state("rolled back"), cx.time(waiting.time));
+                return Ok(item(
+                    &cx.url(&path),
+                    &title,
+                    ui::prose(&waiting.detail),
+                    status,
+                ));
+            }
+        }
         Kind::Experiment => {
             let changes = headline::changes(
                 &cx.names

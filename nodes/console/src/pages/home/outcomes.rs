@@ -24,7 +24,7 @@ pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -
     ended.sort_by_key(|experiment| std::cmp::Reverse(experiment.end_time.map(|time| time.seconds)));
     let shipped = ended
         .iter()
-        .filter(|experiment| !experiment.shipped_variant.is_empty())
+        .filter(|experiment| !is_control_kept(experiment))
         .count();
 
     let mut items = Vec::new();
@@ -44,9 +44,11 @@ pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -
         .iter()
         .filter(|incident| is_recent(incident.create_time) && was_stopped(incident))
         .collect();
-    let unseen = stopped
-        .iter()
-        .filter(|incident| !shown.contains(&format!("incidents/{}", key_of(&incident.name))));
+    let unseen = stopped.iter().filter(|incident| {
+        let is_waiting = incident.state() == v1::incident::State::Open
+            && shown.contains(&format!("flags/{}", incident.flag));
+        !is_waiting && !shown.contains(&format!("incidents/{}", key_of(&incident.name)))
+    });
     for incident in unseen.take(ITEMS_MAX).collect::<Vec<_>>() {
         items.push(of_incident(cx, incident).await?);
     }
@@ -78,6 +80,15 @@ pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -
             }
         } },
     )
+}
+
+fn is_control_kept(experiment: &v1::Experiment) -> bool {
+    let shipped = &experiment.shipped_variant;
+    shipped.is_empty()
+        || experiment
+            .arms
+            .first()
+            .is_some_and(|control| control.variant == *shipped)
 }
 
 fn was_stopped(incident: &v1::Incident) -> bool {
@@ -123,11 +134,6 @@ async fn of_experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Opti
 
     let is_shipped =
         !experiment.shipped_variant.is_empty() && experiment.shipped_variant == measured.variant;
-    let is_control_kept = experiment.shipped_variant.is_empty()
-        || experiment
-            .arms
-            .first()
-            .is_some_and(|control| control.variant == experiment.shipped_variant);
     let changes = headline::changes(&result);
 
     let (title, detail) = match result.reading() {
@@ -139,7 +145,7 @@ async fn of_experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Opti
             };
             (format!("Shipped {} on {flag}", result.variant), detail)
         }
-        Reading::Worse | Reading::Mixed if is_control_kept => (
+        Reading::Worse | Reading::Mixed if is_control_kept(experiment) => (
             format!("Kept {} from users of {flag}", result.variant),
             html! { "With it, " (changes) "." },
         ),
