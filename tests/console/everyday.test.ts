@@ -298,7 +298,7 @@ test("a review folds the audiences of one exclusion away, and does not warn abou
   const rules = ["plan", "country", "platform", "language"].flatMap((attribute) => ["--rule", `${attribute} = "a" -> on`]);
   node.run("flag create layered");
   node.run("flag set layered --update", ...rules);
-  node.run("flag force layered qa-1 on");
+  node.run("flag force layered --unit qa-1 --variant on");
   node.run("change submit --id exclusion --request-approval --reason Legal -- flag off layered --for", 'age < 18');
 
   await tab.go("changes/exclusion");

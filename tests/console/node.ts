@@ -84,7 +84,7 @@ export class Node {
 
     const copy = new Node();
     cpSync(saved, join(copy.folder, "data"), { recursive: true });
-    return copy.start("data_dir=data");
+    return copy.start("data=data");
   }
 
   async stop(): Promise<void> {

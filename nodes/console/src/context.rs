@@ -259,7 +259,7 @@ impl Context {
 
     pub fn link(&self, collection: &str, name: &str) -> Markup {
         let label = match collection {
-            "flags" | "stale" => self.flag_name(name),
+            "flags" => self.flag_name(name),
             "metrics" => self.metric_name(key_of(name)),
             _ => key_of(name).to_owned(),
         };

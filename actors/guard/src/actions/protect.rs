@@ -433,11 +433,11 @@ pub fn is_held(progress: &GuardProgress) -> bool {
 /// A decision, and its reason if it rests on no reading.
 type Step = (GuardDecision, String);
 
-fn without_findings(action: GuardAction, coverage: &GuardCoverage) -> Step {
+fn without_findings(inputs: &GuardInputs, action: GuardAction, coverage: &GuardCoverage) -> Step {
     let reason = format!(
         "{}: {}",
         reasons::step(action, "", (0, 0)),
-        reasons::problem(coverage)
+        reasons::recorded_problem(inputs, coverage)
     );
     (
         GuardDecision {
@@ -464,7 +464,7 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
         if let Some((verdict, harm)) = harmed.filter(|_| can_grow) {
             return Some((of_harm(verdict, harm, GuardAction::Hold), String::new()));
         } else if let Some(coverage) = blind.filter(|_| can_grow || inputs.promotes) {
-            return Some(without_findings(GuardAction::Hold, coverage));
+            return Some(without_findings(inputs, GuardAction::Hold, coverage));
         }
     }
 
@@ -551,6 +551,7 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
     };
     let missing = || {
         let (guard, reason) = without_findings(
+            inputs,
             GuardAction::Rollback,
             inputs.coverage.iter().find(opted_in)?,
         );

@@ -172,7 +172,12 @@ pub fn doubt(check: &TotalsCheck) -> String {
 fn obstacle(inputs: &GuardInputs, guard: &GuardDecision) -> String {
     let of_harm = guard.findings.first().map(plain_readings::finding);
     let of_totals = || course::doubt(inputs).map(doubt);
-    let of_data = || inputs.coverage.first().map(reasons::problem);
+    let of_data = || {
+        inputs
+            .coverage
+            .first()
+            .map(|coverage| reasons::recorded_problem(inputs, coverage))
+    };
     of_harm
         .or_else(of_totals)
         .or_else(of_data)

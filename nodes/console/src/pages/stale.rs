@@ -50,8 +50,6 @@ pub async fn list(cx: &Context) -> Result<Page> {
         )
     };
 
-    cx.read_flag_names(report.flags.iter().map(|flag| flag.flag.as_str()).collect())
-        .await?;
     let rows = report.flags.iter().map(|flag| {
         row![
             ui::titled(

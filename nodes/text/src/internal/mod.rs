@@ -7,3 +7,4 @@ pub mod result;
 pub mod review;
 pub mod rule_text;
 pub mod sheet;
+pub mod uplift;

@@ -108,9 +108,12 @@ async fn apply(
         )));
     }
 
-    // The experiment only saw users who passed the flag's own rules, so those keep precedence.
-    flag.rules.retain(|rule| !rule.id.starts_with("uplift-"));
-    flag.rules.extend_from_slice(&report.rules);
+    let experiment = session
+        .read(v1::GetExperimentRequest {
+            name: uplift.name.clone(),
+        })
+        .await?;
+    featureops_text::internal::uplift::add_rules(&mut flag, &experiment.audience, &report.rules);
     save_flag(session, flag).await
 }
 

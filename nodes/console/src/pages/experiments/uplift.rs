@@ -109,25 +109,12 @@ pub async fn target(cx: &Context) -> Result<Outcome> {
         ));
     }
 
-    // The model has learned nothing about users outside the audience.
-    let in_audience = (!experiment.audience.is_empty()).then(|| v1::Condition {
-        operator: v1::condition::Operator::InSegment.into(),
-        values: vec![experiment.audience.as_str().into()],
-        ..Default::default()
-    });
-
-    let mut rules = flag.rules;
-    rules.retain(|rule| suggested.iter().all(|added| added.id != rule.id));
-    rules.extend(suggested.into_iter().map(|mut rule| {
-        rule.conditions.extend(in_audience.clone());
-        rule
-    }));
-
-    let edited = v1::Flag {
+    let mut edited = v1::Flag {
         name: flag.name,
-        rules,
+        rules: flag.rules,
         ..Default::default()
     };
+    featureops_text::internal::uplift::add_rules(&mut edited, &experiment.audience, &suggested);
     let edit = Operation::SetFlag(featureops_proto::internal::flag::set_fields(
         edited,
         vec!["rules".to_owned()],
