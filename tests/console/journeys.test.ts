@@ -156,11 +156,11 @@ test("learn across experiments: imported results are found, and lead to a test",
   await openMenu("Experiments", "Past results");
   await tab.follow("Import results");
   const sheet = [
-    "Test name,Hypothesis,Metric,Control visitors,Control conversions,Variant visitors,Variant conversions,Owner",
-    "stars,Star ratings beside the price,purchase,20000,1000,20000,1200,Growth",
-    "broken,No numbers,purchase,many,1,2,1,Growth",
+    "Test name,Hypothesis,Metric,Control visitors,Control conversions,Variant visitors,Variant conversions,Owner,Date",
+    'stars,Star ratings beside the price,purchase,"20,000",900,"20,000","1,080",Growth,02/06/2025',
+    "broken,No numbers,purchase,many,1,2,1,Growth,",
   ].join("\n");
-  await tab.fill({ "Name of the import": "last-year" });
+  await tab.fill({ "Name of the import": "last-year", "Dates look like": "day" });
   await tab.page.setInputFiles("[type=file]", { name: "tests.csv", mimeType: "text/csv", buffer: Buffer.from(sheet) });
   await until("the file's text", () => tab.field("Results").inputValue());
   await tab.press("Review import");
@@ -172,6 +172,7 @@ test("learn across experiments: imported results are found, and lead to a test",
   await tab.fill({ "Describe a change": "star ratings" });
   await tab.press("Search");
   assert.match(await tab.page.locator("tbody tr").first().innerText(), /^stars last-year[^]*\+20\.0%/);
+  assert.match((await tab.page.locator("tbody tr").first().locator("time").getAttribute("datetime")) ?? "", /^2025-06-02/);
   assert.equal(Object.keys(await startProposal("Raise purchase conversion", /reviews|ratings/i)).length, 2);
 });
 
@@ -185,6 +186,14 @@ test("manage flags in plain English: a request is applied after its plan is show
 
   assert.deepEqual(await served("maintenance-mode", 1, { country: "FR" }), { true: 1 });
   assert.deepEqual(await served("maintenance-mode", 1, { country: "DE" }), { false: 1 });
+
+  await openMenu("Home");
+  await createFlag("ck-2", "Express lane");
+  await tab.fill({ "Ask, or go to": "Turn on Express lane for everyone" });
+  await tab.page.keyboard.press("Enter");
+  await tab.press("Apply to production");
+  await tab.see("Plan applied");
+  assert.deepEqual(await served("ck-2", 1), { true: 1 });
 });
 
 test("remove stale flags: an unused flag is archived, and restored", async () => {
@@ -206,6 +215,11 @@ test("remove stale flags: an unused flag is archived, and restored", async () =>
 });
 
 test("predict impact: an attribute is added to the sample, and the review then counts the users", async () => {
+  await served("new-cart", 30);
+  await tab.go("flags/sale-banner/release?to=off");
+  await tab.see(/None of the recently sampled users has asked for this flag/);
+
+  await openMenu("Home");
   await createFlag("staff-tools", "Staff tools");
   await tab.press("+ Add rule");
   await tab.fill({ Attribute: "email", Operator: "ends with", Values: "@shop.example" });

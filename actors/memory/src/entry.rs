@@ -101,7 +101,7 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
     }
 
     let mut texts = vec![
-        experiment.hypothesis.as_str(),
+        experiment.hypothesis.trim_end_matches('.'),
         summary.flag_description.as_str(),
     ];
 

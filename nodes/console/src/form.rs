@@ -98,10 +98,15 @@ impl Form {
     pub fn user_context(&self) -> Result<Struct> {
         let mut fields = match self.text("attributes").as_str() {
             "" => serde_json::Map::new(),
-            lines if lines.lines().all(|line| line.contains('=')) && !lines.starts_with('{') => {
+            lines
+                if lines.lines().all(|line| line.contains(['=', ':']))
+                    && !lines.starts_with('{') =>
+            {
                 let typed =
                     |value: &str| serde_json::from_str(value).unwrap_or_else(|_| value.into());
-                let pairs = lines.lines().filter_map(|line| line.split_once('='));
+                let pairs = lines
+                    .lines()
+                    .filter_map(|line| line.split_once('=').or_else(|| line.split_once(':')));
                 pairs
                     .map(|(name, value)| (name.trim().to_owned(), typed(value.trim())))
                     .collect()
@@ -109,7 +114,7 @@ impl Form {
             json => serde_json::from_str(json).map_err(|_| {
                 invalid(
                     "attributes",
-                    r#"must be a JSON object, such as {"country": "DE"}"#,
+                    "Write one attribute on each line, such as country = DE, or a JSON object.",
                 )
             })?,
         };

@@ -94,8 +94,8 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
         }
         ("held", _) => {
             format!(
-                "Growth resumes at {}",
-                timestamp(plan.progress.hold_until_ms / 1_000 * 1_000)
+                "Traffic increases resume at {}",
+                featureops_text::words::time(Some(&timestamp(plan.progress.hold_until_ms)))
             )
         }
         _ => String::new(),

@@ -741,6 +741,8 @@ pub fn assess_with(
         sampled_users: listed.map_or(inputs.sample.len() as u64, |listed| listed.tested),
         daily_users: inputs.population,
         from_listed_users: replay.from_listed_users,
+        assumes_all_users: !replay.from_listed_users
+            && replay.sampled.users.audience.whole_environment,
         new_flag,
         unknown_attributes: if replay.from_listed_users {
             Vec::new()

@@ -27,6 +27,11 @@ pub fn show(cx: &Context) -> Page {
         .result_last()
 }
 
+/// Whether the proposal only sizes a test, and leaves the change to the person.
+fn is_persons_own(idea: &v1::GoalHypothesis) -> bool {
+    idea.source == "own"
+}
+
 fn days(duration: v1::DaysLeft) -> String {
     if duration.days.is_finite() {
         text::number(duration.days.ceil())
@@ -51,8 +56,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
     let design = cx.read(request).await?;
     Ok(Outcome::Show(html! {
-        @for idea in &design.hypotheses { (card(&idea.hypothesis, html! {
-            p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
+        @if design.hypotheses.iter().all(is_persons_own) {
+            (ui::banner(Tone::Neutral, "Your data suggests no change for this goal", "Ideas come from weak segments, your funnel and past results. You can still plan a test of your own idea below."))
+        }
+        @for idea in &design.hypotheses { (card(if is_persons_own(idea) { "A test of your own idea" } else { &idea.hypothesis }, html! {
+            @if !is_persons_own(idea) { p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) } }
             dl.facts {
                 (fact("Metric", cx.metric_name(idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric))))
                 (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))

@@ -75,7 +75,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     for flag in &found.flags {
         let key = key_of(&flag.name);
         let mut cells = row![
-            html! { a.key href=(cx.url(&format!("flags/{key}/environments"))) { (key) } },
+            html! { a.key href=(cx.url(&format!("flags/{key}/environments"))) { (names::of_flag(flag)) } },
             flags::list::serving(flag)
         ];
 

@@ -172,9 +172,9 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
     card(
         "Current readings and forecast",
         html! {
+            p.lead { (ui::prose(&ui::problem::finished(next))) }
             dl.facts {
                 (fact("Status", ui::state(&status.state)))
-                @if !next.is_empty() { (fact("Next", ui::prose(next))) }
                 @if let Some(chance) = status.breach_probability { (fact("Chance of passing a limit within 15 minutes", chart::meter(chance, &text::probability(chance)))) }
                 (fact("Compared with", ui::chip(&status.control)))
                 (fact("Autonomy", text::autonomy(status.autonomy)))

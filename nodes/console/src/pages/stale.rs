@@ -7,6 +7,16 @@ const ASSESSED_PER_PAGE: i32 = 100;
 /// The filter that shows the saved report, which covers all flags at once.
 const WEEKLY: i32 = 1;
 
+fn category(flag: &v1::StaleAssessment) -> Markup {
+    let is_in_code = flag.code.as_ref().is_some_and(|code| code.count > 0);
+    match flag.category() {
+        v1::stale_assessment::Category::SafeToRemove if is_in_code => {
+            ui::badge(Tone::Info, "Remove from code first")
+        }
+        category => ui::state(category.as_str_name()),
+    }
+}
+
 pub async fn list(cx: &Context) -> Result<Page> {
     let (mut report, empty) = if cx.form.choice("filter") == WEEKLY {
         let saved = cx
@@ -56,7 +66,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
                 cx.link("stale", &flag.flag),
                 ui::prose(flag.reasons.first().map_or("", String::as_str))
             ),
-            ui::state(flag.category().as_str_name()),
+            category(flag),
             chart::meter(flag.probability, &text::probability(flag.probability)),
             flag.owner,
             text::count(flag.usage.as_ref().map_or(0, |usage| usage.evaluations)),
@@ -140,7 +150,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
 
     Ok(Page::new(names::of_flag(&stored), content)
-        .status(ui::state(flag.category().as_str_name()))
+        .status(category(&flag))
         .actions(actions))
 }
 

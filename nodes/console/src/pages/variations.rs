@@ -65,6 +65,17 @@ pub fn preview(value: Option<&prost_types::Value>) -> Markup {
     }
 }
 
+/// With what it rests on, because the same kind of change may have been tested on quite another element.
+fn forecast(prior: Option<&v1::MemoryForecast>) -> Markup {
+    html! { @match prior {
+        None => "No forecast",
+        Some(prior) => (ui::titled(text::probability(prior.probability_better), match prior.basis.as_str() {
+            "text" => "From the wording alone".to_owned(),
+            _ => format!("From {}, on any element", text::plural(prior.experiments.into(), "past test")),
+        })),
+    } }
+}
+
 pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() == "save" {
         return save(cx).await;
@@ -81,7 +92,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     let rows = set.variations.iter().map(|variation| row![
         html! { (hidden("offered", &variation.variant)) label.check { input type="checkbox" name="chosen" value=(variation.variant) checked; span { (ui::titled(preview(variation.value.as_ref()), &variation.rationale)) } } },
         text::label(&variation.source),
-        variation.prior.as_ref().map_or_else(|| "No forecast".to_owned(), |forecast| text::probability(forecast.probability_better)),
+        forecast(variation.prior.as_ref()),
     ]);
 
     Ok(Outcome::Show(card("Variations", cx.post(html! {

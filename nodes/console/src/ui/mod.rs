@@ -68,7 +68,17 @@ pub fn state(name: &str) -> Markup {
         | "Not recovered" | "High" => Tone::Bad,
         _ => Tone::Neutral,
     };
-    badge(tone, &label)
+
+    // The API keeps the names under which these states were released.
+    let plain = match label.as_str() {
+        "Held" => "Increases paused",
+        "Stepped down" => "Traffic reduced",
+        "Stepped back" => "Earlier share restored",
+        "Arm removed" => "Variant removed",
+        "Tripped" => "Rolled back",
+        other => other,
+    };
+    badge(tone, plain)
 }
 
 impl From<Reading> for Tone {

@@ -131,6 +131,7 @@ fn parse(
     controls: &mut Controls,
     metrics: &Metrics,
     used: &Used,
+    date_format: &str,
 ) -> Result<Option<(MemoryEntry, MemoryEffect)>, String> {
     // A column that the table lacks reads as missing.
     let column = |names: &[&str]| used.mark(find(row.table(), names)).unwrap_or(usize::MAX);
@@ -198,7 +199,11 @@ fn parse(
             .filter(|tag| !tag.is_empty())
             .map(str::to_owned)
             .collect(),
-        end_time: sheet::date(row, column(&["date", "end_time", "end_date", "ended"]))?,
+        end_time: sheet::date(
+            row,
+            column(&["date", "end_time", "end_date", "ended"]),
+            date_format,
+        )?,
         control_value: row.text(column(&["control_value"])).map(value_of),
         ..MemoryEntry::default()
     };
@@ -209,6 +214,7 @@ fn parse(
 /// Collects the rows of one sheet into experiments.
 pub struct Reader {
     source: String,
+    date_format: &'static str,
     metrics: Metrics,
     controls: Controls,
     used: Used,
@@ -226,6 +232,7 @@ impl Reader {
 
         Ok(Self {
             source: source.to_owned(),
+            date_format: "%Y-%m-%d",
             metrics: Metrics::of(metrics),
             controls: Controls::new(),
             used: Used::default(),
@@ -236,10 +243,20 @@ impl Reader {
         })
     }
 
+    /// Says how to read a date such as `02/06/2026`, which is otherwise refused.
+    pub const fn set_day_first(&mut self, is_day_first: bool) {
+        self.date_format = if is_day_first { "%d/%m/%Y" } else { "%m/%d/%Y" };
+    }
+
     /// Fails if the row is malformed. The other rows can still be added.
     pub fn add(&mut self, row: Row<'_>) -> Result<(), String> {
-        let Some((mut entry, mut effect)) =
-            parse(row, &mut self.controls, &self.metrics, &self.used)?
+        let Some((mut entry, mut effect)) = parse(
+            row,
+            &mut self.controls,
+            &self.metrics,
+            &self.used,
+            self.date_format,
+        )?
         else {
             return Ok(());
         };
@@ -305,7 +322,8 @@ impl Reader {
             .into_iter()
             .map(String::from)
             .collect();
-        if !unused.is_empty() {
+        // Without a single good row, no column has been used.
+        if !unused.is_empty() && !self.entries.is_empty() {
             remarks.push(Remark::UnusedColumns(unused));
         }
 

@@ -225,8 +225,24 @@ pub fn measure(row: Row<'_>, used: &Used) -> Result<Measure, String> {
             .find_map(|name| figure(find(table, &[name])).transpose())
             .transpose()
     };
+    // Nobody counts 12.4 visitors, so in a count a mark that could be a decimal one separates thousands.
+    let count = |column: Option<usize>| {
+        let grouped = column
+            .filter(|column| row.is_ambiguous(*column))
+            .and_then(|column| {
+                let value = row.text(column)?.replace([',', '.'], "").parse().ok()?;
+                Some(Figure { column, value })
+            });
+        grouped.map_or_else(|| figure(column), |figure| Ok(Some(figure)))
+    };
+    let named_count = |names: Names| {
+        names
+            .iter()
+            .find_map(|name| count(find(table, &[name])).transpose())
+            .transpose()
+    };
     let counts = |arms| {
-        Ok::<_, String>(figure(of_arm(table, arms, USERS))?.zip(figure(of_arm(
+        Ok::<_, String>(count(of_arm(table, arms, USERS))?.zip(count(of_arm(
             table,
             arms,
             CONVERSIONS,
@@ -253,7 +269,10 @@ pub fn measure(row: Row<'_>, used: &Used) -> Result<Measure, String> {
             .iter()
             .any(|names| find(table, names).is_some())
         && find(table, &["variant", "arm", "variation", "group"]).is_none();
-    if let Some(counts) = named(USERS)?.zip(named(CONVERSIONS)?).filter(|_| !has_test) {
+    if let Some(counts) = named_count(USERS)?
+        .zip(named_count(CONVERSIONS)?)
+        .filter(|_| !has_test)
+    {
         return Ok(Measure::Arm(take_both(counts)));
     }
 
@@ -279,8 +298,20 @@ pub fn measure(row: Row<'_>, used: &Used) -> Result<Measure, String> {
     }
 }
 
-/// Also a spreadsheet's serial number of a day from 1982 to 2119.
-pub fn date(row: Row<'_>, column: usize) -> Result<Option<Timestamp>, String> {
+/// Also a spreadsheet's serial number of a day from 1982 to 2119. `format` is tried first, such as `%d/%m/%Y`.
+pub fn date(row: Row<'_>, column: usize, format: &str) -> Result<Option<Timestamp>, String> {
+    let day = row
+        .text(column)
+        .and_then(|text| jiff::civil::Date::strptime(format, text).ok())
+        .filter(|day| day.year() >= 1970);
+    if let Some(midnight) = day.and_then(|day| jiff::tz::Offset::UTC.to_timestamp(day.into()).ok())
+    {
+        return Ok(Some(Timestamp {
+            seconds: midnight.as_second(),
+            nanos: 0,
+        }));
+    }
+
     match row
         .text(column)
         .and_then(|text| text.parse::<f64>().ok())

@@ -197,7 +197,12 @@ pub fn load(caller: &Caller) -> (Arc<Parser>, Values, language::request::Names) 
 
     let known = flags.iter().map(|flag| {
         let known = KnownFlag {
-            description: flag.description.chars().take(MAX_TEXT_CHARS).collect(),
+            // The parser finds a flag by the words of its description, and so also by its display name.
+            description: format!("{} {}", flag.display_name, flag.description)
+                .trim()
+                .chars()
+                .take(MAX_TEXT_CHARS)
+                .collect(),
             variants: flag
                 .variants
                 .keys()

@@ -262,9 +262,13 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
             ..Default::default()
         };
 
-        review.impacts.insert(
-            key_of(&name).to_owned(),
-            assessed.map_or_else(unknown, tonic::Response::into_inner),
-        );
+        let mut assessed = assessed.map_or_else(unknown, tonic::Response::into_inner);
+        // A review is stored, and an older node would drop this field.
+        assessed.assumes_all_users &= caller
+            .host
+            .replica
+            .read(featureops_state::State::feature_level)
+            >= super::review::NOTES_LEVEL;
+        review.impacts.insert(key_of(&name).to_owned(), assessed);
     }
 }

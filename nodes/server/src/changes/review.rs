@@ -26,7 +26,8 @@ const CONTEXT_LINES: usize = 2;
 pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
 const USAGE_DAYS: i64 = 7;
-const NOTES_LEVEL: u32 = 9;
+/// The feature level from which a stored review has notes, and says what its estimates assume.
+pub(super) const NOTES_LEVEL: u32 = 9;
 
 /// The keys of the flags that the steps name, and of those that an import changes.
 pub fn changed_flags(

@@ -6,6 +6,8 @@ use crate::pages::experiments::effects;
 use crate::pages::prelude::*;
 
 const SEGMENTS_MAX: usize = 5;
+/// A share among fewer sampled users is not worth stating.
+const SAMPLED_USERS_MIN: u64 = 20;
 /// The metric or event from which the API takes the revenue at risk.
 const REVENUE: &str = "revenue";
 
@@ -13,13 +15,11 @@ fn estimate(interval: Option<Interval>) -> f64 {
     interval.map_or(f64::NAN, |interval| interval.estimate)
 }
 
-/// The stage at which the change is complete. `None` if no sampled user could be replayed.
+/// The stage at which the change is complete. `None` if too few sampled users could be replayed.
 fn last_stage(assessment: &v1::ImpactAssessment) -> Option<Stage> {
-    assessment
-        .stages
-        .last()
-        .copied()
-        .filter(|stage| assessment.sampled_users > 0 && stage.affected_share.is_some())
+    assessment.stages.last().copied().filter(|stage| {
+        assessment.sampled_users >= SAMPLED_USERS_MIN && stage.affected_share.is_some()
+    })
 }
 
 /// How many users get another variant, in a sentence for each flag.
@@ -47,17 +47,24 @@ fn affected(assessment: &v1::ImpactAssessment) -> String {
 
     let share = estimate(stage.affected_share);
     let daily_users = estimate(stage.affected_users).round();
-    let counted = match share {
+    let percent = text::about(100.0 * share);
+    let size = match share {
         0.0 => format!(
-            "It affects none of the {}.",
+            "none of the {}",
             text::plural(assessment.sampled_users, "sampled user")
         ),
         _ if daily_users >= 2.0 => format!(
-            "It affects about {} users a day, or {}% of all.",
-            text::about(daily_users),
-            text::about(100.0 * share)
+            "about {} users a day, or {percent}% of all",
+            text::about(daily_users)
         ),
-        _ => format!("It affects about {}% of users.", text::about(100.0 * share)),
+        _ => format!("about {percent}% of users"),
+    };
+    let counted = if assessment.assumes_all_users {
+        format!(
+            "None of the recently sampled users has asked for this flag. If all did, it would affect {size}."
+        )
+    } else {
+        format!("It affects {size}.")
     };
 
     if unknown.is_empty() {

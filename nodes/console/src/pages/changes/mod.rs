@@ -10,6 +10,8 @@ use v1::change_request::State;
 
 use crate::pages::prelude::*;
 
+const HEADING_CHARACTERS_MAX: usize = 120;
+
 pub async fn list(cx: &Context) -> Result<Page> {
     let state = cx.form.choice("filter");
     let page = cx
@@ -121,7 +123,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }
     };
 
-    Ok(Page::new(summary(&change), content)
+    // The summary of a rollout lists its stages and guardrails, which is too much for a heading.
+    let is_long = summary(&change).chars().count() > HEADING_CHARACTERS_MAX;
+    let title = match change.flags.as_slice() {
+        _ if !is_long => summary(&change).to_owned(),
+        [flag] => format!("A change of {}", cx.flag_name(flag)),
+        _ => "A change of several things".to_owned(),
+    };
+
+    Ok(Page::new(&title, content)
+        .summary(if is_long { summary(&change) } else { "" })
         .status(badge(&change))
         .actions(actions(cx, &change).await?)
         .live())

@@ -7,6 +7,8 @@ use prost_types::Struct;
 use crate::pages::prelude::*;
 use crate::pages::segments;
 
+const RULES_MAX: usize = 5;
+
 pub fn show(cx: &Context) -> Markup {
     card("Why does this user get this?", cx.post(html! {
         (cx.field("user", "User key").example("user-1"))
@@ -91,7 +93,16 @@ fn cause(flag: &v1::Flag, steps: &[v1::ExplainStep], evaluation: &v1::EvaluateRe
         None if flag.allocation.is_some() => {
             "No rule matches, and an experiment is running on the flag.".to_owned()
         }
-        None => "No rule matches.".to_owned(),
+        None if flag.rules.is_empty() => {
+            "The flag has no rules, so everyone gets its default.".to_owned()
+        }
+        None => {
+            let rules: Vec<String> = flag.rules.iter().take(RULES_MAX).map(words::rule).collect();
+            format!(
+                "No rule matches. Values must be written as in the rules, capitals too: {}.",
+                rules.join("; ")
+            )
+        }
     }
 }
 

@@ -216,7 +216,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let breach_label = if has_returned {
         "Increases paused"
     } else {
-        "Traffic reduced"
+        "Earlier share restored"
     };
     Ok(html! { section.card {
         div.heading {

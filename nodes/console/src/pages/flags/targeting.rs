@@ -195,7 +195,7 @@ fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
         cx,
         default != flag.default_variant(),
         line,
-        field.select(variant_choices(flag, "The default in code")),
+        field.select(variant_choices(flag, "The fallback value in code")),
     )
 }
 

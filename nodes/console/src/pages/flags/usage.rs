@@ -18,9 +18,9 @@ pub async fn show(cx: &Context) -> Result<Markup> {
     let mut rows = Vec::new();
     for (index, (variant, count)) in usage.variants.iter().enumerate() {
         let label = if variant.is_empty() {
-            "Default in code"
+            "Fallback value"
         } else {
-            variant
+            &cx.variant_name(variant)
         };
 
         let zeros = (0..i64::from(DAYS)).map(|age| ((today - age) * DAY_SECONDS, 0.0));

@@ -149,7 +149,19 @@ async fn of_experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Opti
             format!("Kept {} from users of {flag}", result.variant),
             html! { "With it, " (changes) "." },
         ),
-        _ => return Ok(None),
+        _ if is_control_kept(experiment) => return Ok(None),
+        _ => {
+            let title = format!(
+                "Shipped {} on {flag}",
+                cx.variant_name(&experiment.shipped_variant)
+            );
+            return Ok(Some(item(
+                &url,
+                &title,
+                "The experiment did not show that it is better, so no gain is counted.",
+                cx.time(experiment.end_time),
+            )));
+        }
     };
 
     Ok(Some(item(

@@ -23,15 +23,11 @@ pub fn show(cx: &Context) -> Page {
         (cx.field("source", "Name of the import").example("tests-2025").hint("Importing under the same name again replaces the earlier import.").required())
         (ui::file_picker("Upload a CSV file", "sheet"))
         (cx.field("sheet", "Results").example(EXAMPLE).hint("Or paste the cells from a spreadsheet, with their headings.").required().area())
-        (ui::folded("Which columns it needs", html! {
-            p { "Each row is one variant against control, on one metric. Its result is one of these:" }
-            ul.bullets {
-                li { "Control visitors, Control conversions, Variant visitors and Variant conversions" }
-                li { "Visitors and Conversions, with one row per variant and control first" }
-                li { "Lift (%), with Confidence, with P value, or with CI lower and CI upper" }
-            }
-            p { "It also reads Test name, Hypothesis, Metric, Variant, Date, Conclusion, Learnings and Lower is better, and names each column that it does not use." }
-        }))
+        div.fields {
+            (cx.field("decimal", "Numbers look like").select([("", "Detect it"), (".", "1,234.5"), (",", "1.234,5")]))
+            (cx.field("first", "Dates look like").select([("", "Detect it"), ("day", "31/12/2026"), ("month", "12/31/2026")]))
+        }
+        (ui::folded("Which columns it needs", columns()))
         div.actions { (submit("check", "Review import", "primary")) a.button href=(cx.url("memory")) { "Cancel" } }
     } });
 
@@ -41,6 +37,25 @@ pub fn show(cx: &Context) -> Page {
     )
     .summary("Results from another tool or a spreadsheet improve the search and the forecasts.")
     .result_last()
+}
+
+fn columns() -> Markup {
+    html! {
+        p { "Each row is one variant against control, on one metric. Its result needs one of these sets of headings:" }
+        ul.bullets {
+            li { "Control visitors, Control conversions, Variant visitors and Variant conversions" }
+            li { "Visitors and Conversions, with one row per variant and control first" }
+            li { "Lift (%), with Confidence, with P value, or with CI lower and CI upper" }
+        }
+        p { "It also reads Test name, Hypothesis, Metric, Variant, Date, Conclusion, Learnings and Lower is better, and names each column that it does not use." }
+    }
+}
+
+/// How the person says that numbers and dates are written.
+#[derive(Clone, Copy)]
+struct Formats {
+    decimal_mark: Option<u8>,
+    is_day_first: Option<bool>,
 }
 
 fn sentence(remark: Remark) -> String {
@@ -72,13 +87,23 @@ fn sentence(remark: Remark) -> String {
     }
 }
 
-fn read(text: String, source: &str, metrics: &[v1::Metric]) -> Result<Sheet, String> {
+fn read(
+    text: String,
+    source: &str,
+    metrics: &[v1::Metric],
+    formats: Formats,
+) -> Result<Sheet, String> {
     let options = Options {
         expected: past_results::headings(),
+        decimal: formats.decimal_mark,
         ..Options::default()
     };
     let mut table = Table::from_bytes(text, &options)?;
     let mut reader = Reader::new(&table, source, metrics)?;
+
+    if let Some(is_day_first) = formats.is_day_first {
+        reader.set_day_first(is_day_first);
+    }
 
     let mut errors = Vec::new();
     while let Some(record) = table.next_record()? {
@@ -107,9 +132,19 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     let metrics = metrics::all(cx).await?;
     let text = cx.form.raw("sheet").to_owned();
     let name = source.clone();
+    let formats = Formats {
+        decimal_mark: cx
+            .form
+            .raw("decimal")
+            .bytes()
+            .find(|mark| matches!(mark, b'.' | b',')),
+        is_day_first: Some(cx.form.raw("first"))
+            .filter(|first| !first.is_empty())
+            .map(|first| first == "day"),
+    };
 
     // A table is parsed on a thread of its own, for which reading waits.
-    let sheet = tokio::task::spawn_blocking(move || read(text, &name, &metrics))
+    let sheet = tokio::task::spawn_blocking(move || read(text, &name, &metrics, formats))
         .await
         .map_err(|_| Status::internal("The sheet could not be read. Try again."))?
         .map_err(|error| invalid("sheet", format!("The sheet cannot be read: {error}.")))?;
@@ -146,12 +181,13 @@ fn review(cx: &Context, sheet: &Sheet) -> Markup {
             @if !sheet.errors.is_empty() {
                 (ui::banner(Tone::Warning, &format!("{} cannot be read, and would be left out", text::plural(sheet.errors.len() as u64, "row")), ui::bullets(sheet.errors.iter().take(ERRORS_MAX))))
             }
+            @if !sheet.errors.is_empty() { p { "If a number or a date is ambiguous, say above how the sheet writes them, and review it again." } }
+            @if sheet.entries.is_empty() { (columns()) }
             (ui::bullets(&sheet.notes))
             (table(&["Experiment", "Measured change"], rows, ""))
             @if sheet.entries.len() > PREVIEWED_MAX { small { "These are the first " (PREVIEWED_MAX) "." } }
             @if !sheet.entries.is_empty() { (cx.post(html! {
-                (hidden("source", cx.form.raw("source")))
-                (hidden("sheet", cx.form.raw("sheet")))
+                @for name in ["source", "sheet", "decimal", "first"] { (hidden(name, cx.form.raw(name))) }
                 div.actions { (submit("import", &format!("Import {experiments}"), "primary")) }
             })) }
         },
