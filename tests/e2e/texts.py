@@ -61,7 +61,9 @@ def faults(text: str, words: set[str]) -> Iterator[str]:
 
 
 def jargon(page: str) -> Iterator[str]:
-    plain = text_of(re.sub(r'<details class="[^"]*method.*?</details>', " ", page, flags=re.DOTALL))
+    # Scanning code is the one job that needs a terminal, so its command is there to be copied.
+    allowed = r'<details class="[^"]*method.*?</details>|<code class="chip">featureops stale [^<]*</code>'
+    plain = text_of(re.sub(allowed, " ", page, flags=re.DOTALL))
     for what, pattern in JARGON.items():
         for found in re.finditer(pattern, plain):
             yield f"{what}: {plain[max(0, found.start() - 50) : found.end() + 30]!r}"

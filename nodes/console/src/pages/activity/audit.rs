@@ -148,8 +148,12 @@ fn detail(record: &v1::AuditRecord) -> Markup {
     };
 
     let readable = match record.action.as_str() {
-        // Their details name resources by path. The title and the flags say the same.
-        "flag.promote" => None,
+        // Their details have resource paths or the keys of generated variants. The linked pages say the same in words.
+        "flag.promote"
+        | "campaign.propose"
+        | "campaign.review"
+        | "campaign.start_round"
+        | "campaign.end_round" => None,
         "record.put" | "record.delete" | "blob.put" | "oversight.set" => None,
         "change.comment" => return html! { (record.detail) },
         // The decision's name and its status.

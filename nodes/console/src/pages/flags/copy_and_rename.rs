@@ -16,7 +16,7 @@ pub fn show(cx: &Context, flag: &v1::Flag) -> Markup {
         }))
         (cx.confirm("rename", "Rename a variant", "", html! { (hidden("etag", &flag.etag))
             p { "Users keep their values. Code that reads the variant's name gets the new one, and past usage stays under the old one." }
-            (cx.field("old_name", "Variant to rename").select(flag.variants.keys().map(|name| (name, name))))
+            (cx.field("old_name", "Variant to rename").select(flag.variants.keys().map(|name| (name, names::of_variant(flag, name)))))
             (cx.field("new_name", "New name").required())
             (changes::submit::reason(cx))
         }))
