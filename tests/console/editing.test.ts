@@ -20,7 +20,7 @@ test("create a flag, add a rule, explain it and revert it", async () => {
   await tab.press("Review changes");
   await tab.expand("All changed settings");
   await tab.see(/^\+.*country is one of "DE", "AT", serve on/);
-  await tab.see("Too few users were sampled");
+  await tab.see("too few users have been sampled");
   await tab.check();
   assert.equal(await node.variant("checkout", { country: "AT" }), "off");
   await tab.press("Save changes");
