@@ -10,7 +10,7 @@ const SAMPLES: Record<string, RegExp> = {
 };
 const OTHERS_MAX = 2;
 /** No plain link leads to these. */
-const UNLINKED = ["ask", "new/experiments?flag=new-cart", "new/campaigns?flag=checkout-button"];
+const UNLINKED = ["ask", "new/experiments?flag=new-cart", "new/campaigns?flag=checkout-button", "new/campaigns?flag=buy-button"];
 
 /** The paths below `/console/` that links lead to from the home page, with a sample of each collection. */
 export async function demoPages(tab: Tab): Promise<string[]> {

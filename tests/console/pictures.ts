@@ -24,7 +24,7 @@ await take("experiment", "experiments/free-shipping-test");
 await take("bandit", "experiments/buy-button-test", () => tab.page.getByText("Share of traffic").evaluate((title) => title.scrollIntoView({ block: "center" })));
 await take("rollout", "flags/quick-reorder");
 await take("release", "flags/maintenance-mode", () => tab.press("Release"));
-await take("create-experiment", "new/experiments?flag=new-checkout", () => tab.field("purchase").check());
+await take("create-experiment", "new/experiments?flag=new-checkout", () => tab.field("Purchase rate").check());
 await take("incident", "incidents/1");
 await take("campaign", "campaigns/checkout-button");
 await take("stale", "stale");

@@ -9,7 +9,7 @@ export const PAGES = [
   flags/new-checkout/history flags/new-checkout/settings flags/wallet-pay/guardrails guardrails incidents incidents/1
   stale stale/dark-mode experiments new/experiments new/experiments?flag=dark-mode experiments/button-text
   experiments/button-text/segments experiments/button-text/uplift experiments/button-text/setup decisions decisions/1
-  campaigns campaigns/headline new/campaigns?flag=headline design design/variations memory memory/patterns metrics
+  campaigns campaigns/headline new/campaigns?flag=headline new/campaigns?flag=buy-button design design/variations memory memory/patterns metrics
   new/metrics metrics/purchase changes changes/launch segments segments/staff new/segments environments import layers
   flags/new-checkout/environments environments/copy?env=staging&from=production&flag=new-checkout holdouts/year?metric=purchase
   experiments/button-text/explore?by=country experiments/dark-test experiments/dark-test/edit connect connect/events

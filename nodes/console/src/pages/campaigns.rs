@@ -5,6 +5,9 @@ use v1::campaign::State;
 use super::{create_button, experiments, metrics, variations};
 use crate::pages::prelude::*;
 
+/// The form for a new campaign compares it with this many.
+const CAMPAIGNS_MAX: i32 = 1_000;
+
 pub async fn list(cx: &Context) -> Result<Page> {
     let page = cx
         .read(cx.current_page::<v1::ListCampaignsRequest>(PAGE_SIZE))
@@ -251,6 +254,13 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
         .summary("Choose the flag to improve."));
     }
 
+    let existing = cx.read(cx.first_page::<v1::ListCampaignsRequest>(CAMPAIGNS_MAX)).await?.campaigns;
+    if let Some(current) = existing.iter().find(|campaign| campaign.flag == flag && campaign.state() != State::Stopped) {
+        let open = html! { a.button.primary href=(cx.url_of("campaigns", &current.name)) { "Open the campaign" } };
+        return Ok(Page::new("Create campaign", card("", ui::empty("This flag has a campaign already", open))));
+    }
+
+    let key = featureops_analysis::run::free_key(&flag, |key| existing.iter().any(|campaign| key_of(&campaign.name) == key));
     let metrics = metrics::choices(cx).await?;
     let is_price = holds_a_price(cx).await?;
     let levels = [
@@ -266,7 +276,7 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
 
     let form = cx.post(html! {
         (hidden("flag", &flag))
-        div.fields { (cx.field("key", "Key").initial(&flag).required()) (cx.field("element", "Element").example("Checkout button").required()) }
+        div.fields { (cx.field("key", "Key").initial(&key).required()) (cx.field("element", "Element").example("Checkout button").required()) }
         (metrics)
         @if is_price {
             div.fields { (cx.field("min_price", "Lowest price").required()) (cx.field("max_price", "Highest price").required()) }

@@ -202,6 +202,7 @@ fn thin_traffic_waits_at_half_says_how_long_and_then_asks() {
             story,
             "--guardrail revenue --stages 25:2m,50:2m,100 --deadline 15m",
         );
+        market.lost_percent = 25;
         (0..12).for_each(|_| market.serve_minute(20));
         assert_eq!(market.rollout().basis_points, 5_000);
         assert_says(
