@@ -42,7 +42,7 @@ async function openMenu(...links: string[]): Promise<void> {
   }
 }
 
-/** Saves the first proposal whose card matches, starts it, and returns what 40 new visitors get. */
+/** Saves the first proposal whose card matches, starts it, and returns what new visitors get. */
 async function startProposal(goal: string, card: RegExp): Promise<Record<string, number>> {
   await openMenu("Experiments", "Find ideas");
   await tab.fill({ Goal: goal });
@@ -54,7 +54,10 @@ async function startProposal(goal: string, card: RegExp): Promise<Record<string,
 
   const key = new URL(tab.page.url()).pathname.split("/").at(-1);
   const { flag } = await node.call("ExperimentService/GetExperiment", { name: `${PRODUCTION}/experiments/${key}` });
-  return served(flag, 40);
+  // A proposal may be for one country or platform.
+  const counts = {};
+  for (const [country, platform] of [["DE", "ios"], ["FR", "android"], ["US", "web"]]) Object.assign(counts, await served(flag, 30, { country, platform }));
+  return counts;
 }
 
 test("explain anomalies: an incident shows its cause, its chart and the next step, and the flag is resumed", async () => {

@@ -254,13 +254,26 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
         .summary("Choose the flag to improve."));
     }
 
-    let existing = cx.read(cx.first_page::<v1::ListCampaignsRequest>(CAMPAIGNS_MAX)).await?.campaigns;
-    if let Some(current) = existing.iter().find(|campaign| campaign.flag == flag && campaign.state() != State::Stopped) {
+    let existing = cx
+        .read(cx.first_page::<v1::ListCampaignsRequest>(CAMPAIGNS_MAX))
+        .await?
+        .campaigns;
+    if let Some(current) = existing
+        .iter()
+        .find(|campaign| campaign.flag == flag && campaign.state() != State::Stopped)
+    {
         let open = html! { a.button.primary href=(cx.url_of("campaigns", &current.name)) { "Open the campaign" } };
-        return Ok(Page::new("Create campaign", card("", ui::empty("This flag has a campaign already", open))));
+        return Ok(Page::new(
+            "Create campaign",
+            card("", ui::empty("This flag has a campaign already", open)),
+        ));
     }
 
-    let key = featureops_analysis::run::free_key(&flag, |key| existing.iter().any(|campaign| key_of(&campaign.name) == key));
+    let key = featureops_analysis::run::free_key(&flag, |key| {
+        existing
+            .iter()
+            .any(|campaign| key_of(&campaign.name) == key)
+    });
     let metrics = metrics::choices(cx).await?;
     let is_price = holds_a_price(cx).await?;
     let levels = [
