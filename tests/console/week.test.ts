@@ -157,7 +157,7 @@ test("the next step is scheduled, and keeps those who have the flag", async () =
   await requestApproval({ Reason: "Half", "Apply on": due.toISOString().slice(0, 19).replace(/:00$/, "") });
   await approve("Half");
   await author.go("flags/countdown");
-  await author.see("Pending changes");
+  await author.see("Timeline");
   assert.deepEqual(await usersWithOn("countdown", USERS.slice(0, 40)), before.filter((user) => USERS.indexOf(user) < 40));
 
   await until("the schedule", async () => Date.now() > due.getTime() && (await usersWithOn("countdown", USERS.slice(0, 100))).length > 30);
@@ -201,6 +201,7 @@ test("an experiment is read by country, shipped and archived", async () => {
   });
   await author.check();
 
+  await author.follow("Result");
   await author.confirm("Ship a variant", { Variant: "on", Reason: "It wins in Germany" });
   await approve("It wins in Germany");
   await everyNodeServes("free-shipping", USERS.find((user) => !on.has(user)) ?? "", "on");
@@ -217,7 +218,10 @@ test("an experiment is read by country, shipped and archived", async () => {
 test("a flag is tried in staging by someone who cannot edit production, and then rolled out there", async () => {
   await createFlag("gift-wrap");
   await reviewer.go("flags");
-  assert.equal(await reviewer.page.getByRole("link", { name: "Turn on gift-wrap in production" }).count(), 0);
+  await reviewer.follow("Turn on gift-wrap in production");
+  await reviewer.see("Request approval");
+  assert.equal(await reviewer.page.getByRole("button", { name: "Turn on", exact: true }).count(), 0);
+  await reviewer.go("flags");
   await reviewer.review("Turn on gift-wrap in staging", "Turn on");
   await reviewer.see("Changes saved");
 
