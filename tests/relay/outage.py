@@ -1,4 +1,4 @@
-"""Programs run experiments through a relay while three nodes stop and the relay is killed.
+"""Programs run experiments on a node, and through a relay while three nodes stop and the relay is killed.
 
 Usage: outage.py SECONDS NAME=COMMAND... Each command takes the input that `examples/go/main.go` describes.
 """
@@ -24,9 +24,9 @@ RELEASES = {"launched": "", "partial": "--share 30%"}
 
 
 class Program:
-    def __init__(self, cluster: Deployment, relay: Server, name: str, command: str) -> None:
+    def __init__(self, cluster: Deployment, server: Server, name: str, command: str) -> None:
         self.name, self.flag, self.event = name, f"checkout-{name}", f"purchase-{name}"
-        variables = os.environ | {"RELAY_URL": relay.url, "FEATUREOPS_TOKEN": cluster.secrets["shop"]}
+        variables = os.environ | {"FEATUREOPS_SERVER": server.url, "FEATUREOPS_TOKEN": cluster.secrets["shop"]}
         pipe = subprocess.PIPE
         self.process = subprocess.Popen(shlex.split(command), env=variables, stdin=pipe, stdout=pipe, text=True)
         cluster.enter_context(self.process)
@@ -73,7 +73,7 @@ class Program:
 
     def finish(self) -> None:
         self.process.communicate(timeout=120)
-        assert self.process.returncode == 0, f"the relay did not acknowledge all events of {self.name}"
+        assert self.process.returncode == 0, f"the server did not acknowledge all events of {self.name}"
 
     def check(self, cluster: Deployment) -> None:
         assert self.current_answers, "every answer was stale"
@@ -122,9 +122,17 @@ def main(cluster: Deployment, seconds: float, commands: dict[str, str]) -> None:
     for flag, options in RELEASES.items():
         cluster.run(f"flag create {flag}")
         cluster.run(f"flag on {flag} {options}")
-    for name in commands:
+    direct_commands = {f"{name}-direct": command for name, command in commands.items()}
+    for name in commands | direct_commands:
         cluster.run(f"flag create checkout-{name}")
         cluster.run(f"experiment run checkout-{name} --metric purchase-{name} --secondary purchase-{name}:revenue")
+
+    direct_programs = [Program(cluster, cluster.nodes[0], name, command) for name, command in direct_commands.items()]
+    for program in direct_programs:
+        for _ in range(3):
+            program.round(stale=False)
+        program.finish()
+
     relay = cluster.relay()
     wait_for("a current relay", lambda: relay.metric("current") == 1)
     programs = [Program(cluster, relay, name, command) for name, command in commands.items()]
@@ -155,7 +163,7 @@ def main(cluster: Deployment, seconds: float, commands: dict[str, str]) -> None:
     time.sleep(3)
     cluster.run("history flush")
     assert relay.metric("dropped_events_total") == 0
-    for program in programs:
+    for program in direct_programs + programs:
         program.check(cluster)
 
 

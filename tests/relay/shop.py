@@ -15,7 +15,7 @@ from openfeature import api
 from openfeature.contrib.provider.ofrep import OFREPProvider
 from openfeature.evaluation_context import EvaluationContext
 
-URL = os.environ["RELAY_URL"]
+URL = os.environ["FEATUREOPS_SERVER"]
 HEADERS = {"authorization": f"Bearer {os.environ['FEATUREOPS_TOKEN']}"}
 
 
@@ -29,7 +29,7 @@ def track(event: str, user: str, value: str) -> None:
             return
         except requests.RequestException:
             time.sleep(1)
-    sys.exit("the relay did not acknowledge an event")
+    sys.exit("the server did not acknowledge an event")
 
 
 api.set_provider_and_wait(OFREPProvider(URL, headers_factory=lambda: HEADERS))

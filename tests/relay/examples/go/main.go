@@ -1,7 +1,7 @@
-// Evaluates flags and tracks events through a relay, with OpenFeature's Go SDK.
+// Evaluates flags and tracks events on a node or a relay, with OpenFeature's Go SDK.
 // Each line of input is "read FLAG USER" or "track EVENT USER VALUE".
 //
-// Usage: go mod tidy && RELAY_URL=http://127.0.0.1:7410 FEATUREOPS_TOKEN=... go run .
+// Usage: go mod tidy && FEATUREOPS_SERVER=http://127.0.0.1:7410 FEATUREOPS_TOKEN=... go run .
 package main
 
 import (
@@ -15,7 +15,7 @@ import (
 )
 
 func main() {
-	provider := NewTrackingProvider(os.Getenv("RELAY_URL"), os.Getenv("FEATUREOPS_TOKEN"))
+	provider := NewTrackingProvider(os.Getenv("FEATUREOPS_SERVER"), os.Getenv("FEATUREOPS_TOKEN"))
 	if err := openfeature.SetProviderAndWait(provider); err != nil {
 		log.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func main() {
 			client.Track(ctx, name, user, openfeature.NewTrackingEventDetails(value))
 			continue
 		}
-		// After an error, the value is the code default.
+		// After an error, the value is the fallback value.
 		details, err := client.BooleanValueDetails(ctx, name, false, user)
 		if err != nil {
 			log.Print(err)

@@ -9,6 +9,7 @@ import (
 	"io"
 	"log"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,7 +24,10 @@ const (
 	retryFor = time.Minute
 )
 
-// TrackingProvider is the stock OFREP provider, plus the Track that it lacks.
+// Other verdicts are ordinary, such as that for a user who is in no experiment.
+var mistakes = []string{"UNKNOWN_METRIC", "MISSING_UNIT", "MISSING_VALUE", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM"}
+
+// TrackingProvider is OpenFeature's OFREP provider, plus the Track that it lacks. It works with a node and with a relay.
 type TrackingProvider struct {
 	*ofrep.Provider
 	url, token string
@@ -32,7 +36,7 @@ type TrackingProvider struct {
 	closing    sync.RWMutex
 	closed     bool
 	done       chan struct{}
-	// Dropped counts the events that the relay did not acknowledge. Each cause is logged.
+	// Dropped counts the events that the server refused or did not acknowledge. Each cause is logged.
 	Dropped atomic.Int64
 }
 
@@ -130,11 +134,39 @@ func (p *TrackingProvider) post(id string, batch []json.RawMessage) (retry bool,
 		return true, err
 	}
 	defer response.Body.Close()
-	answer, _ := io.ReadAll(response.Body)
+	answer, err := io.ReadAll(response.Body)
+	if err != nil {
+		return true, err
+	}
 	if status := response.StatusCode; status != http.StatusOK {
 		return status == http.StatusTooManyRequests || status >= 500, fmt.Errorf("HTTP %d: %s", status, answer)
 	}
-	return false, nil
+	return false, p.readVerdicts(answer)
+}
+
+// readVerdicts logs the events that a node found fault with. A relay answers before a node has seen them.
+func (p *TrackingProvider) readVerdicts(answer []byte) error {
+	var report struct {
+		Verdicts []struct {
+			Verdict, Detail string
+			// The history keeps the event, so it is not lost.
+			Stored bool
+		}
+	}
+	if err := json.Unmarshal(answer, &report); err != nil {
+		return err
+	}
+	for _, event := range report.Verdicts {
+		if !slices.Contains(mistakes, event.Verdict) {
+			continue
+		}
+		if event.Stored {
+			log.Printf("%s: %s", event.Verdict, event.Detail)
+		} else {
+			p.drop(1, event.Verdict+": "+event.Detail)
+		}
+	}
+	return nil
 }
 
 func (p *TrackingProvider) drop(events int, cause any) {

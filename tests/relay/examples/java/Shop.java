@@ -1,8 +1,8 @@
-// Evaluates flags and tracks events through a relay, with OpenFeature's Java SDK (JDK 17 or later).
+// Evaluates flags and tracks events on a node or a relay, with OpenFeature's Java SDK (JDK 17 or later).
 // Each line of input is "read FLAG USER" or "track EVENT USER VALUE".
 //
 // Usage: mvn dependency:copy-dependencies && javac -cp 'target/dependency/*' -d target *.java
-//        RELAY_URL=http://127.0.0.1:7410 FEATUREOPS_TOKEN=... java -cp 'target:target/dependency/*' Shop
+//        FEATUREOPS_SERVER=http://127.0.0.1:7410 FEATUREOPS_TOKEN=... java -cp 'target:target/dependency/*' Shop
 
 import dev.openfeature.sdk.ImmutableContext;
 import dev.openfeature.sdk.MutableTrackingEventDetails;
@@ -11,7 +11,7 @@ import java.util.Scanner;
 
 public final class Shop {
     public static void main(String[] arguments) {
-        var provider = new TrackingProvider(System.getenv("RELAY_URL"), System.getenv("FEATUREOPS_TOKEN"));
+        var provider = new TrackingProvider(System.getenv("FEATUREOPS_SERVER"), System.getenv("FEATUREOPS_TOKEN"));
         var api = OpenFeatureAPI.getInstance();
         api.setProviderAndWait(provider);
         var client = api.getClient();
@@ -23,7 +23,7 @@ public final class Shop {
                 client.track(words[1], user, new MutableTrackingEventDetails(Double.valueOf(words[3])));
                 continue;
             }
-            // After an error, the value is the code default.
+            // After an error, the value is the fallback value.
             var details = client.getBooleanDetails(words[1], false, user);
             if (details.getErrorCode() != null) {
                 System.err.println(details.getErrorMessage());

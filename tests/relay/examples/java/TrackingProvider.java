@@ -20,17 +20,21 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.ArrayBlockingQueue;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 
-/** The stock OFREP provider, plus the {@code track} that it lacks. */
+/** OpenFeature's OFREP provider, plus the {@code track} that it lacks. It works with a node and with a relay. */
 public final class TrackingProvider implements FeatureProvider {
     private static final int MAX_QUEUE = 10_000;
     private static final int MAX_BATCH = 500;
     private static final Duration RETRY_FOR = Duration.ofMinutes(1);
+    /** Other verdicts are ordinary, such as that for a user who is in no experiment. */
+    private static final Set<String> MISTAKES =
+            Set.of("UNKNOWN_METRIC", "MISSING_UNIT", "MISSING_VALUE", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM");
 
     private final ObjectMapper json = new ObjectMapper();
     private final HttpClient http = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
@@ -72,7 +76,7 @@ public final class TrackingProvider implements FeatureProvider {
         }
     }
 
-    /** The events that the relay did not acknowledge. Each cause is logged. */
+    /** The events that the server refused or did not acknowledge. Each cause is logged. */
     public long dropped() {
         return dropped.get();
     }
@@ -116,6 +120,7 @@ public final class TrackingProvider implements FeatureProvider {
                 var response = http.send(post, HttpResponse.BodyHandlers.ofString());
                 int status = response.statusCode();
                 if (status == 200) {
+                    readVerdicts(response.body());
                     return;
                 }
                 problem = "HTTP " + status + ": " + response.body();
@@ -127,6 +132,23 @@ public final class TrackingProvider implements FeatureProvider {
             }
         }
         drop(batch.size(), problem);
+    }
+
+    /** Logs the events that a node found fault with. A relay answers before a node has seen them. */
+    private void readVerdicts(String answer) throws IOException {
+        for (var event : json.readTree(answer).path("verdicts")) {
+            String verdict = event.path("verdict").asText();
+            if (!MISTAKES.contains(verdict)) {
+                continue;
+            }
+            String cause = verdict + ": " + event.path("detail").asText();
+            // The history keeps the event, so it is not lost.
+            if (event.path("stored").asBoolean()) {
+                System.err.println(cause);
+            } else {
+                drop(1, cause);
+            }
+        }
     }
 
     private void drop(int events, String cause) {
