@@ -1,12 +1,34 @@
 """Events and reads are counted once, in the right environment, and a loss is never hidden."""
 
+import io
+import unittest
 from typing import Any
 
+import requests
+from featureops.nodes import Unavailable, raise_for_outage
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.exception import ErrorCode
 from openfeature.track import TrackingEventDetails
 
 from harness import LONG, NodeTest, eventually, serve
+
+
+class Warnings(unittest.TestCase):
+    def test_an_outage_is_described_without_a_proxys_error_page(self) -> None:
+        descriptions = {
+            b"<html>\r\n<head><title>502 Bad Gateway</title></head>\r\n</html>": "HTTP 502",
+            b'{"code": "unavailable", "message": "no leader"}': "HTTP 502 no leader",
+            b'{"errorDetails": "no rules"}': "HTTP 502 no rules",
+            b"[1]": "HTTP 502",
+            b"no healthy\nupstream\n": "HTTP 502 no healthy upstream",
+            b"long " * 100: "HTTP 502",
+        }
+        for body, description in descriptions.items():
+            response = requests.Response()
+            response.status_code, response.raw = 502, io.BytesIO(body)
+            with self.assertRaises(Unavailable) as raised:
+                raise_for_outage(response)
+            self.assertEqual(str(raised.exception), description)
 
 
 class Events(NodeTest):

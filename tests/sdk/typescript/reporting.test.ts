@@ -1,8 +1,10 @@
 // What the Node.js provider reports about reads and outcomes.
 import assert from "node:assert/strict";
+import { createServer } from "node:http";
 import { describe, test } from "node:test";
+import { FeatureOpsProvider } from "featureops/node";
 import { applications, variants } from "./application.js";
-import { eventually, Node, users } from "./harness.js";
+import { eventually, listen, Node, users } from "./harness.js";
 
 const node = await Node.start("--role evaluate --role track");
 const { connect, connected } = applications(node);
@@ -82,6 +84,26 @@ test(`serve a list, and compare versions of four parts (${where})`, async (t) =>
     relay.set("up");
     assert(provider.dropped > 0);
     assert.deepEqual([await provider.flush(60_000), await provider.flush()], [false, true]);
+  });
+
+  test("warn with a proxy's status and message, and without its error page", async (t) => {
+    const errorPage = "<html>\r\n<head><title>Error</title></head>\r\n</html>";
+    const cases = [
+      [502, errorPage, "HTTP 502); retrying"],
+      [413, errorPage, "dropped events: HTTP 413"],
+      [503, '{"code": "unavailable", "message": "no leader"}', "HTTP 503 no leader); retrying"],
+      [503, "no healthy\nupstream\n", "HTTP 503 no healthy upstream); retrying"],
+      [503, "long ".repeat(100), "HTTP 503); retrying"],
+    ] as const;
+    for (const [status, body, ending] of cases) {
+      const url = await listen(createServer((_request, response) => response.writeHead(status).end(body)));
+      const warnings: string[] = [];
+      const provider = new FeatureOpsProvider({ url, timeoutMs: 100, onWarning: (message) => warnings.push(message) });
+      t.after(() => provider.onClose());
+      provider.track("orders", { targetingKey: "ada" });
+      await eventually(() => warnings.length > 0, true);
+      assert(warnings[0].endsWith(ending), warnings[0]);
+    }
   });
 
   test("go to the token's environment", async (t) => {

@@ -98,7 +98,12 @@ describe("the browser provider", { concurrency: 3 }, async () => {
     await eventually(async () => [await tab.call("read", flag), await open()], ["a", 1]);
   });
 
-  test("fails its start for a refused token or an unknown environment", async (t) => {
+  test("fails its start for a refused token or an unknown environment, and takes a path only on a page", async (t) => {
+    const proxied = await device(t, { url: "/flags/", pollInterval: 0 });
+    await proxied.page.route(`${site}/flags/ofrep/v1/evaluate/flags`, (route) => route.fulfill({ json: { flags: [] } }));
+    assert.equal(await proxied.visit({ targetingKey: "max" }), true);
+    assert.throws(() => new FeatureOpsProvider({ url: "/flags" }), /a path works only on a web page/);
+
     const everywhere = await node.createToken("everywhere --role evaluate");
     for (const [options, reason] of [[{ token: "wrong" }, /401/], [{ token: everywhere, environment: "prod" }, /prod/]] as const) {
       const { call, visit, status } = await device(t, options);
@@ -233,6 +238,33 @@ describe("the browser provider", { concurrency: 3 }, async () => {
     relay.set("up");
     await eventually(status, "READY");
     await node.expectCounts(flag, { eve: variant });
+  });
+
+  test("keeps events for the next page in an outage, counts them once, and reports those that expire", async (t) => {
+    const [flag, relay] = [await node.experiment("next-page"), await node.relay()];
+    const { page, call, visit } = await device(t, { url: relay.url, pollInterval: 200 });
+    const savedBatches = (): Promise<number> => page.evaluate("Object.keys(localStorage).filter((key) => key.includes(':events:')).length");
+    await visit({ targetingKey: "pia" });
+    relay.set("down");
+    const variant = await call("read", flag);
+    for (let pages = 0; pages < 2; pages++) await call("buy").then(() => visit({ targetingKey: "pia" }));
+    const savedItems = await page.evaluate("JSON.stringify(localStorage)");
+    relay.set("up");
+    assert(await call("flush"));
+    assert.equal(await savedBatches(), 0);
+
+    // Another tab sends the same batches.
+    await page.evaluate(`Object.assign(localStorage, ${savedItems})`);
+    await visit({ targetingKey: "pia" });
+    assert(await call("flush"));
+    assert.match(relay.received, /"duplicate":true/);
+    await node.expectCounts(flag, { pia: variant }, 2);
+
+    await page.evaluate(`Object.assign(localStorage, ${savedItems})`);
+    await page.addInitScript("const now = Date.now; Date.now = () => now() + 3_700_000");
+    await visit({ targetingKey: "pia" });
+    assert.deepEqual([await call("flush"), await savedBatches()], [false, 0]);
+    assert.match((await call("state")).warnings.join(), /dropped events: \d from an earlier page/);
   });
 
   test("starts from a returning user's stored flags while the node hangs, and then refreshes", async (t) => {

@@ -1,9 +1,9 @@
 """Sends a request to the first current server that answers."""
 
 import random
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import TypeVar
 
 import requests
@@ -17,6 +17,8 @@ CONNECTIONS = 32
 # A failure that took this long, as when a host is gone, costs a caller as much as a timeout.
 SLOW_FAILURE_SECONDS = 1
 CHECK_PATH = "/ofrep/v1/check"
+MAX_MESSAGE_CHARACTERS = 300
+MARKUP = re.compile(r"<[a-zA-Z!?/]")
 # What a lost connection raises, and an answer that is not a node's.
 # TLS raises RecursionError if gevent patched `ssl` after its import.
 FAILURES = (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError)
@@ -38,15 +40,28 @@ class Unavailable(Exception):
         return cls(f"{url} has lost touch with the leader", stale=True)
 
 
+def _message_in(response: requests.Response) -> str:
+    """A JSON error's message, or a short plain text. Empty for anything else, such as a proxy's error page."""
+    body = response.text
+    try:
+        error = response.json()
+    except FAILURES:
+        return "" if len(body) > MAX_MESSAGE_CHARACTERS or MARKUP.search(body) else body
+    message = (error.get("errorDetails") or error.get("message")) if isinstance(error, dict) else None
+    return message[:MAX_MESSAGE_CHARACTERS] if isinstance(message, str) else ""
+
+
+def describe_response(response: requests.Response) -> str:
+    """One line about a failed response, for a warning."""
+    return " ".join(["HTTP", str(response.status_code), *_message_in(response).split()])
+
+
 def raise_for_outage(response: requests.Response) -> None:
     """Raises for a response after which another server is worth trying."""
     status = response.status_code
     if status >= 500 or status in (401, 403, 408, 429):
-        sentence = response.text
-        with suppress(*FAILURES):
-            sentence = str(response.json().get("errorDetails") or response.json()["message"])
         refusal = status if status in (401, 403) else 0
-        raise Unavailable(f"HTTP {status} {sentence[:300].strip()}", refusal=refusal, busy=status in (408, 429))
+        raise Unavailable(describe_response(response), refusal=refusal, busy=status in (408, 429))
 
 
 def _read_check(response: requests.Response) -> None:
@@ -54,7 +69,7 @@ def _read_check(response: requests.Response) -> None:
     if answer.get("errorCode") == "UNKNOWN_ENVIRONMENT":
         raise Unavailable(answer["errorDetails"], refusal=400)
     if "environment" not in answer:
-        raise Unavailable(f"HTTP {response.status_code} {response.text[:300].strip()}")
+        raise Unavailable(describe_response(response))
 
 
 def parse_urls(url: str | Sequence[str]) -> list[str]:
@@ -64,12 +79,12 @@ def parse_urls(url: str | Sequence[str]) -> list[str]:
     return urls
 
 
-def pauses(first: float = 0.1) -> Iterator[float]:
+def pauses(first: float = 0.1, longest: float = 2) -> Iterator[float]:
     """Seconds to wait before each retry."""
     pause = first
     while True:
         yield random.uniform(pause / 2, pause)
-        pause = min(2 * pause, 2)
+        pause = min(2 * pause, longest)
 
 
 def _is_broken(error: Exception) -> bool:

@@ -15,7 +15,7 @@ from requests import Response
 
 from .context import EVENT_ID, RECEIPT, encode, key_text, reportable, text
 from .log import warn
-from .nodes import Nodes, Unavailable, pauses
+from .nodes import Nodes, Unavailable, describe_response, pauses
 from .process import is_uwsgi_loader
 
 # Reads are "evaluations" if their context matters, and otherwise "counts", with a few "samples" of their contexts.
@@ -315,7 +315,7 @@ class Reporter:
 
         def read(response: Response) -> None:
             if not response.ok:
-                return self.drop(len(batch), f"HTTP {response.status_code}: {response.text[:300]}")
+                return self.drop(len(batch), describe_response(response))
             for verdict in response.json()["verdicts"]:
                 if verdict["verdict"] in MISTAKES:
                     reason = f"{outcomes[verdict['index']]['metric']!r}: {verdict['detail']}"

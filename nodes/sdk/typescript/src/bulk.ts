@@ -15,7 +15,7 @@ export interface WebOptions extends Options {
   pollInterval?: number;
   /** Be ready at once with a returning user's stored flags, and refresh them in the background. Default: wait for a node. */
   startFromCache?: boolean;
-  /** Keeps flags and the visitor's id between visits. Default: `localStorage`, if there is one. */
+  /** Keeps flags, the visitor's id and unacknowledged events between visits. Default: `localStorage`, if there is one. */
   storage?: Storage;
   /** Also keep the visitor's id in the cookie `featureops_visitor`, for a server to pass to `bootstrap` as `anonymousId`. */
   visitorCookie?: boolean;

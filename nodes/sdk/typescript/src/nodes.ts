@@ -49,6 +49,8 @@ export interface Call<T> {
 export const BRIEFLY = 1 / 3;
 /** A failure that took this long, as when a host is gone, costs a caller as much as a timeout. */
 const SLOW_FAILURE_MS = 1_000;
+const MAX_MESSAGE_CHARACTERS = 300;
+const ABSOLUTE_URL = /^https?:\/\//;
 
 /** Unlike `sleep`, keeps a Node.js process alive. */
 export function delay(ms: number): Promise<void> {
@@ -63,6 +65,32 @@ export function sleep(ms: number): Promise<void> {
 /** Milliseconds to wait after so many failures in a row. */
 export function pause(failures: number, longest = 2_000): number {
   return (Math.min(100 * 2 ** failures, longest) * (1 + Math.random())) / 2;
+}
+
+/** A JSON error's message, or a short plain text. Empty for anything else, such as a proxy's error page. */
+function messageIn(body: string): string {
+  try {
+    const { errorDetails, message } = JSON.parse(body);
+    const explanation: unknown = errorDetails || message;
+    return typeof explanation === "string" ? explanation.slice(0, MAX_MESSAGE_CHARACTERS) : "";
+  } catch {
+    return body.length > MAX_MESSAGE_CHARACTERS || /<[a-z!?/]/i.test(body) ? "" : body;
+  }
+}
+
+/** One line about a failed response, for a warning. */
+export function describeResponse(status: number, body: string): string {
+  return `HTTP ${status} ${messageIn(body)}`.replace(/\s+/g, " ").trim();
+}
+
+/** In a browser, a path is on the page's origin. */
+function absoluteUrl(url: string): string {
+  if (ABSOLUTE_URL.test(url)) return url;
+  const isPath = url.startsWith("/") && !url.startsWith("//");
+  if (!isPath) throw new Error(`url '${url}' must start with http:// or https://, or in a browser with one /`);
+  const origin = globalThis.location?.origin ?? "";
+  if (!ABSOLUTE_URL.test(origin)) throw new Error(`url '${url}' must start with http:// or https://, because a path works only on a web page`);
+  return origin + url;
 }
 
 async function readCheck(response: Response): Promise<void> {
@@ -84,8 +112,8 @@ export class Nodes {
 
   constructor({ url, token, environment }: Options) {
     const listed = Array.isArray(url) ? url : String(url).split(",");
-    this.urls = listed.map((one) => String(one).trim().replace(/\/+$/, ""));
-    if (this.urls.length === 0 || !this.urls.every((one) => /^https?:\/\//.test(one))) {
+    this.urls = listed.map((one) => absoluteUrl(String(one).trim()).replace(/\/+$/, ""));
+    if (this.urls.length === 0 || !this.urls.every((one) => ABSOLUTE_URL.test(one))) {
       throw new Error(`url '${url}' must start with http:// or https://`);
     }
     this.current = this.urls[0];
@@ -158,7 +186,7 @@ export class Nodes {
       const response = await fetch(url + path, init);
       const { status } = response;
       if (status < 500 && ![401, 403, 408, 429].includes(status)) return { ...freshnessOf(response, url), value: await read(response, url, extend) };
-      throw fault(status, `HTTP ${status} ${(await response.text()).slice(0, 300).trim()}`);
+      throw fault(status, describeResponse(status, await response.text()));
     } catch (error) {
       throw request.signal.aborted ? fault(408, "timed out") : error;
     } finally {

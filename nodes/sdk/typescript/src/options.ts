@@ -1,7 +1,10 @@
 // The options that both providers take.
 
 export interface Options {
-  /** A node or load balancer, such as `http://localhost:7400`. Several, in a list or separated by commas, are tried in turn. */
+  /**
+   * A node or load balancer, such as `http://localhost:7400`. Several, in a list or separated by commas, are tried in turn.
+   * In a browser, a path such as `/flags` is on the page's origin.
+   */
   url: string | readonly string[];
   token?: string;
   /** Default: the token's environment if it has only one, or else `production`. */

@@ -1,12 +1,13 @@
 // Sends events in batches. A batch keeps its id across retries, so it counts once.
 import { type Attributes, bytes, type Fields, flatten, RECEIPT, reportable, text } from "./context.js";
-import { delay, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
+import { delay, describeResponse, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
 import { type Log, type Options, timeout } from "./options.js";
+import type { Outbox } from "./outbox.js";
 
 /** `samples` and `counts` are reads that no experiment chose, with and without their context. */
 type Kind = "exposures" | "samples" | "counts" | "outcomes";
 type Event = { kind: Kind; body: string; count: number; at: number };
-type Batch = { fields: Attributes; events: number; metrics: string[] };
+export type Batch = { fields: Attributes; events: number; metrics: string[] };
 type Verdict = { index: number; verdict: string; detail: string; stored?: boolean };
 
 /** What a provider knows about a read. */
@@ -26,6 +27,8 @@ const LINGER_MS = 250;
 /** Shared by the nodes, so that a flush of 5 s gets past one that hangs. */
 const REQUEST_MS = 6_000;
 const BATCH_EVENTS = 4_096;
+/** How many batches a closing page can send. */
+const UNLOAD_BATCHES = 4;
 /** Nodes predict the impact of a change from these contexts, and compare their variants with their own. */
 const MAX_SAMPLES = 100;
 /** Distinct flags and variants. Only an application that makes up keys has more, and those are not counted. */
@@ -68,6 +71,7 @@ export class Reporter {
     private readonly nodes: Nodes,
     private readonly log: Log,
     private readonly batchBytes: number,
+    private readonly outbox?: Outbox,
   ) {}
 
   track(name: string, context: Attributes = {}, { value: given, ...details }: Attributes = {}): void {
@@ -131,13 +135,13 @@ export class Reporter {
     return this.finished >= target;
   }
 
-  /** Sends what it can and drops the rest. Later events are sent as usual. */
+  /** Sends what it can, and saves or drops the rest. Later events are sent as usual. */
   async close(): Promise<void> {
     if (!(await this.drain())) this.discard();
   }
 
   discard(): void {
-    const unsent = this.added - this.finished;
+    const unsent = this.saveAll(0);
     if (unsent > 0) this.drop(unsent, `${unsent} were not acknowledged before shutdown`);
     this.interrupt();
     this.queue.clear();
@@ -157,9 +161,38 @@ export class Reporter {
   }
 
   /** Starts requests that outlive the page. If the page survives, the usual retries continue. */
-  sendBeforeUnload(): void {
-    while (this.queue.size > 0 && this.batches.length < 4) this.batches.push(this.nextBatch());
-    for (const batch of this.batches) this.nodes.beacon(PATH, stamped(batch));
+  sendBeforeUnload(isOutageKnown = false): void {
+    while (this.queue.size > 0 && this.batches.length < UNLOAD_BATCHES) this.batches.push(this.nextBatch());
+    for (const batch of this.batches.slice(0, UNLOAD_BATCHES)) this.nodes.beacon(PATH, stamped(batch));
+    const isOutage = isOutageKnown || this.failingSince !== undefined;
+    const endangeredEvents = this.saveAll(isOutage ? 0 : UNLOAD_BATCHES);
+    if (endangeredEvents > 0) this.log.once("some events are lost if the page closes now: the storage is full or missing");
+  }
+
+  /** Sends the batches that earlier pages saved. */
+  sendSaved(): void {
+    if (!this.outbox) return;
+    const { batches, expiredEvents } = this.outbox.load();
+    if (expiredEvents > 0) this.drop(expiredEvents, `${expiredEvents} from an earlier page were not acknowledged within an hour`);
+    const heldIds = new Set(this.batches.map(({ fields }) => fields.batchId));
+    for (const batch of batches.filter(({ fields }) => !heldIds.has(fields.batchId))) {
+      this.batches.push(batch);
+      this.added += batch.events;
+      this.sendSoon();
+    }
+  }
+
+  /** Saves waiting events until the storage is full. Returns how many are neither saved nor in the first `sentBatches` batches. */
+  private saveAll(sentBatches: number): number {
+    let unsavedEvents = this.added - this.finished;
+    for (let index = 0; this.outbox && (index < this.batches.length || this.queue.size > 0); index++) {
+      const batch = (this.batches[index] ??= this.nextBatch());
+      const isSent = index < sentBatches;
+      const isSaved = this.outbox.save(batch, isSent);
+      if (!isSaved && !isSent) break;
+      unsavedEvents -= batch.events;
+    }
+    return unsavedEvents;
   }
 
   private get maxQueue(): number {
@@ -251,6 +284,9 @@ export class Reporter {
       const start = performance.now();
       const isDone = await this.deliver(batch, signal);
       this.failingSince = isDone ? undefined : (this.failingSince ?? start);
+      if (isDone) this.outbox?.remove(batch);
+      // A phone's app ends without notice.
+      else if (failures === 0) this.outbox?.save(batch, false);
       if (!isDone) await sleep(pause(failures++));
       if (signal.aborted) return;
       if (isDone) {
@@ -267,7 +303,7 @@ export class Reporter {
   private async deliver(batch: Batch, signal: AbortSignal): Promise<boolean> {
     const read = async (response: Response): Promise<void> => {
       const content = await response.text();
-      if (!response.ok) return this.drop(batch.events, `HTTP ${response.status}: ${content.slice(0, 300)}`);
+      if (!response.ok) return this.drop(batch.events, describeResponse(response.status, content));
       for (const { index, verdict, detail, stored } of JSON.parse(content).verdicts as Verdict[]) {
         if (!MISTAKES.includes(verdict)) continue;
         const reason = `'${batch.metrics[index]}': ${detail}`;

@@ -16,6 +16,7 @@ import { type Fields, flatten, RECEIPT, withTextKeys } from "./context.js";
 import { Nodes } from "./nodes.js";
 import { type Answer, type Bootstrap, details, failure } from "./ofrep.js";
 import { Log } from "./options.js";
+import { Outbox } from "./outbox.js";
 import { renderingClient } from "./rendering.js";
 import { Reporter } from "./reporter.js";
 import { mayBeUnlinkedSignIn, RecentExposures, SignIn } from "./sign-in.js";
@@ -73,7 +74,7 @@ export class FeatureOpsProvider implements Provider {
     const nodes = new Nodes(options);
     this.bulk = new Bulk(options, nodes, this.health, (flagsChanged) => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged }));
     // A closing page may send 64 KiB in all.
-    this.reporter = new Reporter(options, nodes, this.log, 14_000);
+    this.reporter = new Reporter(options, nodes, this.log, 14_000, new Outbox(nodes.urls, options, options.storage));
     if (bootstrap?.flags) {
       const fields = this.enter(bootstrap.context);
       this.bulk.start(fields, this.recent.of(fields.anonymousId), bootstrap.flags);
@@ -82,7 +83,7 @@ export class FeatureOpsProvider implements Provider {
     }
   }
 
-  /** Events lost to a full queue, invalid input or a rejection. */
+  /** Events lost to a full queue, invalid input, a rejection, or an hour in the storage. */
   get dropped(): number {
     return this.reporter.dropped;
   }
@@ -176,12 +177,13 @@ export class FeatureOpsProvider implements Provider {
 
   private open(): void {
     this.isClosed = false;
+    this.reporter.sendSaved();
     this.listeners?.abort();
     const { signal } = (this.listeners = new AbortController());
     const refresh = (): void => void (this.isClosed || this.bulk.refresh());
     const leave = (): void => {
       this.bulk.rest();
-      this.reporter.sendBeforeUnload();
+      this.reporter.sendBeforeUnload(this.bulk.isStale);
     };
     globalThis.document?.addEventListener("visibilitychange", () => (document.hidden ? leave() : refresh()), { signal });
     globalThis.addEventListener?.("pagehide", leave, { signal });
