@@ -91,7 +91,7 @@ AREAS = {
     "relay": Area(tests=modules("tests/relay"), imports=["tests/relay", "nodes/sdk/python"], venv="target/shop"),
     "rollouts": Area(tests=modules("tests/rollouts"), imports=["tests/rollouts", "tests/changes"]),
     "sdk": Area(
-        tests=[*modules("tests/sdk/python"), "agreement"],
+        tests=[*modules("tests/sdk/python"), "agreement", "outage_agreement"],
         scripts={
             **{
                 name: f"cd target/sdk && {NODE_TEST} typescript/{name}.js"

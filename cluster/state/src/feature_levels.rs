@@ -98,7 +98,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = [
         "guardrails compare latency within routes, group requests by the attribute that a rollout splits by, and predict from \
          the slope; a rollout compares business metrics per user, returns from a step back that did not help, and can wait \
          for approval before a stage; a metric's window can last 180 days, and a result asks for a guardrail's direction; \
-         younger users count sooner; an experiment keeps its conclusion; flags and metrics have display names",
+         younger users count sooner; an experiment keeps its conclusion; flags and metrics have display names; \
+         providers and relays receive lists and links",
     ),
 ];
 

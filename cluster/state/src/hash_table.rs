@@ -131,6 +131,18 @@ impl<V: Packed> HashTable<V> {
         }
     }
 
+    pub fn remove(&mut self, key: u64) {
+        if self.get(key).is_none() {
+            return;
+        }
+        let shards = Arc::make_mut(&mut self.shards);
+        let number = shard_of(key, shards.len());
+        if let Some(shard) = shards.get_mut(number) {
+            Arc::make_mut(shard).retain(|row| row.0 != key);
+            self.len -= 1;
+        }
+    }
+
     /// Copies only the shards that lose a row.
     pub fn retain(&mut self, keep: impl Fn(u64, V) -> bool) {
         if self.iter().all(|(key, value)| keep(key, value)) {

@@ -48,7 +48,11 @@ pub use access::tokens::{
 pub use command::{Command, DecodeError, MAX_ENTRY_BYTES};
 pub use effect::Effect;
 pub use events::batch_ids::{BATCH_ID_BIT, BATCH_ID_LEVEL};
+#[doc(hidden)]
+pub use events::client_hashes;
 pub use events::identities::Identities;
+#[doc(hidden)]
+pub use events::identities::LinksVersion;
 #[doc(hidden)]
 pub use events::loads;
 #[doc(hidden)]

@@ -129,6 +129,7 @@ pub struct State {
     pub(crate) producers: Producers,
     pub(crate) waiting: Waiting,
     pub(crate) devices: crate::apply::linking::Devices,
+    pub(crate) client_hashes: crate::events::client_hashes::ClientHashes,
     pub(crate) message_ids: crate::apply::linking::MessageIds,
     pub(crate) dropped: crate::ledger::missed::DroppedEvents,
     pub(crate) holdout_slots: crate::experiments::holdout_slots::HoldoutSlots,

@@ -93,8 +93,8 @@ pub enum FlagCommand {
     Unforce(forced::UnforceArgs),
     /// Import flags from flagd, Kubernetes, LaunchDarkly, Unleash, GrowthBook, Flipt or Flagsmith.
     Import(document::ImportArgs),
-    /// Print the environment's flags as a flagd document.
-    Export,
+    /// Print the environment's flags as a flagd document, or as a file for your application's tests.
+    Export(document::ExportArgs),
     /// Run a table of test cases against the server's flags or a definitions file.
     Test(test::TestArgs),
     /// Find unreachable rules, unused variants and unused shared rules.
@@ -162,7 +162,7 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Force(args) => forced::force(session, args).await,
         FlagCommand::Unforce(args) => forced::unforce(session, args).await,
         FlagCommand::Import(args) => document::import(session, args).await,
-        FlagCommand::Export => document::export(session).await,
+        FlagCommand::Export(args) => document::export(session, &args).await,
         FlagCommand::Test(args) => test::run(session, args).await,
         FlagCommand::Lint(args) => lint::run(session, args).await,
         FlagCommand::History { key, limit } => history(session, &key, limit).await,

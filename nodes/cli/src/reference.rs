@@ -109,7 +109,10 @@ fn option(arg: &Arg) -> String {
             .map(|value| value.get_name().to_owned())
             .collect();
 
-        if choices.is_empty() {
+        if arg.is_require_equals_set() && !choices.is_empty() {
+            // Such a value is optional, and needs the equals sign.
+            usage = vec![format!("{}[={}]", usage.concat(), choices.join("|"))];
+        } else if choices.is_empty() {
             usage.extend(
                 arg.get_value_names()
                     .unwrap_or_default()

@@ -9,6 +9,7 @@ use featureops_proto::unix_ms;
 use featureops_proto::v1::{RelayRules, RulesUpdate};
 
 use crate::Core;
+use crate::publish::user_sets::UserSets;
 
 /// A node's heartbeats come every second.
 const CONFIRMED_MS: u64 = 3_500;
@@ -16,6 +17,7 @@ const CONFIRMED_MS: u64 = 3_500;
 #[derive(Default)]
 pub(crate) struct Mirror {
     rules: ArcSwap<RelayRules>,
+    sets: ArcSwap<UserSets>,
     /// The monotonic time until which the rules count as current.
     current_until_ms: AtomicU64,
 }
@@ -50,10 +52,19 @@ pub fn apply(core: &Core, update: RulesUpdate) {
             .publish_records(records.collect::<Vec<_>>().iter());
     }
 
+    let held_sets = mirror.sets.load_full();
+    if let Some(changes) = &update.sets {
+        // Without sets, the relay asks nodes about lists, and gets all sets when it connects again.
+        let sets = held_sets.updated(changes).unwrap_or_default();
+        mirror.sets.store(Arc::new(sets));
+    }
+
+    let sets = mirror.sets.load();
     core.publisher.publish_mirror(
-        rules.as_deref(),
-        update.position,
-        update.log_time.as_ref().map_or(0, unix_ms),
+        &mirror.rules.load(),
+        &sets,
+        rules.is_some() || sets.lists_digest() != held_sets.lists_digest(),
+        (update.position, update.log_time.as_ref().map_or(0, unix_ms)),
     );
 
     let until_ms = if update.current {
@@ -69,6 +80,13 @@ pub fn apply(core: &Core, update: RulesUpdate) {
 #[must_use]
 pub fn rules(core: &Core) -> Option<Arc<RelayRules>> {
     core.mirror.get().map(|mirror| mirror.rules.load_full())
+}
+
+/// `None` on a node.
+#[doc(hidden)]
+#[must_use]
+pub fn user_sets(core: &Core) -> Option<Arc<UserSets>> {
+    core.mirror.get().map(|mirror| mirror.sets.load_full())
 }
 
 /// Whether any flag reads attributes that only nodes can look up.

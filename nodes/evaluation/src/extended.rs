@@ -102,16 +102,16 @@ fn pattern(patterns: &[&str], ignore_case: bool, path: &str) -> Outcome<Regex> {
     patterns
         .iter()
         .try_for_each(|pattern| build(pattern).map(drop))?;
-    build(
-        &patterns
-            .iter()
-            .map(|pattern| format!("(?:{pattern})"))
-            .collect::<Vec<_>>()
-            .join("|"),
-    )
+    build(&any_pattern(patterns.iter().copied()))
 }
 
-fn network(text: &str, path: &str) -> Outcome<IpNet> {
+/// One pattern that matches where any of these does.
+pub(crate) fn any_pattern<'p>(patterns: impl Iterator<Item = &'p str>) -> String {
+    let groups = patterns.map(|pattern| format!("(?:{pattern})"));
+    Vec::from_iter(groups).join("|")
+}
+
+pub(crate) fn network(text: &str, path: &str) -> Outcome<IpNet> {
     let parsed = text
         .parse()
         .ok()

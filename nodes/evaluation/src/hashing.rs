@@ -23,6 +23,8 @@ use crate::murmur::Murmur3;
 use crate::refusal::{Outcome, refused, within};
 use crate::{Id, TARGETING_KEY_ATTRIBUTE, limits};
 
+/// Of a hashing that names no number of buckets.
+pub(crate) const DEFAULT_BUCKETS: u32 = 1_000;
 const MAX_ATTRIBUTES: usize = 4;
 const MAX_SEED_BYTES: usize = 1_024;
 const UNLEASH_VARIANT_START: u32 = 86_028_157;
@@ -105,7 +107,7 @@ impl Hashing {
                 .map(Path::new)
                 .collect(),
             buckets: if given.buckets == 0 {
-                1_000
+                DEFAULT_BUCKETS
             } else {
                 given.buckets
             },
@@ -218,19 +220,10 @@ impl HashedSplit {
             );
         }
 
-        let mut exact = given.exact_ends.clone();
-        let ends = stretches.iter().map(|stretch| {
-            let at = exact
-                .iter()
-                .position(|end| (end * f64::from(BUCKETS)).round() == f64::from(stretch.end));
-            at.map_or(f64::from(stretch.end) / f64::from(BUCKETS), |at| {
-                exact.remove(at)
-            })
-        });
-
+        let ends = stretches.iter().map(|stretch| stretch.end.into());
         Ok(Some(Box::new(Self {
             hashing,
-            ends: ends.collect(),
+            ends: exact_ends(given, ends).into(),
         })))
     }
 
@@ -241,4 +234,16 @@ impl HashedSplit {
             .position(|end| position < *end)
             .unwrap_or(self.ends.len().saturating_sub(1))
     }
+}
+
+/// The ends of a split's stretches as positions. The hashing knows those that lie between two buckets.
+pub(crate) fn exact_ends(given: &v1::Hashing, ends: impl Iterator<Item = u32>) -> Vec<f64> {
+    let mut exact = given.exact_ends.clone();
+    let position = |end: u32| {
+        let at = exact
+            .iter()
+            .position(|exact_end| (exact_end * f64::from(BUCKETS)).round() == f64::from(end));
+        at.map_or(f64::from(end) / f64::from(BUCKETS), |at| exact.remove(at))
+    };
+    ends.map(position).collect()
 }

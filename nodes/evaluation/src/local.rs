@@ -20,6 +20,9 @@ pub struct LocalLimits<'s> {
     /// It has an experiment, in which a receipt or an anonymous id can choose the arm.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub assigns: bool,
+    /// Users of its experiment have signed in. Without their user sets, a client must ask a node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_links: bool,
     /// Its rollout counts users, so a client reports each read that a split decided.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_users: bool,
@@ -72,10 +75,12 @@ pub fn local_limits<'s>(
         limits.needs_node |= !flag.held_variants.is_empty();
         if let Some(allocation) = &flag.allocation {
             limits.assigns = true;
+            limits.has_links |= known.has_links(allocation.experiment);
             limits.needs_node |= allocation.placement.is_some()
                 || allocation.model.is_some()
-                || known.covers(allocation.experiment)
-                || known.has_links(allocation.experiment);
+                || allocation.is_closed
+                || allocation.removed_arms != 0
+                || known.covers(allocation.experiment);
         }
     }
 

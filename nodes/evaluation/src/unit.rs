@@ -2,34 +2,80 @@
 //!
 //! Targeting keys never enter the log. SipHash-2-4 under the cluster's 16-byte key maps each to 64 bits that
 //! only a holder of the key can recompute. The key's id lets nodes compare keys without revealing them.
+//!
+//! The key never leaves the nodes. Providers and relays get a *client key* instead, which is derived from it one-way.
+//! They know listed and linked users by their *client hash*: SHA-256 under that key, which every language has built in.
 
 use std::fmt;
 use std::hash::Hasher as _;
 
+use sha2::{Digest as _, Sha256};
 use siphasher::sip::SipHasher24;
 use siphasher::sip128::{Hasher128 as _, SipHasher24 as SipHasher24Wide};
 
 /// The cluster's key for hashing units. Fixed for the life of an experiment.
 #[derive(Clone, PartialEq, Eq)]
-pub struct UnitKey([u8; 16]);
+pub struct UnitKey {
+    bytes: [u8; 16],
+    is_client_key: bool,
+}
 
 impl UnitKey {
     /// Takes the 16 bytes.
     #[must_use]
     pub const fn new(bytes: [u8; 16]) -> Self {
-        Self(bytes)
+        Self {
+            bytes,
+            is_client_key: false,
+        }
+    }
+
+    /// The key that providers and relays may know.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn client_key(&self) -> Self {
+        let mut hasher = SipHasher24Wide::new_with_key(&self.bytes);
+        hasher.write(b"featureops client key");
+        Self {
+            bytes: hasher.finish128().as_bytes(),
+            is_client_key: true,
+        }
+    }
+
+    /// A client key that a node has sent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_client_bytes(bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            bytes: bytes.try_into().ok()?,
+            is_client_key: true,
+        })
+    }
+
+    /// The bytes of a client key. Empty for the cluster's key, which is secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn client_bytes(&self) -> &[u8] {
+        if self.is_client_key { &self.bytes } else { &[] }
     }
 
     /// Takes the content of a key file.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        bytes.try_into().ok().map(Self)
+        bytes.try_into().ok().map(Self::new)
     }
 
     /// The unit's hash.
     #[must_use]
     pub fn hash(&self, targeting_key: &[u8]) -> u64 {
-        let mut hasher = SipHasher24::new_with_key(&self.0);
+        if self.is_client_key {
+            let digest = Sha256::new_with_prefix(self.bytes)
+                .chain_update(targeting_key)
+                .finalize();
+            return u64::from_le_bytes(digest.first_chunk().copied().unwrap_or_default());
+        }
+
+        let mut hasher = SipHasher24::new_with_key(&self.bytes);
         hasher.write(targeting_key);
         hasher.finish()
     }
@@ -37,7 +83,7 @@ impl UnitKey {
     /// The hash of an attribute's value as a unit. It differs from that of a user with the same id.
     #[must_use]
     pub fn hash_attribute(&self, attribute: &str, value: &str) -> u64 {
-        let mut hasher = SipHasher24::new_with_key(&self.0);
+        let mut hasher = SipHasher24::new_with_key(&self.bytes);
         // No text holds this byte.
         [attribute.as_bytes(), &[0xff], value.as_bytes()]
             .iter()
@@ -49,7 +95,7 @@ impl UnitKey {
     /// hash.
     #[must_use]
     pub fn id(&self) -> u64 {
-        let mut hasher = SipHasher24Wide::new_with_key(&self.0);
+        let mut hasher = SipHasher24Wide::new_with_key(&self.bytes);
         hasher.write(b"featureops unit key");
         hasher.finish128().h1
     }
@@ -102,6 +148,17 @@ mod tests {
             *fullest < 20 && empty < 20,
             "{fullest} in one shard, {empty} without any"
         );
+    }
+
+    #[test]
+    fn a_client_key_hashes_as_the_providers_do_and_is_not_the_unit_key() {
+        let key = UnitKey::new([1; 16]);
+        assert!(key.client_bytes().is_empty());
+        assert_ne!(key.client_key().client_bytes(), [1; 16]);
+
+        // Python: int.from_bytes(hashlib.sha256(bytes([7] * 16) + b"ada").digest()[:8], "little")
+        let received = UnitKey::from_client_bytes(&[7; 16]).unwrap();
+        assert_eq!(received.hash(b"ada"), 7_656_680_871_472_582_055);
     }
 
     #[test]

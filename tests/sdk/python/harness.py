@@ -29,7 +29,7 @@ BINARY = os.environ["FEATUREOPS_BIN"]
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
 DEADLINE_SECONDS = 90
 LONG = bool(os.environ.get("FEATUREOPS_LONG"))
-Mode = Literal["up", "down", "hung", "unanswered"]
+Mode = Literal["up", "down", "hung"]
 
 logging.getLogger("featureops").addHandler(logging.NullHandler())
 
@@ -48,7 +48,7 @@ def serve(client: OpenFeatureClient, flag: str, users: Iterable[Any]) -> dict[An
 class Relay(socketserver.ThreadingTCPServer):
     """Another address of the node.
 
-    `down` closes every connection, `hung` passes nothing on, and `unanswered` closes when the node answers.
+    `down` closes every connection, and `hung` passes nothing on.
     """
 
     daemon_threads = True
@@ -74,7 +74,7 @@ class Relay(socketserver.ThreadingTCPServer):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while self.mode != "down":
                 for source in select.select([request, node], [], [], 0.02)[0]:
-                    if not (data := source.recv(65_536)) or (self.mode == "unanswered" and source is node):
+                    if not (data := source.recv(65_536)):
                         return
                     if self.breaks and source is request:
                         self.breaks -= 1
@@ -92,6 +92,8 @@ class NodeTest(unittest.TestCase):
 
     anonymous = "none"
     options = ""
+    node: ClassVar["subprocess.Popen[bytes]"]
+    folder: ClassVar[str]
     port: ClassVar[int]
     url: ClassVar[str]
     admin: ClassVar[str]
@@ -101,12 +103,18 @@ class NodeTest(unittest.TestCase):
     def setUpClass(cls) -> None:
         cls.port, cls.admin = free_port(), ""
         cls.url = f"http://127.0.0.1:{cls.port}"
-        address, folder = f"127.0.0.1:{cls.port}", cls.enterClassContext(tempfile.TemporaryDirectory())
-        options = f"--data data --anonymous-evaluation {cls.anonymous} {cls.options}".split()
-        wait_until_ready(start_node(cls.enterClassContext(ExitStack()), BINARY, folder, address, *options), address)
+        cls.folder = cls.enterClassContext(tempfile.TemporaryDirectory())
+        cls.start_node()
         cls.cli("metric set orders --kind count")
         cls.admin = cls.cli("token create root --role admin")["secret"]
         cls.token = cls.cli("token create shop --role evaluate --role track")["secret"]
+
+    @classmethod
+    def start_node(cls) -> None:
+        address = f"127.0.0.1:{cls.port}"
+        options = f"--data data --anonymous-evaluation {cls.anonymous} {cls.options}".split()
+        cls.node = start_node(cls.enterClassContext(ExitStack()), BINARY, cls.folder, address, *options)
+        wait_until_ready(cls.node, address)
 
     @classmethod
     def cli(cls, line: str) -> Any:

@@ -32,6 +32,15 @@ class Warnings(unittest.TestCase):
 
 
 class Events(NodeTest):
+    def test_an_event_that_one_metric_cannot_read_is_not_dropped(self) -> None:
+        self.cli("metric set carts --kind count")
+        self.cli("metric set cart-total --kind mean --event carts --value total")
+        provider, client = self.connect()
+        with self.assertLogs("featureops") as logs:
+            client.track("carts", EvaluationContext("ada"))
+            self.assertTrue(provider.flush(60))
+        self.assertIn("one metric leaves the event out", logs.output[0])
+
     def test_an_event_with_an_id_counts_once(self) -> None:
         flag, node = self.experiment("ids"), self.relay()
         provider, client = self.connect(node.url)

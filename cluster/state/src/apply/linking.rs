@@ -116,6 +116,7 @@ impl State {
         {
             let anonymous = link.anonymous_hash;
             let user = link.user_hash;
+            self.note_linked_ids(link);
             self.holdout_slots.link(environment, anonymous, user);
             match self.devices.get(scoped(environment, anonymous)) {
                 // It has reached every ledger already, or will with the device's exposure.

@@ -216,12 +216,14 @@ impl State {
                 self.write_segment(&key, record.map(Arc::new), Some(Units::default()));
             }
 
+            let mut client_hashes = imported_segment.client_hashes.chunks(MAX_CHANGED);
             for add in imported_segment.units.chunks(MAX_CHANGED) {
                 let update = UpdateSegmentUnits {
                     name: name.clone(),
                     unit_key_id: imported_segment.unit_key_id,
                     add: add.to_vec(),
                     remove: Vec::new(),
+                    client_hashes: client_hashes.next().unwrap_or_default().to_vec(),
                 };
 
                 self.update_segment_units(ctx, &update, effects)?;
@@ -307,6 +309,12 @@ impl State {
             written.update_ms = ctx.now_ms;
             self.write_segment(&key, Some(Arc::clone(&record)), Some(units));
             effects.push(changed(&key));
+        }
+
+        // Also for users who were on the list already: adding them again lets clients receive an older list.
+        if unit_count <= crate::events::client_hashes::MAX_SENT as u64 {
+            let pairs = c.add.iter().zip(&c.client_hashes);
+            self.note_client_hashes(pairs.map(|(unit, client)| (*unit, *client)));
         }
 
         let segment_units = SegmentUnitsChanged {

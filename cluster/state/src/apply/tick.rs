@@ -31,6 +31,7 @@ impl State {
         }
         // Also when time stands, as it does after a start with a clock that is behind: a guardrail waits for no clock.
         self.tune_results();
+        self.sweep_client_hashes();
         self.freeze(before, now_ms, effects);
     }
 

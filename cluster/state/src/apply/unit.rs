@@ -162,6 +162,7 @@ impl State {
             .iter()
             .try_for_each(|id| self.keep_out_of_loads(ctx, only.as_deref(), *id))?;
         erased.segments = self.take_off_lists(ctx, &listed, covers, effects)?;
+        self.erase_client_hashes(&listed);
         let took_effect = erased.experiments + erased.waiting + erased.segments > 0;
         self.erasures.count += u64::from(took_effect);
 

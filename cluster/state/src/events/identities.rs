@@ -13,6 +13,7 @@ use crate::apply::linking::Units;
 use crate::experiments::enrollment_close_ms;
 use crate::experiments::holdout_slots::HoldoutSlots;
 use crate::experiments::layers::is_live;
+use crate::hash_table::HashTable;
 use crate::ledger::{Identity, Link, RECENT_ENROLLMENTS, Rows, key_of, shard_of};
 
 const ROWS_REFRESH_MS: i64 = 30_000;
@@ -53,6 +54,30 @@ impl View {
                 .get(unit)
                 .map(|enrollment| Some(enrollment.arm.into())),
         }
+    }
+}
+
+/// Equal to an earlier one for as long as an experiment's linked ids and their arms are unchanged.
+#[derive(Debug, Clone)]
+pub struct LinksVersion {
+    links: HashTable<Link>,
+    rows: (usize, u64, bool),
+    override_minute: u32,
+}
+
+impl LinksVersion {
+    /// At least the number of linked ids.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.links.len()
+    }
+}
+
+impl PartialEq for LinksVersion {
+    fn eq(&self, other: &Self) -> bool {
+        self.links.is_same(&other.links)
+            && self.rows == other.rows
+            && self.override_minute == other.override_minute
     }
 }
 
@@ -104,6 +129,28 @@ impl Identities {
         self.views
             .get(&experiment)?
             .enrolled(self.linked(experiment, hash)?)?
+    }
+
+    /// `None` for an experiment that follows no links.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn links_version(&self, experiment: u32) -> Option<LinksVersion> {
+        self.views.get(&experiment).map(|view| LinksVersion {
+            links: view.identity.links.clone(),
+            rows: view.rows.version,
+            override_minute: view.override_minute,
+        })
+    }
+
+    /// Every id that has a [`Self::linked_arm`], with that arm.
+    #[doc(hidden)]
+    pub fn linked_arms(&self, experiment: u32) -> impl Iterator<Item = (u64, u16)> {
+        self.views.get(&experiment).into_iter().flat_map(|view| {
+            view.identity.links.iter().filter_map(|(id, link)| {
+                let unit = link.unit().filter(|unit| *unit != id)?;
+                Some((id, view.enrolled(unit)??))
+            })
+        })
     }
 
     /// The number and generation of the other experiments in its layer, whose users it must not take. Two experiments that

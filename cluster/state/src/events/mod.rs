@@ -2,6 +2,8 @@
 
 pub(crate) mod batch_ids;
 pub(crate) mod catalog;
+#[doc(hidden)]
+pub mod client_hashes;
 pub mod connectors;
 pub(crate) mod exported;
 pub mod history;

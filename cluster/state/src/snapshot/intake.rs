@@ -1,18 +1,19 @@
-//! Snapshot sections of links, message ids, received and dropped events, and holdouts' slots. Each is left out while it is empty.
+//! Snapshot sections of links, message ids, client hashes, received and dropped events, and holdouts' slots. Each is left out while it is empty.
 
 use std::sync::Arc;
 
-use featureops_proto::log::{EventCatalogRecord, IdentityRecord, RecentRecord};
+use featureops_proto::log::{ClientHashesRecord, EventCatalogRecord, IdentityRecord, RecentRecord};
 
 use super::{Section, SnapshotError, error, optional, records, section};
 use crate::State;
 use crate::events::catalog::Catalog;
 use crate::experiments::holdout_slots::HoldoutSlots;
-use crate::hash_table::{Packed, Recent};
+use crate::hash_table::{HashTable, Packed, Recent};
 use crate::ledger::Identity;
 
 const DEVICES: &str = "devices";
 const MESSAGE_IDS: &str = "message-ids";
+const CLIENT_HASHES: &str = "client-hashes";
 const DROPPED: &str = "dropped-events";
 const HOLDOUT_SLOTS: &str = "holdout-slots";
 const CATALOGS: &str = "received-events";
@@ -46,6 +47,10 @@ impl State {
         sections.extend(write(DEVICES, &self.devices));
         sections.extend(write(MESSAGE_IDS, &self.message_ids));
         sections.extend(write(DROPPED, &self.dropped));
+        if !self.client_hashes.0.is_empty() {
+            let pairs = self.client_hashes.0.pack();
+            sections.push(section(CLIENT_HASHES, [&ClientHashesRecord { pairs }]));
+        }
         let slots = self.holdout_slots.records();
         sections.extend((!slots.is_empty()).then(|| section(HOLDOUT_SLOTS, &slots)));
         if !self.catalogs.is_empty() {
@@ -72,6 +77,10 @@ impl State {
     pub(super) fn restore_intake(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
         (self.devices, self.message_ids) = (read(DEVICES, sections)?, read(MESSAGE_IDS, sections)?);
         self.dropped = read(DROPPED, sections)?;
+        if let Some(record) = optional::<ClientHashesRecord>(sections, CLIENT_HASHES)?.first() {
+            self.client_hashes.0 =
+                HashTable::unpack(&record.pairs).ok_or_else(|| error(CLIENT_HASHES, MALFORMED))?;
+        }
         let slots = HoldoutSlots::restore(optional(sections, HOLDOUT_SLOTS)?);
         self.holdout_slots = slots.ok_or_else(|| error(HOLDOUT_SLOTS, MALFORMED))?;
         for record in optional::<EventCatalogRecord>(sections, CATALOGS)? {

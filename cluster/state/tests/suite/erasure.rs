@@ -187,6 +187,7 @@ fn a_unit_goes_with_everything_that_names_it_and_begins_afresh() {
             unit_key_id: 7,
             add: vec![5, 6],
             remove: vec![],
+            client_hashes: Vec::new(),
         },
     ));
 

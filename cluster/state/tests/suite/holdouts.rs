@@ -230,6 +230,7 @@ fn a_users_first_slot_stands_and_passes_from_their_device_until_they_are_erased(
     let link = |number| LinkFact {
         anonymous_hash: user(1),
         user_hash: user(number),
+        ..Default::default()
     };
 
     d.send(|batch| batch.links = vec![link(2), link(3)]);

@@ -54,6 +54,7 @@ fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
         .extend((anonymous_hash != 0).then_some(LinkFact {
             anonymous_hash,
             user_hash: unit_hash,
+            ..Default::default()
         }));
 
     match draw(5, 20) {

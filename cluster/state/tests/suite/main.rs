@@ -18,6 +18,7 @@ mod boundaries;
 mod budgets;
 mod campaigns;
 mod caps;
+mod client_hashes;
 mod closing;
 mod connectors;
 mod covariates;

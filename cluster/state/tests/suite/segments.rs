@@ -69,6 +69,7 @@ fn units(id: &str, add: &[u64], remove: &[u64]) -> entry::Command {
         unit_key_id: 7,
         add: add.to_vec(),
         remove: remove.to_vec(),
+        client_hashes: Vec::new(),
     })
 }
 
@@ -293,6 +294,7 @@ fn a_list_counts_what_changed_and_the_definition_keeps_its_etag() {
         unit_key_id: 8,
         add: vec![1],
         remove: vec![],
+        client_hashes: Vec::new(),
     };
 
     let (code, field, message) = refused(&mut d, entry::Command::UpdateSegmentUnits(foreign));

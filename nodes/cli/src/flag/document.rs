@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
+use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 use featureops_flagfile::internal::{Import, Target, prepare};
 use featureops_proto::v1;
@@ -14,6 +16,7 @@ use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::key_of;
 use prost::Message as _;
+use tonic::metadata::MetadataValue;
 
 /// An export is one message, and larger than most.
 const EXPORT_BYTES_MAX: usize = 256 << 20;
@@ -329,7 +332,61 @@ fn shortened(names: &[String]) -> String {
     format!("{}{rest}", shown.join(", "))
 }
 
-pub async fn export(session: &Session) -> Result<(), Failure> {
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops flag export > flags.json
+  featureops flag export --for-tests > tests/flags.json")]
+pub struct ExportArgs {
+    /// Write the file from which the featureops providers serve an application's tests. It has every rule and list, as nodes serve them now.
+    #[arg(long)]
+    for_tests: bool,
+}
+
+/// The file that the providers read in tests, which is the document that they get from a node.
+async fn export_for_tests(session: &Session) -> Result<(), Failure> {
+    let request = FetchAllFlagsRequest {
+        selector: format!("source={}", key_of(&session.parent())),
+        ..FetchAllFlagsRequest::default()
+    };
+    let fetch = |channel, mut request: tonic::Request<_>| async move {
+        let headers = request.metadata_mut();
+        headers.insert("featureops-operators", MetadataValue::from_static("1"));
+        headers.insert("featureops-sets", MetadataValue::from_static("0"));
+        FlagSyncServiceClient::new(channel)
+            .max_decoding_message_size(EXPORT_BYTES_MAX)
+            .fetch_all_flags(request)
+            .await
+    };
+
+    let fetched = session.client.read(request, fetch).await?;
+    let file: serde_json::Value = serde_json::from_str(&fetched.flag_configuration)
+        .map_err(|error| Failure::internal(format!("the export is not JSON: {error}")))?;
+    let Some(missing_lists) = file.get("missingLists").and_then(|lists| lists.as_array()) else {
+        return Err(Failure::internal(
+            "this node is too old to write a file for tests; upgrade it",
+        ));
+    };
+
+    let flags = file
+        .pointer("/rules/flags")
+        .and_then(|flags| flags.as_object());
+    if flags.is_none_or(serde_json::Map::is_empty) {
+        progress("warning: the file has no flags; check the environment and your token's scope");
+    }
+    for name in missing_lists.iter().filter_map(|name| name.as_str()) {
+        progress(&format!(
+            "warning: the file lacks the list of segment {}, so tests get an error where that list decides. \
+             Lists need a token with the role evaluate; if you have one, `featureops doctor` names the cause",
+            key_of(name)
+        ));
+    }
+    print(&format!("{file:#}\n"))
+}
+
+pub async fn export(session: &Session, args: &ExportArgs) -> Result<(), Failure> {
+    if args.for_tests {
+        return export_for_tests(session).await;
+    }
     let request = v1::ExportFlagsRequest {
         parent: session.parent(),
     };
@@ -346,6 +403,13 @@ pub async fn export(session: &Session) -> Result<(), Failure> {
     for warning in &written.warnings {
         progress(&format!("warning: {}: {}", warning.path, warning.message));
     }
+    if written.document.contains("\"fractional\":") {
+        progress(
+            "note: a flagd client may give these percentages to other users than the nodes do. \
+             To test your code, use `featureops flag export --for-tests`",
+        );
+    }
+
     match session.settings.output {
         // A table of a document is the document.
         Output::Table | Output::Json | Output::Sarif => print(&written.document),

@@ -6,7 +6,7 @@ use featureops_evaluation::events::{Reading, nested, with_list_fields};
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id};
 use featureops_proto::log::event_log::{Name, Source};
 use featureops_proto::log::{
-    Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, HoldoutSlotFact, LinkFact, OutcomeFact,
+    Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, HoldoutSlotFact, OutcomeFact,
 };
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
@@ -184,10 +184,9 @@ impl<'a> Builder<'a> {
         let [anonymous_hash, user_hash] =
             [anonymous, user].map(|id| self.validator.unit_key.hash(id.as_bytes()));
         if self.links.insert((anonymous_hash, user_hash)) {
-            self.batch.links.push(LinkFact {
-                anonymous_hash,
-                user_hash,
-            });
+            let intake = self.validator.published.registry.intake();
+            let link = intake.link(self.validator.unit_key, anonymous, user);
+            self.batch.links.push(link);
         }
         anonymous_hash
     }

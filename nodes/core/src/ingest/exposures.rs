@@ -161,7 +161,8 @@ struct Waiting {
 
 /// What an evaluation tells the log.
 pub(crate) enum Implied {
-    Exposure(ExposureFact),
+    /// With the link between the user and their anonymous id, if the context has both.
+    Exposure(ExposureFact, Option<LinkFact>),
     Link(LinkFact),
     HeldOut(HeldOutFact),
     HoldoutSlot(HoldoutSlotFact),
@@ -304,7 +305,7 @@ impl Exposures {
         told: impl FnOnce() -> Told,
     ) {
         self.imply_with(environment, exposed, 0, || {
-            Implied::Exposure(told().record(exposed, minute))
+            Implied::Exposure(told().record(exposed, minute), None)
         });
     }
 
@@ -335,7 +336,7 @@ impl Exposures {
             implied: implied(),
         };
 
-        if let Implied::Exposure(fact) = &waiting.implied {
+        if let Implied::Exposure(fact, _) = &waiting.implied {
             self.age_to(fact.minute / WEEK_MINUTES);
         }
         if self.queue.try_send(waiting).is_err() {
@@ -510,20 +511,8 @@ impl Sender {
 
         for (index, waiting) in (0u32..).zip(chunk) {
             match &waiting.implied {
-                Implied::Exposure(record) => {
-                    if record.anonymous_hash != 0 {
-                        let user_hash = if record.user_hash == 0 {
-                            record.unit_hash
-                        } else {
-                            record.user_hash
-                        };
-
-                        batch.links.push(LinkFact {
-                            anonymous_hash: record.anonymous_hash,
-                            user_hash,
-                        });
-                    }
-
+                Implied::Exposure(record, link) => {
+                    batch.links.extend(*link);
                     batch.exposures.push(ExposureFact {
                         index,
                         ..record.clone()

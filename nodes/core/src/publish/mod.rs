@@ -5,4 +5,6 @@ pub mod intake;
 pub mod membership;
 pub mod publisher;
 pub mod registry;
+#[doc(hidden)]
+pub mod user_sets;
 pub mod view;

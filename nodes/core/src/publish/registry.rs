@@ -113,6 +113,8 @@ pub struct Registry {
     pub(super) revision: u64,
     /// The running experiments in which a user's arm may differ from their bucket's.
     pub(super) personal: Arc<[u32]>,
+    /// Only on a relay.
+    pub(super) relayed_users: Option<Arc<super::user_sets::RelayedUsers>>,
 }
 
 impl StickyArms for Registry {

@@ -137,6 +137,10 @@ impl<'a> View<'a> {
             context = context
                 .with_unit_key(key)
                 .with_sticky_arms(&self.published.registry);
+        } else if let Some(users) = self.published.registry.relayed_users.as_deref()
+            && let Some(key) = &users.key
+        {
+            context = context.with_unit_key(key).with_sticky_arms(users);
         }
         if let Some(text) = context.receipt_text() {
             let _ = context.open_receipt(text.as_bytes(), &self.published.receipt_keys);
@@ -235,20 +239,21 @@ impl<'a> View<'a> {
         let implied = || {
             let record = values().record(exposed, unix_minute(self.stamp_ms));
             if !intake.is_available() {
-                return Implied::Exposure(record);
+                return Implied::Exposure(record, None);
             }
             if anonymous_hash == 0 {
                 intake.note_served(exposed.experiment, exposed.generation, unit_hash);
             }
             let second = 1 + (self.stamp_ms / 1_000 % 60) as u32;
             let attributes = self.kept(exposed.experiment, context);
-            Implied::Exposure(ExposureFact {
+            let exposure = ExposureFact {
                 second,
                 anonymous_hash,
                 user_hash,
                 attributes,
                 ..record
-            })
+            };
+            Implied::Exposure(exposure, self.link_of(context))
         };
 
         // Erasure clears the cache by the hash in this key, and it is users who are erased.
@@ -316,13 +321,14 @@ impl<'a> View<'a> {
         };
 
         let exposure = || {
-            Implied::Exposure(ExposureFact {
+            let exposure = ExposureFact {
                 unit_hash,
                 user_hash: account.and(user).unwrap_or(0),
                 anonymous_hash,
                 second: 1 + (time_ms / 1_000 % 60) as u32,
                 ..Told::default().record(cached, unix_minute(time_ms))
-            })
+            };
+            Implied::Exposure(exposure, self.link_of(context))
         };
 
         let other_ids = account.unwrap_or(0) ^ anonymous_hash;
@@ -542,6 +548,14 @@ impl<'a> View<'a> {
         }
     }
 
+    /// `None` unless the context has a user and another anonymous id.
+    fn link_of(&self, context: &Context<'_>) -> Option<LinkFact> {
+        let anonymous = context.anonymous_id()?;
+        let key = self.core.unit_key.get()?;
+        let intake = self.published.registry.intake();
+        Some(intake.link(key, anonymous.as_str(), context.unit()?))
+    }
+
     fn link(&self, context: &Context<'_>) {
         let (Some(anonymous), Some(user), Some(key)) = (
             context.anonymous_id(),
@@ -565,10 +579,8 @@ impl<'a> View<'a> {
             self.core
                 .exposures
                 .imply_with(self.environment, exposed, other, || {
-                    Implied::Link(LinkFact {
-                        anonymous_hash,
-                        user_hash,
-                    })
+                    let intake = self.published.registry.intake();
+                    Implied::Link(intake.link(key, anonymous.as_str(), user))
                 });
         }
     }

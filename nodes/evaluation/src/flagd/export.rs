@@ -146,6 +146,14 @@ impl<'e> SyncForm<'e> {
         self
     }
 
+    /// Writes rules with the operators of [`super::extension`]. Call it after `with_segments`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_extension(mut self, environment: &'e str) -> Self {
+        self.segments.extended_in = Some(environment);
+        self
+    }
+
     pub(super) const fn segments(&self) -> &Segments<'e> {
         &self.segments
     }
@@ -341,11 +349,12 @@ pub(super) fn entry_of(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>)
 }
 
 fn own_rule(flag: &v1::Flag, form: &SyncForm<'_>) -> Option<Json> {
+    let segments = form.segments().inlining();
     if flag.targeting.is_empty() {
-        return rules::targeting(flag, &form.segments().inlining());
+        return rules::targeting(flag, &segments);
     }
     let targeting = parsed(&flag.targeting);
-    Some(match rules::after_rules(flag) {
+    Some(match rules::after_rules(flag, &segments) {
         // Evaluated twice, and the same both times: a context does not change within an evaluation.
         Some(allocation) => json!({ "if": [{ "===": [targeting, null] }, allocation, targeting] }),
         None => targeting,

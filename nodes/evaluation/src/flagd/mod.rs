@@ -18,6 +18,8 @@ mod bucketing;
 mod decides;
 mod document;
 mod export;
+#[doc(hidden)]
+pub mod extension;
 mod import;
 mod left_out;
 mod prerequisites;

@@ -63,7 +63,12 @@ pub(super) fn under(
         ))
         .filter(|rule| !rule.is_null());
 
-        let last = match inlined.hold(flag, 1) {
+        let holds = match form.segments().extended_in {
+            Some(environment) => super::extension::prerequisites(environment, flag),
+            None => inlined.hold(flag, 1),
+        };
+
+        let last = match holds {
             Json::Bool(true) => Some(rest),
             holds if holds != false && fits(&holds) => {
                 arguments.extend([holds, rest]);

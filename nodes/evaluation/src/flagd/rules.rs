@@ -35,6 +35,7 @@ use prost_types::Value;
 use prost_types::value::Kind;
 use serde_json::{Value as Json, json};
 
+use super::extension;
 use super::segments::{Inlining, every};
 use super::value::{number_to_json, to_json};
 use crate::bound::{self, Bound};
@@ -46,9 +47,11 @@ use crate::{extended, personalized, placement, split};
 pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<Json> {
     let mut arguments = Vec::new();
     let mut last = None;
+    let is_extended = segments.extended_in().is_some();
     for rule in &flag.rules {
         let served = match &rule.serve {
             Some(rule::Serve::Variant(variant)) => Json::from(variant.as_str()),
+            Some(rule::Serve::Split(split)) if is_extended => extension::split(flag, split),
             Some(rule::Serve::Split(
                 split @ v1::Split {
                     hashing: Some(hashing),
@@ -58,14 +61,7 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
                 segments.is_exact.set(false);
                 hashed(hashing, salted(&hashing.seed, split::stretches(split)))
             }
-            Some(rule::Serve::Split(split)) if split.attribute.is_empty() => {
-                fractional(split::stretches(split))
-            }
-            Some(rule::Serve::Split(split)) => {
-                let key = featureops_proto::id_of(&flag.name, featureops_proto::Collection::Flags);
-                let rule = json!({ "if": [super::prerequisites::has_unit(), salted(key, split::stretches(split))] });
-                by_attribute(&split.attribute, rule)
-            }
+            Some(rule::Serve::Split(split)) => by_own_buckets(flag, split),
             Some(rule::Serve::Ramp(ramp)) => {
                 let Ok(shares) = Shares::of(ramp) else {
                     return Some(broken());
@@ -95,7 +91,7 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
         }
     }
 
-    last = last.or_else(|| after_rules(flag));
+    last = last.or_else(|| after_rules(flag, segments));
     match (arguments.is_empty(), last) {
         (true, None) => None,
         // Clients want an object, not a bare name.
@@ -108,9 +104,25 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
     }
 }
 
+/// A split by the flag's own buckets, and not by another product's.
+pub(super) fn by_own_buckets(flag: &v1::Flag, split: &v1::Split) -> Json {
+    if split.attribute.is_empty() {
+        return fractional(split::stretches(split));
+    }
+    let key = featureops_proto::id_of(&flag.name, featureops_proto::Collection::Flags);
+    let rule =
+        json!({ "if": [super::prerequisites::has_unit(), salted(key, split::stretches(split))] });
+    by_attribute(&split.attribute, rule)
+}
+
 /// What a user gets whom no rule matches. `None`: the default.
-pub(super) fn after_rules(flag: &v1::Flag) -> Option<Json> {
-    let allocation = flag.allocation.as_ref().map_or(Json::Null, allocation);
+pub(super) fn after_rules(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<Json> {
+    let allocation = match (&flag.allocation, segments.extended_in()) {
+        (Some(given), Some(environment)) => extension::experiment(environment, given),
+        (Some(given), None) => allocation(given),
+        (None, _) => Json::Null,
+    };
+
     Some(unless_held(
         flag,
         None,
@@ -387,7 +399,7 @@ pub(super) fn ramp_stretches(shares: &Shares, on: Json, off: Json) -> [Json; 2] 
 }
 
 /// An operator that no client knows: PARSE_ERROR.
-fn broken() -> Json {
+pub(super) fn broken() -> Json {
     json!({ "does_not_compile": [] })
 }
 
@@ -411,6 +423,9 @@ pub(super) fn matches(rule: &v1::Rule, segments: &Inlining<'_, '_>) -> Option<Js
 
 /// `None` when the condition is not well formed.
 pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> Option<Json> {
+    if let Some(environment) = segments.extended_in() {
+        return extension::condition(environment, given);
+    }
     if is_plain(given) {
         return plain(given, attribute(&given.attribute), segments);
     }

@@ -35,6 +35,8 @@ pub struct Segments<'s> {
     by_id: BTreeMap<&'s str, &'s v1::Segment>,
     /// A list is written as an attribute that the client sets, instead of being left out.
     pub(super) marks_lists: bool,
+    /// The environment's id, if rules are written with the operators of [`super::extension`].
+    pub(super) extended_in: Option<&'s str>,
 }
 
 /// Starts the name of an attribute that stands for "is on this segment's list".
@@ -50,7 +52,12 @@ impl<'s> Segments<'s> {
         Self {
             by_id: named.collect(),
             marks_lists: false,
+            extended_in: None,
         }
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<&'s v1::Segment> {
+        self.by_id.get(id).copied()
     }
 
     /// For one flag.
@@ -76,6 +83,11 @@ pub(super) struct Inlining<'i, 's> {
 }
 
 impl Inlining<'_, '_> {
+    /// The environment's id, if rules are written with the operators of [`super::extension`].
+    pub(super) const fn extended_in(&self) -> Option<&str> {
+        self.segments.extended_in
+    }
+
     /// A segment condition as JsonLogic, or a boolean if it is constant. `None` if it is malformed.
     pub(super) fn condition(&self, given: &v1::Condition) -> Option<Json> {
         let contained = self.asked(given, 0)?;
@@ -162,7 +174,7 @@ pub(super) fn every(mut conditions: Vec<Json>) -> Json {
     rules::all(conditions).unwrap_or(Json::Bool(true))
 }
 
-fn any(mut conditions: Vec<Json>) -> Json {
+pub(super) fn any(mut conditions: Vec<Json>) -> Json {
     if conditions.contains(&Json::Bool(true)) {
         return Json::Bool(true);
     }

@@ -84,7 +84,8 @@ pub(super) fn to_json(value: &Value) -> Json {
 }
 
 /// An object as JSON.
-pub(super) fn object_to_json(object: &Struct) -> Json {
+#[must_use]
+pub fn object_to_json(object: &Struct) -> Json {
     object
         .fields
         .iter()

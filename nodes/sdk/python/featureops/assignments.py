@@ -1,10 +1,11 @@
 """The variants that experiments gave through this process, so that a sign-in during an outage moves nobody."""
 
 import time
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from .answers import Read
-from .rules import Rules
+from .rules import IS_ASSIGNMENT, Rules
 
 # Two generations of this size are kept.
 GENERATION = 25_000
@@ -13,8 +14,20 @@ GENERATION = 25_000
 RECOVERY_SECONDS = 60
 
 
+class Source(Enum):
+    """Where a variant came from, which decides what it may outrank later."""
+
+    # It outranks nothing for this user. It counts only when they sign in as someone else.
+    RULES = auto()
+    # It outranks a guess of the rules.
+    NODE = auto()
+    # The user took it over from their anonymous id. It outranks the rules, which may not have the link yet.
+    SIGN_IN = auto()
+
+
 class Entry(NamedTuple):
     variant: str
+    source: Source
     # The flag's, if the rules were known.
     fingerprint: int | None
     in_transit_until: float
@@ -24,10 +37,10 @@ class Entry(NamedTuple):
 Generation = dict[int, Entry]
 
 
-def _keys(read: Read) -> list[int]:
-    """The user's, and then the visitor's."""
-    ids = (read.fields.get(name) for name in ("targetingKey", "anonymousId"))
-    return [hash((read.flag, str(known))) for known in ids if known]
+def _visitor(read: Read) -> Any:
+    """The anonymous id, if it is another one than the user's."""
+    visitor = read.fields.get("anonymousId")
+    return visitor if visitor != read.fields.get("targetingKey") else None
 
 
 class Assignments:
@@ -37,31 +50,45 @@ class Assignments:
         self._young: Generation = {}
         self._old: Generation = {}
 
-    def note(self, read: Read, variant: str, rules: Rules | None, *, in_process: bool = False) -> None:
+    def note_from_node(self, read: Read, variant: str, rules: Rules | None) -> None:
+        source = Source.SIGN_IN if _visitor(read) else Source.NODE
+        self._note(read, Entry(variant, source, rules.fingerprint(read.flag) if rules else None, 0))
+
+    def note_from_rules(self, read: Read, variant: str, rules: Rules) -> None:
+        in_transit_until = time.monotonic() + RECOVERY_SECONDS
+        self._note(read, Entry(variant, Source.RULES, rules.fingerprint(read.flag), in_transit_until))
+
+    def _note(self, read: Read, entry: Entry) -> None:
         if len(self._young) >= GENERATION:
             self._old, self._young = self._young, {}
-        in_transit_until = time.monotonic() + RECOVERY_SECONDS if in_process else 0
-        for key in _keys(read)[:1]:
-            self._young[key] = Entry(variant, rules.fingerprint(read.flag) if rules else None, in_transit_until)
+        if user := read.fields.get("targetingKey"):
+            self._young[hash((read.flag, user))] = entry
 
-    def _find(self, key: int) -> Entry | None:
-        return self._young.get(key) or self._old.get(key)
+    def _find(self, read: Read, user: Any, rules: Rules) -> Entry | None:
+        key = hash((read.flag, user))
+        entry = self._young.get(key) or self._old.get(key)
+        return entry if entry and entry.fingerprint in (None, rules.fingerprint(read.flag)) else None
 
-    def is_in_transit(self, read: Read) -> bool:
-        """Whether the visitor's exposure may still be on its way to a node."""
-        visits = map(self._find, _keys(read)[1:])
-        return any(visit and time.monotonic() < visit.in_transit_until for visit in visits)
+    def visit(self, read: Read, rules: Rules) -> Entry | None:
+        """What this process served to the context's anonymous id. Only that may outrank a node's answer."""
+        visitor = _visitor(read)
+        return self._find(read, visitor, rules) if visitor else None
 
-    def variant(self, read: Read, rules: Rules) -> str | None:
-        """As on a node, a user keeps the variant that they had as a visitor, or else their own."""
-        for entry in map(self._find, reversed(_keys(read))):
-            if entry and entry.fingerprint in (None, rules.fingerprint(read.flag)):
-                return entry.variant
-        return None
+    def contradicts(self, read: Read, variant: str, rules: Rules) -> bool:
+        """Whether the user signed in here with another variant than the rules give."""
+        entry = self._find(read, read.fields.get("targetingKey"), rules)
+        return entry is not None and entry.source is Source.SIGN_IN and entry.variant != variant
 
-    def keep(self, read: Read, answer: dict[str, Any], rules: Rules) -> dict[str, Any]:
-        """An answer of the rules, with the variant that this user has had."""
-        if rules.is_assignment(read.flag, answer):
-            answer = rules.assigned(read.flag, self.variant(read, rules) or answer["variant"]) or answer
-            self.note(read, answer["variant"], rules)
+    def keep(self, read: Read, answer: dict[str, Any], rules: Rules, *, is_guess: bool) -> dict[str, Any]:
+        """An answer of the rules. As on a node, a user keeps the variant that they had as a visitor, or else their own."""
+        if not answer.get(IS_ASSIGNMENT):
+            return answer
+        if is_guess and (visit := self.visit(read, rules)):
+            self._note(read, visit._replace(source=Source.SIGN_IN))
+            return rules.assigned(read.flag, visit.variant) or answer
+
+        earlier = self._find(read, read.fields.get("targetingKey"), rules)
+        if earlier and (earlier.source is Source.SIGN_IN or (is_guess and earlier.source is Source.NODE)):
+            return rules.assigned(read.flag, earlier.variant) or answer
+        self.note_from_rules(read, answer["variant"], rules)
         return answer

@@ -16,6 +16,8 @@ from .sync import Sync
 CATCH_UP_SECONDS = 1
 # Limits the search for another server. With the 6 s in which a stream is found dead, that stays below 10 s.
 SEARCH_SECONDS = 3
+# The longest pause between attempts, and so the delay until the provider follows a node that is back.
+RETRY_SECONDS = 1
 
 
 class InProcess:
@@ -71,10 +73,10 @@ class InProcess:
             self._settled.wait(remaining)
 
     def _run(self, stop: threading.Event) -> None:
-        waits = pauses()
+        waits = pauses(longest=RETRY_SECONDS)
         while not stop.is_set():
             if self._connect(stop):
-                waits = pauses(first=0.5)
+                waits = pauses(first=0.5, longest=RETRY_SECONDS)
             stop.wait(next(waits))
 
     def _connect(self, stop: threading.Event, *, follow: bool = True) -> bool:
@@ -96,7 +98,7 @@ class InProcess:
                         break
                     self._report(stop, None if stamp.is_current else Unavailable.behind(url))
                     held, was_current = self.sync.snapshot, stamp.is_current
-                    if held and earlier and (changed := held.rules.changed_since(earlier.rules)):
+                    if held and earlier and (changed := held.changed_since(earlier)):
                         self._status.flags_changed(changed)
                     earlier = held
                     if not (follow and was_current):

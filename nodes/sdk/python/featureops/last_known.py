@@ -21,7 +21,7 @@ class Known(NamedTuple):
     # Bytes, so that an application that changes an object value cannot change the cache.
     content: bytes
     stamp: Stamp
-    # Of the rules that the provider held when it asked.
+    # The version of the rules and lists that the provider held when it asked.
     digest: str
 
     def answer(self, silence: float) -> dict[str, Any]:

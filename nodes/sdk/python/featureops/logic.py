@@ -1,37 +1,54 @@
 """Evaluates the part of JsonLogic in which it is certain to agree with a node, and raises `Inexact` for the rest.
 
-That part covers native rules. flagd's own evaluator knows one hash version, and converts types in its own way.
+With the operators of `extension.py`, that part covers native rules. flagd's own evaluator knows one hash
+version, and converts types in its own way.
 """
 
 import math
 import operator
-import re
 from collections.abc import Callable
 from functools import partial, reduce
 from itertools import pairwise
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, Protocol
 
+from .conditions import ORDERS
 from .hashing import bucket
+from .values import MAX_SAFE_INTEGER, Inexact, is_long_id, is_number
 from .versions import FOUR_PARTS, compare_versions
 
 # Takes the context with `$flagd`, or an item of a list.
 Rule = Callable[[Any], Any]
 MAX_SUM = 2**31 - 1
-MAX_SAFE_INTEGER = 2**53 - 1
 # A node limits the steps of an evaluation. Below this size, no loop comes near that.
 MAX_ITEMS = 1_000
-WHOLE_NUMBER = re.compile(r"-?[1-9][0-9]*")
-ORDERS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+# Nodes up to 0.1.3 write "is on this segment's list" as an attribute with this prefix.
+LIST_PREFIX = "$list:"
 
 
-class Inexact(Exception):
-    """Only a node can tell the answer."""
+class Choice(NamedTuple):
+    """The result of a flag's whole rule."""
+
+    # None stands for the flag's default.
+    variant: Any
+    # A percentage chose it.
+    is_split: bool = False
+    # An experiment on users chose it, so a sign-in can change it.
+    is_assignment: bool = False
+
+
+class Operators(Protocol):
+    """Compiles the operators whose names begin with `$`."""
+
+    def rule(self, operator: str, operand: Any, setting: "Setting") -> Rule: ...
+
+    def choice(self, operator: str, operand: Any, setting: "Setting") -> Callable[[Any], Choice]: ...
 
 
 class Setting(NamedTuple):
     flag: str
     # Of `fractional`: 0 if it is unknown, and None inside a loop, where the context is out of reach.
     version: int | None
+    extension: Operators
 
 
 def _inexact() -> NoReturn:
@@ -42,35 +59,31 @@ def _is_scalar(value: object) -> bool:
     return not isinstance(value, list | dict)
 
 
-def _is_number(value: object) -> bool:
-    return type(value) in (int, float)
-
-
 def _is_whole(value: Any) -> bool:
-    return _is_number(value) and float(value).is_integer()
+    return is_number(value) and float(value).is_integer()
 
 
 def _same(one: Any, other: Any) -> bool:
     """A node's numbers are doubles, and no boolean is one. Lists and objects equal nothing."""
-    if _is_number(one) and _is_number(other):
+    if is_number(one) and is_number(other):
         return float(one) == float(other)
     return type(one) is type(other) and _is_scalar(one) and bool(one == other)
 
 
 def _equal(one: Any, other: Any) -> bool:
-    is_alike = type(one) is type(other) or (_is_number(one) and _is_number(other))
+    is_alike = type(one) is type(other) or (is_number(one) and is_number(other))
     return _same(one, other) if is_alike or one is None or other is None else _inexact()
 
 
 def _number(value: Any) -> float:
     is_digits = isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= 15
-    return float(value or 0) if value is None or _is_number(value) or is_digits else _inexact()
+    return float(value or 0) if value is None or is_number(value) or is_digits else _inexact()
 
 
 def _text(value: Any) -> str:
     if isinstance(value, list):
         return ",".join(map(_text, value))
-    if _is_number(value):
+    if is_number(value):
         if _is_whole(value) and abs(value) <= MAX_SAFE_INTEGER:
             return str(int(value))
         # Python and a node switch to exponents at different sizes.
@@ -164,7 +177,9 @@ def _variable(operands: list[Any], setting: Setting) -> Rule:
         raise Inexact
     if not path:
         return (lambda item: item) if setting.version is None else _inexact()
-    otherwise = _compile(fallback, setting)
+    if path.startswith(LIST_PREFIX) and setting.version is not None:
+        return setting.extension.rule("$listed", path, setting)
+    otherwise = compile_rule(fallback, setting)
     return lambda scope: otherwise(scope) if (value := look_up(scope, path)) is None else value
 
 
@@ -213,11 +228,6 @@ def _some(source: Rule, test: Rule, scope: Any) -> bool:
     return any(map(test, items)) if isinstance(items, list) and len(items) <= MAX_ITEMS else _inexact()
 
 
-def _is_long_id(value: object) -> bool:
-    """Whether this is a whole number that a context holds as text, because a double would round it."""
-    return isinstance(value, str) and bool(WHOLE_NUMBER.fullmatch(value)) and abs(float(value)) > MAX_SAFE_INTEGER
-
-
 def _numeric_condition(operands: list[Any], setting: Setting) -> Rule | None:
     """Recognizes the `and` that a node writes for a rule such as `age > 18`. Its guards would reject a long id."""
     match operands:
@@ -232,36 +242,38 @@ def _numeric_condition(operands: list[Any], setting: Setting) -> Rule | None:
         {"in": [{"substr": [{"cat": [attribute]}, 0, 1]}, "-0123456789"]},
     ]
     match compared:
-        case [left, bound] if operands[:4] == guards and sign in ORDERS and left == attribute and _is_number(bound):
-            read = _compile(attribute, setting)
+        case [left, bound] if operands[:4] == guards and sign in ORDERS and left == attribute and is_number(bound):
+            read = compile_rule(attribute, setting)
         case _:
             return None
 
     def holds(scope: Any) -> bool:
         value = read(scope)
-        return (_is_number(value) or _is_long_id(value)) and bool(ORDERS[sign](float(value), bound))
+        return (is_number(value) or is_long_id(value)) and bool(ORDERS[sign](float(value), bound))
 
     return holds
 
 
-def _compile(logic: Any, setting: Setting) -> Rule:
+def compile_rule(logic: Any, setting: Setting) -> Rule:
     if _is_scalar(logic) or (isinstance(logic, list) and all(map(_is_scalar, logic))):
         return lambda _scope: logic
     if isinstance(logic, list):
-        items = [_compile(item, setting) for item in logic]
+        items = [compile_rule(item, setting) for item in logic]
         return lambda scope: [item(scope) for item in items]
     name, given = next(iter(logic.items())) if len(logic) == 1 else _inexact()
+    if name.startswith("$") and setting.version is not None:
+        return setting.extension.rule(name, given, setting)
     operands = given if isinstance(given, list) else [given]
     if not operands:
         raise Inexact
     if name == "var":
         return _variable(operands, setting)
     if name == "some" and len(operands) == 2:
-        test = _compile(operands[1], Setting(setting.flag, None))
-        return partial(_some, _compile(operands[0], setting), test)
+        test = compile_rule(operands[1], setting._replace(version=None))
+        return partial(_some, compile_rule(operands[0], setting), test)
     if name == "and" and (condition := _numeric_condition(operands, setting)):
         return condition
-    rules = [_compile(operand, setting) for operand in operands]
+    rules = [compile_rule(operand, setting) for operand in operands]
     if name == "if":
         return partial(_branch, rules)
     if name in ("and", "or"):
@@ -274,12 +286,17 @@ def _compile(logic: Any, setting: Setting) -> Rule:
     return lambda scope: apply(*[rule(scope) for rule in rules])
 
 
-def compile_choice(logic: Any, setting: Setting) -> Rule:
-    """A flag's whole rule. Its result is the variant, and whether `fractional` chose it."""
+def compile_choice(logic: Any, setting: Setting) -> Callable[[Any], Choice]:
+    """A flag's whole rule."""
     names = list(logic) if isinstance(logic, dict) else []
+    if names in (["$split"], ["$experiment"]):
+        return setting.extension.choice(names[0], logic[names[0]], setting)
     if names == ["if"] and isinstance(operands := logic["if"], list):
         conditions = range(0, len(operands) - 1, 2)
-        rules = [(_compile if at in conditions else compile_choice)(own, setting) for at, own in enumerate(operands)]
-        return lambda scope: _branch(rules, scope) or (None, False)
-    rule = _compile(logic, setting)
-    return lambda scope: (rule(scope), names == ["fractional"])
+        rules = [
+            (compile_rule if at in conditions else compile_choice)(operand, setting)
+            for at, operand in enumerate(operands)
+        ]
+        return lambda scope: _branch(rules, scope) or Choice(None)
+    rule = compile_rule(logic, setting)
+    return lambda scope: Choice(rule(scope), is_split=names == ["fractional"])

@@ -30,6 +30,7 @@ from .nodes import CONNECTIONS, Nodes, Unavailable, parse_urls
 from .process import Runtime, WorkerExit
 from .remote import Remote
 from .reporter import Reporter
+from .rules import IS_ASSIGNMENT
 from .rules_file import RulesFile
 from .start import Start
 from .status import ERROR, READY, Status, renew_lock
@@ -153,11 +154,13 @@ class FeatureOpsProvider(AbstractProvider):
     def bootstrap(self, context: EvaluationContext) -> dict[str, Any]:
         """A user's flags that are marked for clients, as JSON for `bootstrapClient` in the page.
 
-        The page can read the whole context too.
+        While no node answers, they come from the provider's rules. The page can read the whole context too.
         """
         self._open()
         fields = flatten(context)
         flags = self._remote.client_flags(fields)
+        if flags is None and self._sync and (held := self._sync.snapshot):
+            flags = self._remote.client_flags_from(held, fields)
         return {"context": fields} | ({} if flags is None else {"flags": flags})
 
     def track(
@@ -256,7 +259,8 @@ class FeatureOpsProvider(AbstractProvider):
         self, path: str | os.PathLike[str] | None = None, environment: str | None = None, selector: str | None = None
     ) -> Sync:
         headers = self._headers | ({"flagd-selector": selector} if selector else {})
-        return Sync(Nodes(self._urls, headers), RulesFile(path, environment or "") if path else None)
+        file = RulesFile(path, environment or "") if path else None
+        return Sync(Nodes(self._urls, headers), file, self._status.flags_changed)
 
     def _follow(self, sync: Sync) -> None:
         self._sync, self._in_process = sync, InProcess(sync, self._status, self._timeout, self._remote.stream_hung)
@@ -370,8 +374,11 @@ class FeatureOpsProvider(AbstractProvider):
             if details := self._remote.newer_than(read, held):
                 return details
             answer = held.answer(read.flag, read.fields)
-            if answer and held.rules.is_assignment(read.flag, answer):
-                self._remote.assignments.note(read, answer["variant"], held.rules, in_process=True)
+            if answer and answer.get(IS_ASSIGNMENT):
+                # A sign-in takes a moment to reach the user sets.
+                if self._remote.assignments.contradicts(read, answer["variant"], held.rules):
+                    return None
+                self._remote.assignments.note_from_rules(read, answer["variant"], held.rules)
             return self._usage.from_rules(read, answer, held.rules) if answer else self._remote.reuse(read, held)
         if self._local:
             resolve = getattr(self._local, f"resolve_{read.kind}_details")

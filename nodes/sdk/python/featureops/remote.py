@@ -22,6 +22,7 @@ from .last_known import Known, LastKnown, is_for_everyone
 from .nodes import Nodes, Unavailable, pauses
 from .process import is_uwsgi_loader
 from .reporter import Reporter
+from .rules import IS_ASSIGNMENT
 from .status import Status
 from .usage import Details, Usage
 
@@ -36,6 +37,8 @@ REPLAY_MAX = 5_000
 # While nodes hang, only the probe waits for them. If no probe ends for this long, one evaluation does, because a
 # serverless process may be frozen during each.
 ATTEMPT_SECONDS = 10
+# The longest pause between two probes.
+PROBE_SECONDS = 1
 # How long an in-process provider reuses a node's answer while the rules stay the same.
 REUSE_SECONDS = 60
 # No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage.
@@ -149,10 +152,23 @@ class Remote:
         self._evaluated(stamp, is_found=bool(flags))
         return flags
 
+    def client_flags_from(self, held: "Snapshot", fields: dict[str, Any]) -> list[dict[str, Any]] | None:
+        """The same from the rules, as a relay without a node answers. None if the rules do not name these flags."""
+        if held.rules.client_flags is None:
+            return None
+        flags = []
+        for key in held.rules.client_flags:
+            if answer := self._from_rules(Read("object", key, None, fields), held):
+                # This mark makes the page report an exposure when it reads the flag.
+                if answer.pop(IS_ASSIGNMENT, False) or held.rules.may_expose(key, answer.get("reason", "")):
+                    answer["metadata"]["featureopsExperiment"] = True
+                flags.append(answer | held.rules.expiry(key) | {"key": key, "reason": "STALE"})
+        return flags
+
     def reuse(self, read: Read, held: "Snapshot") -> Details | None:
         """A recent answer that a current node gave under these same rules."""
         known = self._last_known.get(read, shared=False)
-        if not known or known.digest != held.digest or held.rules.is_expired(read.flag, held.age):
+        if not known or known.digest != held.version or held.rules.is_expired(read.flag, held.age):
             return None
         stamp = known.stamp
         if not stamp.is_current or stamp.position < held.since or time.monotonic() - stamp.seen > REUSE_SECONDS:
@@ -179,7 +195,7 @@ class Remote:
         if (outage := self._outage) and outage.busy and time.monotonic() < self._next_attempt:
             return self._recall(read, held, outage)
         # Until an outage is over, a node may not have learned the variants that were served here.
-        if outage and held and "anonymousId" in read.fields and self.assignments.variant(read, held.rules):
+        if outage and held and self.assignments.visit(read, held.rules):
             with suppress(GeneralError):
                 return self._recall(read, held, outage)
         if not outage and "anonymousId" in read.fields:
@@ -205,7 +221,7 @@ class Remote:
             return kept
         # That error is about this call, and says nothing about the flag's value.
         if answer.get("errorCode") != "TYPE_MISMATCH":
-            self._last_known.put(read, answer, Known(content, stamp, held.digest if held else ""))
+            self._last_known.put(read, answer, Known(content, stamp, held.version if held else ""))
         details = read.details(answer)
         if receipt := details.flag_metadata.get(RECEIPT):
             self._exposures.append((started, read.flag, answer["variant"], read.fields, str(receipt)))
@@ -213,23 +229,38 @@ class Remote:
 
     def _keep_assignment(self, read: Read, answer: dict[str, Any], held: "Snapshot | None") -> Details | None:
         """Notes a server's assignment, or replaces one that moves a visitor whom it may not have heard of."""
-        has_receipt = RECEIPT in answer.get("metadata", {})
-        may_be_unheard = time.monotonic() < self._recovered_at or self.assignments.is_in_transit(read)
-        may_differ = may_be_unheard and "anonymousId" in read.fields and RECEIPT not in read.fields
-        if held and (may_differ if has_receipt else answer.get("reason") == "STALE"):
-            hashed = held.answer(read.flag, read.fields, approximate=True) or {}
-            # A relay without a node hashes as the rules do, and gives no receipt.
-            is_assigned = has_receipt or hashed.get("variant") == answer.get("variant")
-            if is_assigned and held.rules.is_assignment(read.flag, hashed):
-                if not has_receipt:
-                    self._begin_recovery()
-                if self.assignments.variant(read, held.rules) not in (None, answer["variant"]):
-                    kept = self.assignments.keep(read, hashed, held.rules)
-                    return _stale(self._usage.from_rules(read, kept, held.rules))
-                self.assignments.note(read, answer["variant"], held.rules)
-        if has_receipt:
-            self.assignments.note(read, answer["variant"], held.rules if held else None)
+        if RECEIPT in answer.get("metadata", {}):
+            kept = self._keep_visit(read, answer, held) if held and self._moves_visitor(read, answer, held) else None
+            if not kept:
+                self.assignments.note_from_node(read, answer["variant"], held.rules if held else None)
+            return kept
+
+        # A relay without a node answers as the rules do, and gives no receipt.
+        if held and answer.get("reason") == "STALE":
+            guess = held.answer(read.flag, read.fields, approximate=True) or {}
+            if guess.get(IS_ASSIGNMENT) and guess["variant"] == answer.get("variant"):
+                self._begin_recovery()
+                return self._keep_visit(read, answer, held)
         return None
+
+    def _moves_visitor(self, read: Read, answer: dict[str, Any], held: "Snapshot") -> bool:
+        visit = self.assignments.visit(read, held.rules)
+        if not visit or visit.variant == answer["variant"] or RECEIPT in read.fields:
+            return False
+        return time.monotonic() < max(self._recovered_at, visit.in_transit_until)
+
+    def _keep_visit(self, read: Read, answer: dict[str, Any], held: "Snapshot") -> Details | None:
+        """The variant that the user had here, if it is another one than the server's."""
+        kept = self._from_rules(read, held)
+        if kept and kept.get(IS_ASSIGNMENT) and kept["variant"] != answer["variant"]:
+            return _stale(self._usage.from_rules(read, kept, held.rules))
+        return None
+
+    def _from_rules(self, read: Read, held: "Snapshot") -> dict[str, Any] | None:
+        """The best answer without a node."""
+        exact = held.answer(read.flag, read.fields)
+        answer = exact or held.answer(read.flag, read.fields, approximate=True)
+        return answer and self.assignments.keep(read, answer, held.rules, is_guess=not exact)
 
     def _begin_recovery(self) -> None:
         self._recovered_at = time.monotonic() + RECOVERY_SECONDS
@@ -257,8 +288,8 @@ class Remote:
     def _recall(self, read: Read, held: "Snapshot | None", outage: Unavailable) -> Details:
         if details := self._remembered(read, held, lambda _stamp: True):
             return details
-        if held and (answer := held.answer(read.flag, read.fields, approximate=True)):
-            return _stale(self._usage.from_rules(read, self.assignments.keep(read, answer, held.rules), held.rules))
+        if held and (answer := self._from_rules(read, held)):
+            return _stale(self._usage.from_rules(read, answer, held.rules))
         raise GeneralError(f"no node answers, and this context has no last known value ({outage})")
 
     def _remembered(self, read: Read, held: "Snapshot | None", is_usable: Callable[[Stamp], bool]) -> Details | None:
@@ -268,7 +299,8 @@ class Remote:
             known = None
         is_newer = held and is_usable(held.stamp) and not (known and known.stamp.position >= held.stamp.position)
         if held and is_newer and (answer := held.answer(read.flag, read.fields)):
-            return _stale(self._usage.from_rules(read, self.assignments.keep(read, answer, held.rules), held.rules))
+            answer = self.assignments.keep(read, answer, held.rules, is_guess=False)
+            return _stale(self._usage.from_rules(read, answer, held.rules))
         if known:
             return _stale(self._usage.from_memory(read, known.answer(self._silence(held)), held and held.rules))
         return None
@@ -287,7 +319,7 @@ class Remote:
                 self._reporter.evaluated(flag, variant, fields, receipt=receipt, at=at)
 
     def _probe(self, stop: threading.Event) -> None:
-        for pause in pauses():
+        for pause in pauses(longest=PROBE_SECONDS):
             if stop.wait(pause):
                 return
             frozen_after = time.monotonic() + self._timeout + 1

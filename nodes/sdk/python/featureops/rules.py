@@ -2,35 +2,34 @@
 
 import json
 import time
+from collections.abc import Callable, Mapping
 from copy import deepcopy
-from itertools import product
 from typing import Any
 
 from .context import RECEIPT
-from .logic import MAX_SAFE_INTEGER, Inexact, Rule, Setting, compile_choice, look_up
+from .extension import READING, Extension, Reading, UnknownList, variant_name
+from .logic import Choice, Setting, compile_choice, look_up
+from .user_sets import UserSets
+from .values import Inexact, id_text
 
-MAX_ID_BYTES = 1_024
-# Each list doubles the evaluations of a read.
-MAX_LISTS = 4
-
-
-def _is_id_or_missing(value: Any) -> bool:
-    if isinstance(value, str):
-        return 0 < len(value.encode()) <= MAX_ID_BYTES
-    return value is None or (type(value) in (int, float) and value % 1 == 0 and abs(value) <= MAX_SAFE_INTEGER)
+# Each list that the provider lacks doubles the evaluations of a read.
+MAX_UNKNOWN_LISTS = 4
+# Marks an answer that an experiment on users chose.
+IS_ASSIGNMENT = "isAssignment"
 
 
-def _needs_node(limits: dict[str, Any], fields: dict[str, Any]) -> bool:
-    if limits.get("needsNode") or "$flagd" in fields:
-        return True
-    if limits.get("assigns") and (RECEIPT in fields or "anonymousId" in fields):
+def _is_beyond_flagd(limits: dict[str, Any], fields: dict[str, Any]) -> bool:
+    """Whether flagd's operators would misjudge this context. Nodes up to 0.1.3 send no others."""
+    if limits.get("assigns") and "anonymousId" in fields:
         return True
     paths = [*limits.get("ids", ()), *(["targetingKey"] if limits.get("assigns") else [])]
-    return not all(_is_id_or_missing(look_up(fields, path)) for path in paths)
+    values = (look_up(fields, path) for path in paths)
+    return any(value is not None and id_text(value) is None for value in values)
 
 
-def _variant(flag: dict[str, Any], chosen: object) -> object:
-    return str(chosen).lower() if isinstance(chosen, bool) else flag.get("defaultVariant") if chosen is None else chosen
+def _mentions(rule: object, names: set[str]) -> bool:
+    text = json.dumps(rule)
+    return any(json.dumps(name) in text for name in names)
 
 
 def _served(flag: dict[str, Any], variant: object, reason: str) -> dict[str, Any] | None:
@@ -49,12 +48,18 @@ class Rules:
         self._flags: dict[str, dict[str, Any]] = document["flags"]
         if not all("state" in flag and isinstance(flag["variants"], dict) for flag in self._flags.values()):
             raise ValueError("not a document of flags")
+        extension = document.get("featureops", {})
         # What a node says about evaluating each flag here.
-        self._limits: dict[str, dict[str, Any]] = document.get("featureops", {}).get("limits", {})
+        self._limits: dict[str, dict[str, Any]] = extension.get("limits", {})
         # The flags with `--stale-after`.
-        self._stale: dict[str, dict[str, Any]] = document.get("featureops", {}).get("stale", {})
+        self._stale: dict[str, dict[str, Any]] = extension.get("stale", {})
+        # The keys of the flags that pages may see. None in a document that has only flagd's operators.
+        self.client_flags: list[str] | None = extension.get("clientFlags")
+        segments, prerequisites = extension.get("segments", {}), extension.get("prerequisites", {})
+        self._shared = {name: (segments.get(name), prerequisites.get(name)) for name in segments | prerequisites}
+        self._extension = Extension(segments, prerequisites)
         # None for a rule that only a node can evaluate.
-        self._compiled: dict[str, Rule | None] = {}
+        self._compiled: dict[str, Callable[[Any], Choice] | None] = {}
         self._fingerprints: dict[str, int] = {}
 
     @property
@@ -75,13 +80,17 @@ class Rules:
         counts_splits = limits.get("assigns") or limits.get("countsUsers")
         return reason != "STALE" and bool(limits.get("needsNode") or (counts_splits and may_be_split))
 
-    def is_assignment(self, key: str, answer: dict[str, Any]) -> bool:
-        """Whether an experiment on users chose the answer."""
-        limits = self._limits.get(key, {})
-        return answer.get("reason") == "SPLIT" and bool(limits.get("assigns")) and not limits.get("ids")
-
     def assigned(self, key: str, variant: str) -> dict[str, Any] | None:
-        return _served(self._flags[key], variant, "SPLIT")
+        answer = _served(self._flags[key], variant, "SPLIT")
+        return answer and answer | {IS_ASSIGNMENT: True}
+
+    def expiry(self, key: str) -> dict[str, Any]:
+        """The flag's `--stale-after`, as OFREP's answers tell it to a page."""
+        if not (stale := self._stale.get(key)):
+            return {}
+        safe = _served(self._flags[key], stale.get("variant"), "STALE") or {}
+        served = {name: safe[name] for name in ("variant", "value") if name in safe}
+        return {"featureops": {"staleAfterMs": stale["afterMs"]} | ({"safe": served} if served else {})}
 
     def fingerprint(self, key: str) -> int:
         """Changes with the flag's rules and its experiment's shares."""
@@ -89,15 +98,29 @@ class Rules:
             self._fingerprints[key] = hash(json.dumps(self._flags.get(key, {}).get("targeting")))
         return self._fingerprints[key]
 
-    def changed_since(self, earlier: "Rules") -> list[str]:
+    def changed_since(self, earlier: "Rules", changed_lists: set[str]) -> list[str]:
+        """The flags that differ, or that use a segment, a prerequisite or a list that does."""
+        if earlier is self and not changed_lists:
+            return []
+        changed = changed_lists | {name for name, rule in self._shared.items() if rule != earlier._shared.get(name)}
+        while changed and (
+            users := {name for name, rule in self._shared.items() if name not in changed and _mentions(rule, changed)}
+        ):
+            changed |= users
+
         def shown(rules: Rules, key: str) -> object:
             return rules._flags.get(key), rules._limits.get(key, {}).get("fractional")
 
-        keys = () if earlier is self else earlier._flags | self._flags
-        return [key for key in keys if shown(earlier, key) != shown(self, key)]
+        def has_changed(key: str) -> bool:
+            uses_changed = bool(changed) and _mentions(self._flags.get(key), changed)
+            return uses_changed or shown(earlier, key) != shown(self, key)
 
-    def answer(self, key: str, fields: dict[str, Any], age: float, *, approximate: bool) -> dict[str, Any] | None:
-        """An OFREP answer, or None if it takes a node. `approximate` leaves out what nodes know about the user."""
+        return list(filter(has_changed, earlier._flags | self._flags))
+
+    def answer(
+        self, key: str, fields: dict[str, Any], age: float, sets: UserSets, *, approximate: bool
+    ) -> dict[str, Any] | None:
+        """An OFREP answer, or None if it takes a node. `approximate` leaves out what only nodes know about the user."""
         flag = self._flags.get(key)
         if flag is None:
             return {"errorCode": "FLAG_NOT_FOUND", "errorDetails": f"flag {key!r} does not exist"}
@@ -108,39 +131,66 @@ class Rules:
             return _served(flag, None, "DISABLED")
         if flag.get("metadata", {}).get("featureopsIncomplete"):
             return None
-        targeting = flag.get("targeting")
+        if not flag.get("targeting"):
+            default = variant_name(flag, None)
+            return _served(flag, default, "STATIC" if default else "DEFAULT")
         try:
-            chosen, is_split = self._choose(key, fields, approximate) if targeting else (None, False)
+            choice = self._choose(key, fields, sets, approximate)
         except Inexact:
             return None
-        if chosen is None and not flag.get("defaultVariant"):
-            return _served(flag, None, "DEFAULT")
-        ruled = "SPLIT" if is_split and self._limits[key]["native"] else "TARGETING_MATCH"
-        reason = ruled if chosen is not None else "DEFAULT" if targeting else "STATIC"
-        return _served(flag, _variant(flag, chosen), reason)
 
-    def _choose(self, key: str, fields: dict[str, Any], approximate: bool) -> Any:
-        """Only nodes know who is on a segment's list, so the variant must be the same whichever lists have the user."""
-        flag, limits = self._flags[key], self._limits.get(key)
-        if limits is None or (not approximate and _needs_node(limits, fields)):
-            raise Inexact
+        variant, limits = variant_name(flag, choice.variant), self._limits[key]
+        if choice.variant is None:
+            return _served(flag, variant, "DEFAULT")
+        is_split = choice.is_split and limits["native"]
+        # With flagd's operators alone, an experiment looks like any other split.
+        may_be_experiment = self.client_flags is None and limits.get("assigns") and not limits.get("ids")
+        if choice.is_assignment or (is_split and may_be_experiment):
+            return self.assigned(key, str(variant))
+        return _served(flag, variant, "SPLIT" if is_split else "TARGETING_MATCH")
+
+    def _takes_node(self, limits: dict[str, Any], fields: dict[str, Any]) -> bool:
+        if limits.get("needsNode") or "$flagd" in fields or (limits.get("assigns") and RECEIPT in fields):
+            return True
+        return self.client_flags is None and _is_beyond_flagd(limits, fields)
+
+    def _rule(self, key: str) -> Callable[[Any], Choice]:
         if key not in self._compiled:
+            setting = Setting(key, self._limits[key]["fractional"], self._extension)
             try:
-                self._compiled[key] = compile_choice(flag["targeting"], Setting(key, limits["fractional"]))
+                self._compiled[key] = compile_choice(self._flags[key]["targeting"], setting)
             except Inexact:
                 self._compiled[key] = None
-        lists = limits.get("lists", ())
-        if (rule := self._compiled[key]) is None or len(lists) > MAX_LISTS:
+        if (rule := self._compiled[key]) is None:
             raise Inexact
+        return rule
+
+    def _choose(self, key: str, fields: dict[str, Any], sets: UserSets, approximate: bool) -> Choice:
+        """If the rule asks for a list that the provider lacks, the variant must be the same with and without the user."""
+        limits = self._limits.get(key)
+        if limits is None or (not approximate and self._takes_node(limits, fields)):
+            raise Inexact
+        rule = self._rule(key)
         scope = fields | {"$flagd": {"flagKey": key, "timestamp": int(time.time())}}
-        if not lists:
-            return rule(scope)
-        cases = product((False, True), repeat=len(lists))
-        choices = [rule(scope | dict(zip(lists, case, strict=True))) for case in cases]
-        if any(_variant(flag, chosen) != _variant(flag, choices[0][0]) for chosen, _ in choices):
+
+        def possible_choices(assumed: Mapping[str, bool]) -> list[Choice]:
+            scope[READING] = Reading(sets, bool(limits.get("hasLinks")), approximate, assumed)
+            try:
+                return [rule(scope)]
+            except UnknownList as unknown:
+                if len(assumed) >= MAX_UNKNOWN_LISTS:
+                    raise Inexact from None
+                cases = ({**assumed, unknown.name: is_listed} for is_listed in (False, True))
+                return [choice for case in cases for choice in possible_choices(case)]
+
+        choices = possible_choices({})
+        if len(choices) == 1:
+            return choices[0]
+        variants = [variant_name(self._flags[key], choice.variant) for choice in choices]
+        if any(variant != variants[0] for variant in variants):
             raise Inexact
         # Guardrails tell a split's users by their reason, so that must be certain too while a node answers.
-        if len({(chosen is None, is_split) for chosen, is_split in choices}) > 1 and not approximate:
+        if len({(choice.variant is None, choice.is_split) for choice in choices}) > 1 and not approximate:
             raise Inexact
         # A possible exposure is reported, and the node decides.
-        return max(choices, key=lambda choice: choice[0] is not None and choice[1])
+        return max(choices, key=lambda choice: choice.variant is not None and choice.is_split)

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from .freshness import Stamp
 from .rules import Rules
+from .user_sets import UserSets
 
 
 class Snapshot(NamedTuple):
@@ -13,12 +14,15 @@ class Snapshot(NamedTuple):
     context: dict[str, Any]
     # Empty for an export.
     digest: str
-    # The position at which these rules were first seen.
+    # The position at which these rules and lists were first seen.
     since: int
     # The latest word of a server that had these rules.
     stamp: Stamp
     # When they were last known to be the cluster's, on the monotonic clock.
     as_of: float
+    sets: UserSets
+    # Changes with the rules and with their lists, and so with whatever a node answered under them.
+    version: str
 
     @property
     def age(self) -> float:
@@ -26,4 +30,8 @@ class Snapshot(NamedTuple):
 
     def answer(self, flag: str, fields: dict[str, Any], *, approximate: bool = False) -> dict[str, Any] | None:
         """None if it takes a node."""
-        return self.rules.answer(flag, fields | self.context, self.age, approximate=approximate)
+        return self.rules.answer(flag, fields | self.context, self.age, self.sets, approximate=approximate)
+
+    def changed_since(self, earlier: "Snapshot") -> list[str]:
+        """The keys of the flags whose answers may differ."""
+        return self.rules.changed_since(earlier.rules, self.sets.lists_changed_since(earlier.sets))

@@ -6,7 +6,7 @@ NUMBER = r"(0|[1-9]\d*)"
 LABEL = r"(?:0|[1-9]\d*|\d*[A-Za-z-][\dA-Za-z-]*)"
 REST = rf"(?:-({LABEL}(?:\.{LABEL})*))?(?:\+[\dA-Za-z-]+(?:\.[\dA-Za-z-]+)*)?"
 VERSION = re.compile(rf"[vV]?{NUMBER}(?:\.{NUMBER}(?:\.{NUMBER}{REST})?)?", re.ASCII)
-# As on .NET and Windows. Only nodes compare these.
+# As on .NET and Windows. flagd's rules cannot compare these.
 FOUR_PARTS = re.compile(r"[vV]?\d+(?:\.\d+){3}", re.ASCII)
 
 

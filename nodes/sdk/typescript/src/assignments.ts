@@ -11,45 +11,70 @@ const MAX_ID_LENGTH = 256;
  */
 export const RECOVERY_MS = 60_000;
 
-/** `fingerprint` is the flag's, if the rules were known. */
-type Entry = { variant: string; fingerprint?: string; inTransitUntil: number };
+/** Where a variant came from, which decides what it may outrank later. */
+type Source =
+  /** It outranks nothing for this user. It counts only when they sign in as someone else. */
+  | "rules"
+  /** It outranks a guess of the rules. */
+  | "node"
+  /** The user took it over from their anonymous id. It outranks the rules, which may not have the link yet. */
+  | "sign-in";
 
-/** The user's, and then the visitor's. */
-function keys(flag: string, { targetingKey, anonymousId }: Fields): string[] {
-  return [targetingKey, anonymousId].filter((id) => id && String(id).length <= MAX_ID_LENGTH).map((id) => `${flag}/${id}`);
+/** `fingerprint` is the flag's, if the rules were known. */
+type Entry = { variant: string; source: Source; fingerprint?: string; inTransitUntil: number };
+
+/** The anonymous id, if it is another one than the user's. */
+function visitorOf({ targetingKey, anonymousId }: Fields): string | undefined {
+  return anonymousId === targetingKey ? undefined : anonymousId;
+}
+
+function withVariant(answer: LocalAnswer, variant: string, rules: Rules): LocalAnswer {
+  const value = rules.document.flags[answer.key].variants[variant];
+  return value === undefined || value === null ? answer : { ...answer, variant, value: structuredClone(value) };
 }
 
 export class Assignments {
   private young = new Map<string, Entry>();
   private old = new Map<string, Entry>();
 
-  note(flag: string, fields: Fields, variant: string | undefined, rules?: Rules, isFromRules = false): void {
-    if (this.young.size >= GENERATION) [this.old, this.young] = [this.young, new Map()];
-    const [key] = keys(flag, fields);
-    const inTransitUntil = isFromRules ? performance.now() + RECOVERY_MS : 0;
-    if (key && variant) this.young.set(key, { variant, fingerprint: rules?.fingerprint(flag), inTransitUntil });
+  noteFromNode(flag: string, fields: Fields, variant: string, rules?: Rules): void {
+    const source = visitorOf(fields) ? "sign-in" : "node";
+    this.note(flag, fields, { variant, source, fingerprint: rules?.fingerprint(flag), inTransitUntil: 0 });
   }
 
-  private entries(flag: string, fields: Fields): (Entry | undefined)[] {
-    return keys(flag, fields).map((key) => this.young.get(key) ?? this.old.get(key));
+  /** What this process served to the context's anonymous id. Only that may outrank a node's answer. */
+  visit(flag: string, fields: Fields, rules: Rules): Entry | undefined {
+    return this.find(flag, visitorOf(fields), rules);
   }
 
-  /** Whether the visitor's exposure may still be on its way to a node. */
-  isInTransit(flag: string, fields: Fields): boolean {
-    const [, visit] = this.entries(flag, fields);
-    return visit !== undefined && performance.now() < visit.inTransitUntil;
+  /** An answer of the rules. As on a node, a user keeps the variant that they had as a visitor, or else their own. */
+  keep(answer: LocalAnswer, fields: Fields, rules: Rules, isGuess: boolean): LocalAnswer {
+    const { key: flag, variant } = answer;
+    if (!answer.isAssignment || variant === undefined) return answer;
+    const visit = isGuess ? this.visit(flag, fields, rules) : undefined;
+    if (visit) {
+      this.note(flag, fields, { ...visit, source: "sign-in" });
+      return withVariant(answer, visit.variant, rules);
+    }
+
+    const earlier = this.find(flag, fields.targetingKey, rules);
+    if (earlier?.source === "sign-in" || (isGuess && earlier?.source === "node")) return withVariant(answer, earlier.variant, rules);
+    const inTransitUntil = performance.now() + RECOVERY_MS;
+    this.note(flag, fields, { variant, source: "rules", fingerprint: rules.fingerprint(flag), inTransitUntil });
+    return answer;
   }
 
-  /** As on a node, a user keeps the variant that they had as a visitor, or else their own. */
-  variant(flag: string, fields: Fields, rules: Rules): string | undefined {
-    const entries = this.entries(flag, fields).reverse();
-    return entries.find((entry) => entry && [undefined, rules.fingerprint(flag)].includes(entry.fingerprint))?.variant;
+  private note(flag: string, { targetingKey }: Fields, entry: Entry): void {
+    if (this.young.size >= GENERATION) {
+      this.old = this.young;
+      this.young = new Map();
+    }
+    if (targetingKey && targetingKey.length <= MAX_ID_LENGTH) this.young.set(`${flag}/${targetingKey}`, entry);
   }
 
-  /** An answer of the rules, with the variant that this user has had. */
-  keep(answer: LocalAnswer, fields: Fields, rules: Rules): LocalAnswer {
-    const variant = this.variant(answer.key, fields, rules);
-    const value = variant === undefined ? undefined : rules.document.flags[answer.key].variants[variant];
-    return value === undefined || value === null ? answer : { ...answer, variant, value: structuredClone(value) };
+  private find(flag: string, user: string | undefined, rules: Rules): Entry | undefined {
+    const key = `${flag}/${user}`;
+    const entry = user === undefined ? undefined : (this.young.get(key) ?? this.old.get(key));
+    return entry && [undefined, rules.fingerprint(flag)].includes(entry.fingerprint) ? entry : undefined;
   }
 }

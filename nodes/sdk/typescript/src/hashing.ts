@@ -5,7 +5,7 @@ import Murmur from "imurmurhash";
 export type Version = 2 | 3;
 
 /** One character per byte, which is what the hash reads. */
-function utf8(text: string): string {
+export function utf8(text: string): string {
   return Buffer.from(text).toString("latin1");
 }
 

@@ -10,7 +10,7 @@ export interface Known {
   /** Of the node that gave it. */
   position: number;
   at: number;
-  /** The digest of the rules under which it may be reused. */
+  /** The version of the rules and lists under which it may be reused. */
   digest?: string;
 }
 

@@ -1,25 +1,39 @@
 // Evaluates the part of JsonLogic in which it is certain to agree with a node, and throws `Inexact` for the rest.
-// That part covers native rules. flagd's own evaluator knows one hash version, and converts types in its own way.
+// With the operators of `extension.ts`, that part covers native rules. flagd's own evaluator knows one hash version,
+// and converts types in its own way.
 import { bucket, type Version } from "./hashing.js";
+import { inexact, isLongId } from "./values.js";
 import { compareVersions } from "./versions.js";
 
-/** Only a node can tell the answer. */
-export class Inexact extends Error {}
-
 /** Takes the context with `$flagd`, or an item of a list. */
-type Rule = (scope: unknown) => unknown;
+export type Rule = (scope: unknown) => unknown;
 /** `version` is absent if it is unknown, and inside a loop, where the context is out of reach. */
-type Setting = { flag: string; version?: Version; isInLoop?: boolean };
+export type Setting = { flag: string; version?: Version; isInLoop?: boolean; extension: Operators };
 
+/** The result of a flag's whole rule. */
+export interface Choice {
+  /** Null stands for the flag's default. */
+  variant: unknown;
+  /** A percentage chose it. */
+  isSplit?: boolean;
+  /** An experiment on users chose it, so a sign-in can change it. */
+  isAssignment?: boolean;
+}
+export type Chooser = (scope: unknown) => Choice;
+
+/** Compiles the operators whose names begin with `$`. */
+export interface Operators {
+  rule(operator: string, operand: unknown, setting: Setting): Rule;
+  choice(operator: string, operand: unknown, setting: Setting): Chooser;
+}
+
+/** Nodes up to 0.1.3 write "is on this segment's list" as an attribute with this prefix. */
+const LIST_PREFIX = "$list:";
 const MAX_SUM = 2 ** 31 - 1;
 /** A node limits the steps of an evaluation. Below this size, no loop comes near that. */
 const MAX_ITEMS = 1_000;
-/** A version as on .NET and Windows, which only a node compares. */
+/** A version as on .NET and Windows, which flagd's rules cannot compare. */
 const FOUR_PARTS = /^[vV]?\d+(\.\d+){3}/;
-
-function inexact(): never {
-  throw new Inexact();
-}
 
 function isScalar(value: unknown): boolean {
   return value === null || typeof value !== "object";
@@ -121,6 +135,7 @@ export function lookUp(scope: unknown, path: string): unknown {
 function variable([path, fallback = null, ...rest]: unknown[], setting: Setting): Rule {
   if (typeof path !== "string" || rest.length > 0 || path === "$flagd") inexact();
   if (path === "") return setting.isInLoop ? (item) => item : inexact();
+  if (path.startsWith(LIST_PREFIX) && !setting.isInLoop) return setting.extension.rule("$listed", path, setting);
   const otherwise = compile(fallback, setting);
   return (scope) => lookUp(scope, path) ?? otherwise(scope);
 }
@@ -153,11 +168,6 @@ function firstDeciding(rules: Rule[], deciding: boolean, scope: unknown): unknow
   return value;
 }
 
-/** Whether this is a whole number that a context holds as text, because a double would round it. */
-function isLongId(value: unknown): boolean {
-  return typeof value === "string" && /^-?[1-9]\d*$/.test(value) && !Number.isSafeInteger(Number(value));
-}
-
 /** Recognizes the `and` that a node writes for a rule such as `age > 18`. Its guards would reject a long id. */
 function numericCondition(operands: unknown[], setting: Setting): Rule | undefined {
   const [sign, compared] = Object.entries(operands[4] ?? {})[0] ?? [];
@@ -179,7 +189,7 @@ function numericCondition(operands: unknown[], setting: Setting): Rule | undefin
   };
 }
 
-function compile(logic: unknown, setting: Setting): Rule {
+export function compile(logic: unknown, setting: Setting): Rule {
   if (isScalar(logic) || (Array.isArray(logic) && logic.every(isScalar))) return () => logic;
   if (Array.isArray(logic)) {
     const items = logic.map((item) => compile(item, setting));
@@ -187,10 +197,11 @@ function compile(logic: unknown, setting: Setting): Rule {
   }
   const entries = Object.entries(logic as object);
   const [operator, given] = entries.length === 1 ? entries[0] : inexact();
+  if (operator.startsWith("$") && !setting.isInLoop) return setting.extension.rule(operator, given, setting);
   const operands: unknown[] = Array.isArray(given) ? given : [given];
   if (operator === "var") return variable(operands, setting);
   if (operator === "some" && operands.length === 2) {
-    const [list, test] = [compile(operands[0], setting), compile(operands[1], { flag: setting.flag, isInLoop: true })];
+    const [list, test] = [compile(operands[0], setting), compile(operands[1], { ...setting, version: undefined, isInLoop: true })];
     return (scope) => {
       const items = list(scope) ?? [];
       return Array.isArray(items) && items.length <= MAX_ITEMS ? items.some((item) => isTrue(test(item))) : inexact();
@@ -208,16 +219,15 @@ function compile(logic: unknown, setting: Setting): Rule {
   return (scope) => apply(rules.map((rule) => rule(scope)));
 }
 
-/** A flag's whole rule. Its result is the variant, and whether `fractional` chose it. */
-export type Choice = (scope: unknown) => [variant: unknown, isSplit: boolean];
-
-export function compileChoice(logic: unknown, setting: Setting): Choice {
+/** A flag's whole rule. */
+export function compileChoice(logic: unknown, setting: Setting): Chooser {
   const [[operator, operands] = [], ...others] = isScalar(logic) ? [] : Object.entries(logic as object);
+  if (operator === "$split" || operator === "$experiment") return setting.extension.choice(operator, operands, setting);
   if (operator === "if" && Array.isArray(operands) && others.length === 0) {
     const isCondition = (at: number): boolean => at % 2 === 0 && at + 1 < operands.length;
     const rules = operands.map((operand, at) => (isCondition(at) ? compile : compileChoice)(operand, setting));
-    return (scope) => (branch(rules, scope) ?? [null, false]) as ReturnType<Choice>;
+    return (scope) => (branch(rules, scope) ?? { variant: null }) as Choice;
   }
   const rule = compile(logic, setting);
-  return (scope) => [rule(scope), operator === "fractional"];
+  return (scope) => ({ variant: rule(scope), isSplit: operator === "fractional" });
 }

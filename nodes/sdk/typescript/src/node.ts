@@ -12,6 +12,7 @@ import {
   type TrackingEventDetails,
 } from "@openfeature/server-sdk";
 import { flatten, withTextKeys } from "./context.js";
+import { host } from "./host.js";
 import { LastKnown } from "./last-known.js";
 import { delay, Nodes } from "./nodes.js";
 import { type Bootstrap, details } from "./ofrep.js";
@@ -24,6 +25,7 @@ import { Status } from "./status.js";
 import { Sync } from "./sync.js";
 
 export type { Bootstrap };
+export { FeatureOpsFileProvider, type TrackedEvent } from "./file-provider.js";
 
 export interface NodeOptions extends Options {
   /** Evaluate here, on rules that follow the nodes. Evaluations are reported as usage and exposures. */
@@ -47,9 +49,6 @@ const METHODS = {
 
 /** A loop of evaluations in process would otherwise starve the event loop, and with it the rules and the events. */
 const YIELD_EVERY = 1_000;
-
-/** An edge runtime has no exit events. Its `process` is missing, or has methods that throw. */
-const host: NodeJS.Process | undefined = "EdgeRuntime" in globalThis ? undefined : globalThis.process;
 
 export class FeatureOpsProvider implements Provider {
   readonly runsOn = "server";
@@ -77,8 +76,9 @@ export class FeatureOpsProvider implements Provider {
     // Each job stays with its own node, because a node without a quorum still evaluates but takes no events.
     this.reporter = new Reporter(options, new Nodes(options), this.log, 128_000);
     this.isInProcess = options.inProcess ?? false;
-    const file = options.rulesFile ? new RulesFile(options.rulesFile, options.environment ?? "", this.log, host) : undefined;
-    this.sync = new Sync(new Nodes(options), timeout(options), file);
+    const file = options.rulesFile ? new RulesFile(options.rulesFile, options.environment ?? "", this.log) : undefined;
+    const onChange = (flagsChanged: string[]): void => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
+    this.sync = new Sync(new Nodes(options), timeout(options), onChange, file);
     const lastKnown = new LastKnown(options.cacheBytes ?? 16 << 20);
     this.remote = new Remote(new Nodes(options), this.health, this.reporter, lastKnown, this.sync, timeout(options));
   }
@@ -93,11 +93,14 @@ export class FeatureOpsProvider implements Provider {
     return this.reporter.flush(timeoutMs);
   }
 
-  /** A user's flags that are marked for clients, for `bootstrapClient` in the page. The page can read the whole context too. */
+  /**
+   * A user's flags that are marked for clients, for `bootstrapClient` in the page.
+   * While no node answers, they come from the provider's rules. The page can read the whole context too.
+   */
   async bootstrap(context: EvaluationContext): Promise<Bootstrap> {
     this.open();
     const fields = flatten(context, this.log);
-    const flags = await this.remote.clientFlags(fields);
+    const flags = (await this.remote.clientFlags(fields)) ?? this.sync.clientFlags(fields);
     return { context: fields as EvaluationContext, ...(flags && { flags }) };
   }
 
@@ -180,9 +183,8 @@ export class FeatureOpsProvider implements Provider {
     if (this.isOpen) return;
     this.isOpen = true;
     host?.on("beforeExit", this.beforeExit).on("exit", this.exit);
-    const onChange = (flagsChanged: string[]): void => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
     this.sync.restore();
-    if (this.isInProcess) this.sync.follow(this.health, onChange, (error) => this.remote.streamHung(error));
+    if (this.isInProcess) this.sync.follow(this.health, (error) => this.remote.streamHung(error));
   }
 
   /** An empty event loop need not be the end: a serverless process is frozen and called again. Each backlog gets one flush. */

@@ -25,7 +25,7 @@ export interface Answer {
 /** Names the type that the caller takes. A node records no exposure for another. */
 export const TYPE_HEADER = "featureops-type";
 
-/** What a server hands to a page, as plain JSON: the user's context, and their flags unless no node answered. */
+/** What a server hands to a page, as plain JSON: the user's context, and their flags unless the server has none. */
 export interface Bootstrap {
   context: EvaluationContext;
   flags?: Answer[];

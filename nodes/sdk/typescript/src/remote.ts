@@ -23,6 +23,8 @@ const REPLAY_MAX = 5_000;
  * serverless process may be frozen during each.
  */
 const ATTEMPT_MS = 10_000;
+/** The longest pause between two probes. */
+const PROBE_MS = 1_000;
 /** A provider in process reuses a node's answer for this long, unless the rules change. */
 const REUSE_MS = 60_000;
 /** No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage. */
@@ -122,8 +124,9 @@ export class Remote {
     const name = JSON.stringify(flag) + question.body;
     if (this.asking.has(name)) await this.asking.get(name);
     const known = this.known(question);
-    const isReusable = known?.digest && known.digest === this.sync.held?.digest && Date.now() - known.at < REUSE_MS;
-    if (isReusable && !this.sync.isExpired(flag)) return this.serve(question, known.answer, false);
+    const isReusable = known?.digest && known.digest === this.sync.held?.version && Date.now() - known.at < REUSE_MS;
+    // If the rules have an answer, the user has signed in since the known one.
+    if (isReusable && !this.sync.isExpired(flag) && !this.sync.fromRules(flag, fields, false)) return this.serve(question, known.answer, false);
     const asked = this.ask(question).finally(() => this.asking.delete(name));
     this.asking.set(name, asked);
     return asked;
@@ -134,8 +137,8 @@ export class Remote {
     if (this.outage?.busy && performance.now() < this.nextAttempt) return this.recall(question);
     // Until an outage is over, a node may not have learned the variants that were served here.
     const { assignments, held } = this.sync;
-    const isKnownHere = !this.isHealthy && held && "anonymousId" in fields && assignments.variant(flag, fields, held.rules);
-    if (isKnownHere && this.sync.answer(flag, fields, true)) return this.recall(question);
+    const isKnownHere = !this.isHealthy && held && assignments.visit(flag, fields, held.rules);
+    if (isKnownHere && this.sync.fromRules(flag, fields, true)) return this.recall(question);
     this.postponeAttempt();
     let reply: Reply<Answer>;
     try {
@@ -155,7 +158,7 @@ export class Remote {
     // A mismatch is about this call, not about the flag.
     if (isInOrder && answer.errorCode !== "TYPE_MISMATCH") {
       const isReusable = this.sync.isFollowing && reply.isCurrent && position >= this.sync.changedAt && !answer.errorCode;
-      this.lastKnown.put(flag, body, "targetingKey" in fields, { answer, position, at, digest: isReusable ? this.sync.held?.digest : undefined });
+      this.lastKnown.put(flag, body, "targetingKey" in fields, { answer, position, at, digest: isReusable ? this.sync.held?.version : undefined });
     }
     const resolved = details(answer, fallback);
     const receipt = resolved.flagMetadata?.[RECEIPT];
@@ -167,18 +170,25 @@ export class Remote {
   /** Notes a server's assignment, or replaces one that moves a visitor whom it may not have heard of. */
   private keepAssignment({ flag, fields }: Question<unknown>, answer: Answer): LocalAnswer | undefined {
     const { assignments, held } = this.sync;
-    if (!answer.metadata?.[RECEIPT]) {
-      // A relay without a node hashes as the rules do, and gives no receipt.
-      const hashed = answer.reason === "STALE" ? held?.rules.answer(flag, { ...fields, ...held.context }, Date.now() - held.at, true) : undefined;
-      if (!hashed || !held?.rules.isAssignment(hashed) || hashed.variant !== answer.variant) return undefined;
-      this.beginRecovery();
+    const { variant } = answer;
+    const otherVariant = (): LocalAnswer | undefined => {
+      const kept = this.sync.answerInOutage(flag, fields);
+      return kept?.isAssignment && kept.variant !== variant ? kept : undefined;
+    };
+
+    if (answer.metadata?.[RECEIPT] && variant !== undefined) {
+      const visit = held && !(RECEIPT in fields) ? assignments.visit(flag, fields, held.rules) : undefined;
+      const movesVisitor = visit && visit.variant !== variant && performance.now() < Math.max(this.recoveredAt, visit.inTransitUntil);
+      const kept = movesVisitor ? otherVariant() : undefined;
+      if (!kept) assignments.noteFromNode(flag, fields, variant, held?.rules);
+      return kept;
     }
-    const mayBeUnheard = performance.now() < this.recoveredAt || assignments.isInTransit(flag, fields);
-    const earlier = held && mayBeUnheard && "anonymousId" in fields && !(RECEIPT in fields) && assignments.variant(flag, fields, held.rules);
-    const kept = earlier && earlier !== answer.variant ? this.sync.answer(flag, fields, true) : undefined;
-    if (kept && kept.variant === earlier) return kept;
-    assignments.note(flag, fields, answer.variant, held?.rules);
-    return undefined;
+
+    // A relay without a node answers as the rules do, and gives no receipt.
+    const guess = answer.reason === "STALE" ? this.sync.fromRules(flag, fields, true) : undefined;
+    if (!guess?.isAssignment || guess.variant !== variant) return undefined;
+    this.beginRecovery();
+    return otherVariant();
   }
 
   private beginRecovery(): void {
@@ -197,14 +207,14 @@ export class Remote {
   private remembered(question: Question<unknown>, beyond = -1): LocalAnswer | undefined {
     const [known, { held }] = [this.known(question), this.sync];
     const hasRules = held !== undefined && held.position > beyond;
-    const ruled = hasRules && held.position > (known?.position ?? -1) ? this.sync.answer(question.flag, question.fields) : undefined;
+    const ruled = hasRules && held.position > (known?.position ?? -1) ? this.sync.answerInOutage(question.flag, question.fields, false) : undefined;
     if (ruled || !known || known.position <= beyond) return ruled;
     const ageMs = Date.now() - Math.max(this.heardAt, held?.at ?? 0);
     return ageMs > (known.answer.featureops?.staleAfterMs ?? Infinity) ? expired(known.answer) : known.answer;
   }
 
   private async recall<T>(question: Question<T>): Promise<ResolutionDetails<T>> {
-    const answer = this.remembered(question) ?? this.sync.answer(question.flag, question.fields, true);
+    const answer = this.remembered(question) ?? this.sync.answerInOutage(question.flag, question.fields);
     if (answer) return this.serve(question, answer, true);
     return failure(question.fallback, "GENERAL", `no node answers, and this context has no last known value (${this.outage?.message})`);
   }
@@ -261,7 +271,7 @@ export class Remote {
     const { signal } = (this.probing = new AbortController());
     void (async () => {
       for (let failures = 0; !signal.aborted; failures++) {
-        await sleep(pause(failures));
+        await sleep(pause(failures, PROBE_MS));
         const frozenAfter = performance.now() + this.timeoutMs + 1_000;
         await this.nodes.check(this.timeoutMs, signal).then(
           (reply) => signal.aborted || this.answered(reply),

@@ -2,10 +2,21 @@
 import type { Fields } from "./context.js";
 import { fault } from "./nodes.js";
 import type { Document } from "./rules.js";
+import type { SetsUpdate } from "./user-sets.js";
 
-/** `rules` is the digest of the node's rules, and `ageMs` the age of its state. */
-export type NodeStatus = { position: number; current: boolean; ageMs: number; rules?: string };
-export type Message = { status: NodeStatus } | { document: Document; context: Fields };
+export interface NodeStatus {
+  position: number;
+  current: boolean;
+  /** The age of the node's state. */
+  ageMs: number;
+  /** The digest of its rules. */
+  rules?: string;
+  /** Also changes with a list. */
+  answers?: string;
+  /** The digest of its user sets, if it sends any. */
+  sets?: string | null;
+}
+export type Message = { status: NodeStatus } | { sets: SetsUpdate } | { document: Document; context: Fields };
 
 export const PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags";
 /** A Connect message starts with a byte of flags and four of length. */
@@ -15,16 +26,22 @@ export const REQUEST = String.fromCharCode(0, 0, 0, 0, MESSAGE.length) + MESSAGE
 const MAX_MESSAGE_BYTES = 256 << 20;
 const STATUSES: Record<string, number> = { unauthenticated: 401, permission_denied: 403 };
 
-/** The node sends no rules while they have this digest. */
-export function headers(digest: string | undefined): Record<string, string> {
-  return { "content-type": "application/connect+json", "featureops-sync": "2", ...(digest && { "featureops-rules": digest }) };
+/** The node sends only what differs from these digests. Without the second, it sends no user sets. */
+export function headers(digest: string | undefined, setsDigest: string | undefined): Record<string, string> {
+  return {
+    "content-type": "application/connect+json",
+    "featureops-sync": "2",
+    "featureops-operators": "1",
+    ...(digest && { "featureops-rules": digest }),
+    ...(setsDigest && { "featureops-sets": setsDigest }),
+  };
 }
 
 function parse(text: string): Message {
   const { flagConfiguration, syncContext = {}, error } = JSON.parse(text);
   if (flagConfiguration === undefined) throw fault(STATUSES[error?.code] ?? 0, error?.message ?? "the sync stream ended");
   const content = JSON.parse(flagConfiguration);
-  return content.status ? content : { document: content, context: syncContext };
+  return content.status || content.sets ? content : { document: content, context: syncContext };
 }
 
 /** Throws when the stream ends. */

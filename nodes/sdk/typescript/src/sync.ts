@@ -7,16 +7,22 @@ import type { Answer } from "./ofrep.js";
 import type { Held, RulesFile } from "./rules-file.js";
 import { type LocalAnswer, Rules } from "./rules.js";
 import type { Status } from "./status.js";
-import { headers, messages, type NodeStatus, PATH, REQUEST } from "./sync-stream.js";
+import { headers, type Message, messages, type NodeStatus, PATH, REQUEST } from "./sync-stream.js";
+import { CAN_USE_SETS, NO_SETS, type SetsUpdate, UserSets } from "./user-sets.js";
 
-type Follower = { status: Status; onChange: (flags: string[]) => void; onHang: (error: Unavailable) => void };
+type Follower = { status: Status; onHang: (error: Unavailable) => void };
 
 /** Often enough that an outage soon after a trip does not undo it. */
 const REFRESH_MS = 3_000;
 /** A token that may not read the rules seldom gains that right. */
 const REFUSED_MS = 600_000;
 /** While no node is current, all are asked at least this often. */
-const LONGEST_STALE_MS = 1_000;
+const LONGEST_PAUSE_MS = 1_000;
+/**
+ * A server that does not know the held user sets sends them whole, as happens behind a load balancer. A remote provider
+ * then does without updates of them for long enough to average this many hashes a millisecond.
+ */
+const HASHES_PER_MS = 2;
 /** A node of an earlier version sends rules without a status. */
 const UNSTATED: NodeStatus = { position: 0, current: true, ageMs: 0 };
 
@@ -32,10 +38,12 @@ export class Sync {
   private started = Promise.resolve<Unavailable | undefined>(undefined);
   private running = new AbortController();
   private isRefreshing = false;
+  private setsDue = 0;
 
   constructor(
     private readonly nodes: Nodes,
     private readonly timeoutMs: number,
+    private readonly onChange: (flags: string[]) => void,
     private readonly file?: RulesFile,
   ) {}
 
@@ -50,8 +58,8 @@ export class Sync {
     this.timeline = new Timeline(this.held?.position);
   }
 
-  follow(status: Status, onChange: Follower["onChange"], onHang: Follower["onHang"]): void {
-    this.follower = { status, onChange, onHang };
+  follow(status: Status, onHang: Follower["onHang"]): void {
+    this.follower = { status, onHang };
     this.started = new Promise((resolve) => void this.run(status, this.running.signal, resolve));
   }
 
@@ -86,14 +94,39 @@ export class Sync {
     await this.file?.written;
   }
 
-  /** Undefined if it takes a node, or if there are no rules. */
-  answer(key: string, fields: Fields, approximate = false): LocalAnswer | undefined {
+  /** The answer of the rules, if a node would give the same. Undefined if it takes a node, or if there are no rules. */
+  answer(key: string, fields: Fields): LocalAnswer | undefined {
+    const exact = this.fromRules(key, fields, false);
+    const kept = exact && this.assignments.keep(exact, fields, this.held!.rules, false);
+    // They differ after a sign-in, which takes a moment to reach the user sets.
+    return kept?.variant === exact?.variant ? exact : undefined;
+  }
+
+  /** The best answer without a node. Unless `mayGuess`, there is none where only a node knows the user. */
+  answerInOutage(key: string, fields: Fields, mayGuess = true): LocalAnswer | undefined {
+    const exact = this.fromRules(key, fields, false);
+    const answer = exact ?? (mayGuess ? this.fromRules(key, fields, true) : undefined);
+    return answer && this.assignments.keep(answer, fields, this.held!.rules, !exact);
+  }
+
+  fromRules(key: string, fields: Fields, approximate: boolean): LocalAnswer | undefined {
     const { held } = this;
-    const answer = held?.rules.answer(key, { ...fields, ...held.context }, Date.now() - held.at, approximate);
-    if (!answer || !held?.rules.isAssignment(answer)) return answer;
-    const served = approximate ? this.assignments.keep(answer, fields, held.rules) : answer;
-    this.assignments.note(key, fields, served.variant, held.rules, true);
-    return served;
+    return held?.rules.answer(key, { ...fields, ...held.context }, Date.now() - held.at, held.sets, approximate);
+  }
+
+  /** The flags that are marked for clients, as a relay without a node answers. Undefined if the rules do not name them. */
+  clientFlags(fields: Fields): Answer[] | undefined {
+    const rules = this.held?.rules;
+    const answers = rules?.clientFlags?.flatMap((key) => this.answerInOutage(key, fields) ?? []);
+    return answers?.map(({ key, value, variant, metadata, needsContext }) => ({
+      key,
+      value,
+      variant,
+      reason: "STALE",
+      // This mark makes the page report an exposure when it reads the flag.
+      metadata: needsContext ? { ...metadata, featureopsExperiment: true } : metadata,
+      featureops: rules?.expiry(key),
+    }));
   }
 
   /** The error for every flag until there are rules. */
@@ -109,13 +142,11 @@ export class Sync {
   /** Finds a current node and follows it. However that ends, the next load tells whether the node has failed. */
   private async run(status: Status, signal: AbortSignal, onStart: (refusal?: Unavailable) => void): Promise<void> {
     for (let failures = 0; !signal.aborted; failures++) {
-      let longest: number | undefined;
       try {
         const { url, isCurrent, value: canFollow } = await this.load(signal);
         if (signal.aborted) return;
         status.answered(this, isCurrent);
         onStart();
-        longest = LONGEST_STALE_MS;
         if (canFollow && !signal.aborted) {
           const start = performance.now();
           await this.nodes.postTo(this.call(signal, true), url).catch((error) => {
@@ -126,7 +157,7 @@ export class Sync {
             status.answered(this, false);
             this.follower?.onHang(new Unavailable(`${url}: timed out`, [408]));
           });
-          if (performance.now() - start > LONGEST_STALE_MS) failures = 0;
+          if (performance.now() - start > LONGEST_PAUSE_MS) failures = 0;
         }
       } catch (error) {
         if (signal.aborted) return;
@@ -137,7 +168,7 @@ export class Sync {
         if (unavailable.rejected) onStart(unavailable);
         else if (this.held) onStart();
       }
-      await sleep(pause(failures, longest));
+      await sleep(pause(failures, LONGEST_PAUSE_MS));
     }
   }
 
@@ -148,34 +179,56 @@ export class Sync {
 
   private call(signal: AbortSignal, follows: boolean): Call<boolean> {
     const known = this.held;
+    const wantsSets = CAN_USE_SETS && (this.isFollowing || performance.now() >= this.setsDue);
     const read: Call<boolean>["read"] = async (response, url, extend) => {
-      // One call may go to several nodes. Each takes the rules that the request named, or that it sent last, for known.
-      let [latest, status, heardAt] = [known, UNSTATED, Date.now()];
+      // One call may go to several nodes. Each takes what the request named, or what it sent last, for known.
+      let latest: Partial<Held> = { sets: new UserSets(), ...known };
+      let status = UNSTATED;
+      let heardAt = Date.now();
       for await (const message of messages(response, extend)) {
-        if ("status" in message) [status, heardAt] = [message.status, Date.now()];
+        if ("status" in message) {
+          status = message.status;
+          heardAt = Date.now();
+        }
         const server = { url, position: status.position, isCurrent: status.current };
         if (!this.timeline.allows(server)) break;
-        const source = "status" in message ? latest?.digest === status.rules && latest : { ...message, rules: new Rules(message.document) };
-        if (!source) continue;
+        latest = this.withMessage(latest, message, status, wantsSets);
+
+        // A status announces the rules and the sets that follow it.
+        const { rules, sets, context = {}, digest } = latest;
+        if (!rules || !sets || digest !== status.rules || sets.digest !== (status.sets ?? sets.digest)) continue;
         this.timeline.advance(server);
-        latest = { rules: source.rules, context: source.context, digest: status.rules, position: status.position, at: heardAt - status.ageMs };
-        this.hold(latest);
+        this.hold({ rules, sets, context, digest, version: status.answers ?? digest, position: status.position, at: heardAt - status.ageMs });
         if (!follows || !status.current) return status.current;
         // The node may have caught up only after it wrote the headers of the last load.
         this.follower?.status.answered(this, true);
       }
       return false;
     };
-    return { path: PATH, body: () => REQUEST, headers: headers(known?.digest), timeoutMs: follows ? SILENCE_MS : this.timeoutMs, read, signal };
+    const sent = headers(known?.digest, wantsSets ? (known?.sets.digest ?? NO_SETS) : undefined);
+    return { path: PATH, body: () => REQUEST, headers: sent, timeoutMs: follows ? SILENCE_MS : this.timeoutMs, read, signal };
+  }
+
+  private withMessage(latest: Partial<Held>, message: Message, status: NodeStatus, wantsSets: boolean): Partial<Held> {
+    if ("document" in message) return { ...latest, rules: new Rules(message.document), context: message.context, digest: status.rules };
+    if ("sets" in message) return { ...latest, sets: this.updated(latest.sets ?? new UserSets(), message.sets) };
+    // If this server sends no sets, those that are held would grow old.
+    const dropsSets = wantsSets && !status.sets && latest.sets?.digest !== NO_SETS;
+    return dropsSets ? { ...latest, sets: new UserSets() } : latest;
+  }
+
+  private updated(held: UserSets, update: SetsUpdate): UserSets {
+    const sets = held.updated(update);
+    if (update.base === NO_SETS && held.digest !== NO_SETS) this.setsDue = performance.now() + sets.size / HASHES_PER_MS;
+    return sets;
   }
 
   private hold(held: Held): void {
-    const earlier = this.held?.rules;
+    const earlier = this.held;
     this.held = held;
     this.file?.save(held);
-    if (held.rules === earlier) return;
-    this.changedAt = held.position;
-    const changed = earlier && this.follower ? held.rules.changedSince(earlier) : [];
-    if (changed.length > 0) this.follower?.onChange(changed);
+    if (held.rules !== earlier?.rules || held.version !== earlier.version) this.changedAt = held.position;
+    const changed = earlier ? held.rules.changedSince(earlier.rules, held.sets.listsChangedSince(earlier.sets)) : [];
+    if (changed.length > 0) this.onChange(changed);
   }
 }

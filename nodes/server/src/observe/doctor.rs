@@ -15,6 +15,7 @@ mod log;
 pub(crate) mod relays;
 mod tasks;
 pub(super) mod tokens;
+mod unsent_lists;
 pub(super) mod webhooks;
 
 use std::sync::atomic::Ordering;
@@ -151,6 +152,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.extend(host.replica.read(relays::finding));
     findings.extend(host.replica.read(webhooks::finding));
     findings.extend(tokens::finding(host));
+    findings.extend(unsent_lists::findings(host));
     findings.extend(around::findings(host, &health, log_time_ms, members));
     findings.extend(
         host.tls

@@ -359,7 +359,7 @@ impl Environments {
                 .filter_map(|(segment, key)| merge.segment(state, id, segment, key))
                 .collect();
             (
-                segments,
+                Merge::within_one_entry(segments),
                 request
                     .archived
                     .iter()

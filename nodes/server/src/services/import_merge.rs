@@ -442,6 +442,21 @@ impl Merge {
         false
     }
 
+    /// Leaves out the client hashes of the lists that would make the import too large for one log entry.
+    /// `doctor` then names these lists.
+    pub fn within_one_entry(mut segments: Vec<log::ImportedSegment>) -> Vec<log::ImportedSegment> {
+        const MAX_HASHES: usize = 400_000;
+        let units: usize = segments.iter().map(|segment| segment.units.len()).sum();
+        let mut room = MAX_HASHES.saturating_sub(units);
+        for segment in &mut segments {
+            match room.checked_sub(segment.client_hashes.len()) {
+                Some(left) => room = left,
+                None => segment.client_hashes.clear(),
+            }
+        }
+        segments
+    }
+
     /// The write of a segment, unless it stays as it is.
     pub fn segment(
         &mut self,
@@ -455,17 +470,15 @@ impl Merge {
             .clone()
             .map(|segment| (segment.name, segment.clauses))?;
 
-        let mut units: Vec<u64> = given
+        let units: BTreeMap<u64, &String> = given
             .units
             .iter()
-            .map(|unit| key.hash(unit.as_bytes()))
+            .map(|unit| (key.hash(unit.as_bytes()), unit))
             .collect();
 
-        units.sort_unstable();
-        units.dedup();
         let id = key_of(&name);
         let mut imported_segment = log::ImportedSegment {
-            units,
+            units: units.keys().copied().collect(),
             unit_key_id: key.id(),
             ..Default::default()
         };
@@ -538,6 +551,12 @@ impl Merge {
 
             let message = format!("changes, and with it every flag that uses it{others}");
             self.warnings.push(ImportWarning { path, message });
+        }
+
+        if state.feature_level() >= featureops_state::client_hashes::LEVEL {
+            let client_key = key.client_key();
+            let hashes = units.values().map(|unit| client_key.hash(unit.as_bytes()));
+            imported_segment.client_hashes = hashes.collect();
         }
 
         let etag = live.etag.clone();

@@ -111,8 +111,13 @@ impl SegmentService for Segments {
         let (from, request) = sent(request);
         name(&request.name, Collection::Segments, "name")?;
         let key = self.0.unit_key()?;
-        let change = hashed(key, &request)?;
+        let mut change = hashed(key, &request)?;
         let from = from.with(&change);
+        if let Some(client_key) = self.0.publisher.load().registry.intake().client_key(key) {
+            let added = request.add.iter();
+            change.client_hashes = added.map(|id| client_key.hash(id.as_bytes())).collect();
+        }
+
         let command = entry::Command::UpdateSegmentUnits(change);
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let answer = |_: &State, done: &Done| {
@@ -220,5 +225,6 @@ fn hashed(
         unit_key_id: key.id(),
         add,
         remove,
+        client_hashes: Vec::new(),
     })
 }

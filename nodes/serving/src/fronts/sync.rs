@@ -9,7 +9,10 @@
 //! to take more, or to ask for a part by a selector: the node says so in its log when a document grows beyond.
 
 mod document;
+mod provider_rules;
 mod providers;
+#[doc(hidden)]
+pub mod user_sets;
 
 use std::sync::Arc;
 
@@ -29,6 +32,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use self::provider_rules::Operators;
+use self::providers::Provider;
 use crate::cache::Latest;
 use crate::fronts::changes::Follower;
 use crate::fronts::events::{expired, expiry};
@@ -48,7 +53,8 @@ pub struct Sync(pub Arc<Host>);
 #[derive(Default)]
 pub struct Documents {
     made: Latest<Scope, Arc<str>>,
-    for_providers: Latest<Scope, providers::Rules>,
+    for_providers: Latest<(Scope, Operators), provider_rules::Rules>,
+    user_sets: user_sets::Store,
     /// By environment, with their digest.
     pub(crate) for_relays: Latest<String, (RelayRules, u64)>,
     pub(super) clients: in_process::Clients,
@@ -129,20 +135,14 @@ impl FlagSyncService for Sync {
 
     async fn sync_flags(&self, request: Request<SyncFlagsRequest>) -> Reply<Self::SyncFlagsStream> {
         let reports_exposures = request.get_ref().provider_id == OWN_SDK;
-        let header = |name| {
-            request
-                .metadata()
-                .get(name)
-                .and_then(|value| value.to_str().ok())
-        };
-
-        let digest = (reports_exposures && header("featureops-sync") == Some("2"))
-            .then(|| header("featureops-rules").unwrap_or_default().to_owned());
+        let version = request.metadata().get("featureops-sync");
+        let takes_status = reports_exposures && version.is_some_and(|version| version == "2");
+        let provider = takes_status.then(|| Provider::of(&request));
         let scope = self.scope(request, |message| message.selector)?;
         let host = Arc::clone(&self.0);
         let (sender, receiver) = mpsc::channel(1);
-        match digest {
-            Some(digest) => tokio::spawn(run_with_heartbeat(host, scope, digest, sender)),
+        match provider {
+            Some(provider) => tokio::spawn(run_with_heartbeat(host, scope, provider, sender)),
             None => {
                 let follower = Follower::new(Arc::clone(&host), scope);
                 tokio::spawn(run(
@@ -165,7 +165,13 @@ impl FlagSyncService for Sync {
         &self,
         request: Request<FetchAllFlagsRequest>,
     ) -> Reply<FetchAllFlagsResponse> {
+        let provider = Provider::of(&request);
         let scope = self.scope(request, |message| message.selector)?;
+        if provider.operators == Operators::Extended {
+            let flag_configuration = provider.test_file(&self.0, &scope).await?;
+            return Ok(Response::new(FetchAllFlagsResponse { flag_configuration }));
+        }
+
         let published = Arc::clone(&self.0.publisher.load());
         let document = self
             .0
@@ -197,7 +203,7 @@ const OWN_SDK: &str = "featureops-sdk";
 async fn run_with_heartbeat(
     host: Arc<Host>,
     scope: Scope,
-    digest: String,
+    provider: Provider,
     sender: Sender<Result<SyncFlagsResponse, Status>>,
 ) {
     let deadline = host
@@ -206,7 +212,7 @@ async fn run_with_heartbeat(
         .stream_deadline
         .map(|deadline| Instant::now() + deadline);
     let ended = tokio::select! {
-        ended = providers::run(&host, &scope, digest, &sender) => ended,
+        ended = provider.run(&host, &scope, &sender) => ended,
         () = expiry(deadline) => Err(expired()),
     };
     if let Err(status) = ended {
@@ -245,8 +251,14 @@ async fn run(
                 let document = if reports_exposures {
                     let published = Arc::clone(&host.publisher.load());
                     let lists = Default::default();
-                    providers::with_limits(&host, follower.scope(), &published, &document, &lists)
-                        .into()
+                    provider_rules::with_limits(
+                        &host,
+                        follower.scope(),
+                        &published,
+                        &document,
+                        &lists,
+                    )
+                    .into()
                 } else {
                     document
                 };

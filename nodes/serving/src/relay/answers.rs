@@ -127,7 +127,7 @@ impl Answers {
             .store(now_ms + RECOVERY_MS, Ordering::Relaxed);
     }
 
-    /// Whether a node's answer changes the variant of a visitor whom it may not have heard of.
+    /// Whether a node's answer changes the variant of a visitor who was served here, and whom it may not have heard of.
     fn moves_visitor(
         &self,
         flag: &CompiledFlag,
@@ -135,32 +135,27 @@ impl Answers {
         answer: &EvaluateResponse,
         now_ms: u64,
     ) -> bool {
-        let context = Context::new(attributes);
         if answer.propensity_basis_points.is_none()
-            || context.anonymous_id().is_none()
             || attributes.fields.contains_key(RECEIPT_ATTRIBUTE)
         {
             return false;
         }
 
-        let mut entries = assignment_keys(flag, &context)
-            .rev()
-            .map(|key| self.assignments.get(key));
-        let earlier = if now_ms < self.recovered_ms.load(Ordering::Relaxed) {
-            entries.flatten().next()
-        } else {
-            entries
-                .next()
-                .flatten()
-                .filter(|visit| now_ms < visit.time_ms + RECOVERY_MS)
-        };
+        let is_recovering = now_ms < self.recovered_ms.load(Ordering::Relaxed);
+        self.visit(flag, &Context::new(attributes))
+            .filter(|visit| is_recovering || now_ms < visit.time_ms + RECOVERY_MS)
+            .is_some_and(|visit| {
+                visit
+                    .of_node
+                    .iter()
+                    .any(|served| served.variant != answer.variant)
+            })
+    }
 
-        earlier.is_some_and(|entry| {
-            entry
-                .of_node
-                .iter()
-                .any(|known| known.variant != answer.variant)
-        })
+    /// What this relay served to the context's anonymous id.
+    fn visit(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<Arc<Entry>> {
+        let key = assignment_key(flag, context.anonymous_id()?.as_str())?;
+        self.assignments.get(key)
     }
 
     pub(super) fn suspend(&self) {
@@ -171,27 +166,26 @@ impl Answers {
         self.is_suspended.load(Ordering::Relaxed)
     }
 
+    /// The reason is `Stale` for a variant that only the rules gave.
     fn note_assignment(
         &self,
         flag: &CompiledFlag,
         context: &Context<'_>,
-        variant: Option<&str>,
+        (variant, reason): (Option<&str>, Reason),
         now_ms: u64,
     ) {
-        let Some(key) = assignment_keys(flag, context).next() else {
+        let Some(key) = context.unit().and_then(|id| assignment_key(flag, id)) else {
             return;
         };
         let is_same = |entry: Arc<Entry>| {
-            entry
-                .of_node
-                .iter()
-                .any(|known| known.variant.as_deref() == variant)
+            let mut known = entry.of_node.iter();
+            known.any(|known| known.variant.as_deref() == variant && known.reason == reason)
         };
 
         if !self.assignments.get(key).is_some_and(is_same) {
             let answer = NodeAnswer {
                 variant: variant.map(str::to_owned),
-                reason: Reason::Split,
+                reason,
                 receipt: String::new(),
                 propensity: None,
             };
@@ -200,51 +194,47 @@ impl Answers {
         }
     }
 
-    /// As on a node, a user keeps the variant that they had as a visitor, or else their own.
+    /// As on a node, a user keeps the variant that they had as a visitor, or else their own. An earlier guess about the
+    /// user does not count, because the rules may know better by now.
     fn keep_assignment<'a>(
         &self,
         flag: &'a CompiledFlag,
         context: &Context<'_>,
-        hashed: Evaluation<'a>,
+        from_rules: Evaluation<'a>,
         now_ms: u64,
     ) -> Evaluation<'a> {
-        if hashed.assignment.is_none() {
-            return hashed;
+        if from_rules.assignment.is_none() {
+            return from_rules;
         }
-        let known = assignment_keys(flag, context)
-            .rev()
-            .find_map(|key| self.assignments.get(key));
-        let earlier = known.and_then(|entry| {
-            with_variant(
-                flag,
-                entry.of_node.as_ref()?.variant.as_deref(),
-                hashed.reason,
-            )
-        });
-
-        let evaluation = Evaluation {
-            assignment: hashed.assignment,
-            ..earlier.unwrap_or(hashed)
+        let of_user = || {
+            let entry = self
+                .assignments
+                .get(assignment_key(flag, context.unit()?)?)?;
+            let is_guess = entry.of_node.as_ref()?.reason == Reason::Stale;
+            (!is_guess).then_some(entry)
         };
+        let earlier = self
+            .visit(flag, context)
+            .or_else(of_user)
+            .and_then(|entry| {
+                let variant = entry.of_node.as_ref()?.variant.as_deref();
+                with_variant(flag, variant, from_rules.reason)
+            });
 
-        self.note_assignment(flag, context, evaluation.variant, now_ms);
+        let reason = earlier.map_or(Reason::Stale, |_| Reason::Split);
+        let evaluation = Evaluation {
+            assignment: from_rules.assignment,
+            ..earlier.unwrap_or(from_rules)
+        };
+        self.note_assignment(flag, context, (evaluation.variant, reason), now_ms);
         evaluation
     }
 }
 
-/// The user's key, and then the visitor's. An experiment on accounts has none.
-fn assignment_keys(
-    flag: &CompiledFlag,
-    context: &Context<'_>,
-) -> impl DoubleEndedIterator<Item = u128> {
-    let key = |id: &str| xxh3_128_with_seed(id.as_bytes(), seed(flag));
-    let keys = [
-        context.unit().map(key),
-        context.anonymous_id().map(|id| key(id.as_str())),
-    ];
-    keys.into_iter()
-        .flatten()
-        .filter(|_| flag.unit_attribute().is_none())
+/// `None` in an experiment on accounts, where a sign-in changes nothing.
+fn assignment_key(flag: &CompiledFlag, id: &str) -> Option<u128> {
+    let is_on_users = flag.unit_attribute().is_none();
+    is_on_users.then(|| xxh3_128_with_seed(id.as_bytes(), seed(flag)))
 }
 
 impl Cache {
@@ -416,7 +406,7 @@ impl Relay {
             return None;
         }
 
-        let context = Context::new(attributes);
+        let context = view.context(attributes);
         let missing = candidates.iter().filter_map(|flag| {
             let key = evaluate(
                 &rules,
@@ -582,8 +572,12 @@ impl Relay {
             of_node.and_then(|answer| with_variant(flag, answer.variant.as_deref(), answer.reason))
         {
             if of_node.is_some_and(|answer| answer.propensity.is_some()) {
-                self.answers
-                    .note_assignment(flag, context, evaluation.variant, now_ms);
+                self.answers.note_assignment(
+                    flag,
+                    context,
+                    (evaluation.variant, Reason::Split),
+                    now_ms,
+                );
             }
 
             return Answer {

@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const ID: &str = "relay.id";
 const LOCK: &str = "relay.lock";
 pub(super) const RULES: &str = "rules";
+pub(super) const USER_SETS: &str = "user-sets";
 pub(super) const QUEUE: &str = "queue";
 /// Precedes a message's checksum. Both form protobuf's field 15, which releases without checksums skip.
 const CHECKSUM_TAG: u8 = 15 << 3 | 1;

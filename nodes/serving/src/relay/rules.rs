@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::{self, idle};
 use featureops_core::mirror;
+use featureops_core::publish::user_sets::UserSets;
 use featureops_core::replication::freshness;
-use featureops_proto::v1::{RulesUpdate, WatchRulesRequest};
+use featureops_proto::v1::{RulesUpdate, UserSetsUpdate, WatchRulesRequest};
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use super::folder::{Folder, RULES, blocking, seal, unseal};
+use super::folder::{Folder, RULES, USER_SETS, blocking, seal, unseal};
 use super::upstream::{describe, within};
 use super::{Relay, Upstream};
 use crate::host::Host;
@@ -25,16 +26,20 @@ const DOWNLOAD: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 /// After this time a current node with a lower position is no longer catching up: its cluster was restored from a backup.
 const RESTORED_AFTER: Duration = Duration::from_secs(5);
+/// Links change with every sign-in, so they are saved only this often. A changed list is saved at once.
+const SAVE_LINKS_EVERY: Duration = Duration::from_secs(30);
 
 async fn open(
     upstream: &Upstream,
     parent: &str,
     digest: u64,
+    sets_digest: u64,
 ) -> Result<(Streaming<RulesUpdate>, RulesUpdate), Status> {
     let mut client = upstream.client()?;
     let request = upstream.request(WatchRulesRequest {
         parent: parent.to_owned(),
         digest,
+        sets_digest: Some(sets_digest),
     });
     let mut stream = within(SILENCE, client.watch_rules(request))
         .await?
@@ -71,6 +76,22 @@ fn save(folder: &Folder, bytes: &[u8]) -> Result<(), String> {
     Err(format!("cannot save the rules ({error}); {consequence}"))
 }
 
+/// If the sets cannot be saved, the older ones are deleted, so that a restart cannot undo a change of a list.
+fn save_sets(folder: &Folder, whole: &UserSetsUpdate) {
+    if let Err(error) = folder.write(USER_SETS, &seal(whole)) {
+        tracing::warn!(%error, "cannot save the segments' lists; after a restart this relay needs a node for them");
+        drop(std::fs::remove_file(folder.path(USER_SETS)));
+    }
+}
+
+/// The rules as their file holds them. The user sets have a file of their own.
+fn sealed_rules(update: &mut RulesUpdate) -> Vec<u8> {
+    let sets = update.sets.take();
+    let sealed = seal(update);
+    update.sets = sets;
+    sealed
+}
+
 fn saved(folder: &Folder) -> Option<RulesUpdate> {
     // A file that cannot be written may have missed a trip.
     let read = File::options()
@@ -86,6 +107,9 @@ fn saved(folder: &Folder) -> Option<RulesUpdate> {
     match read {
         Ok(update) => update.rules.is_some().then_some(RulesUpdate {
             current: false,
+            sets: std::fs::read(folder.path(USER_SETS))
+                .and_then(|bytes| unseal(&bytes))
+                .ok(),
             ..update
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -123,9 +147,14 @@ pub async fn first_rules(
     let parent = wanted.or(held).unwrap_or_default();
     let position = saved.as_ref().map_or(0, |saved_rules| saved_rules.position);
     for attempt in 1_usize.. {
-        match open(upstream, &parent, 0).await {
-            Ok((_, first)) if first.current || first.position >= position => {
-                save(folder, &seal(&first)).unwrap_or_else(|problem| tracing::error!("{problem}"));
+        match open(upstream, &parent, 0, 0).await {
+            Ok((_, mut first)) if first.current || first.position >= position => {
+                save(folder, &sealed_rules(&mut first))
+                    .unwrap_or_else(|problem| tracing::error!("{problem}"));
+                save_sets(
+                    folder,
+                    first.sets.as_ref().unwrap_or(&UserSetsUpdate::default()),
+                );
                 return Ok(first);
             }
             Ok(_) => {}
@@ -180,9 +209,28 @@ struct Follower {
     problems: std::collections::BTreeMap<String, String>,
     /// The latest rules, until they are on disk.
     unsaved: Option<Arc<[u8]>>,
+    /// The user sets that are on disk, and since when.
+    saved_sets: (Arc<UserSets>, Instant),
 }
 
 impl Follower {
+    async fn save_sets(&mut self) -> io::Result<()> {
+        let sets = mirror::user_sets(&self.host).unwrap_or_default();
+        let (saved, since) = &self.saved_sets;
+        let are_links_due = sets.digest() != saved.digest() && since.elapsed() >= SAVE_LINKS_EVERY;
+        if sets.lists_digest() == saved.lists_digest() && !are_links_due {
+            return Ok(());
+        }
+
+        self.saved_sets = (Arc::clone(&sets), Instant::now());
+        let folder = Arc::clone(&self.relay.folder);
+        let write = move || {
+            save_sets(&folder, &sets.update_from(&UserSets::default()));
+            Ok(())
+        };
+        idle(blocking(write)).await
+    }
+
     async fn save_rules(&mut self) -> io::Result<()> {
         let Some(bytes) = self.unsaved.clone() else {
             return Ok(());
@@ -208,6 +256,7 @@ impl Follower {
             &relay.upstream,
             &relay.parent(),
             self.digest.load(Ordering::Relaxed),
+            mirror::user_sets(&host).map_or(0, |sets| sets.digest()),
         ))
         .await?;
 
@@ -225,10 +274,10 @@ impl Follower {
             }
 
             if update.rules.is_some() {
-                self.unsaved = Some(seal(&update).into());
+                self.unsaved = Some(sealed_rules(&mut update).into());
             }
             self.save_rules().await?;
-            if update.rules.is_some() {
+            if update.rules.is_some() || update.sets.is_some() {
                 let host = Arc::clone(&host);
                 let apply = move || {
                     mirror::apply(&host, update);
@@ -240,6 +289,7 @@ impl Follower {
                 mirror::apply(&host, update);
             }
 
+            self.save_sets().await?;
             self.digest.store(digest, Ordering::Relaxed);
             self.heard = Instant::now();
             if !is_current && relay.upstream.len() > 1 {
@@ -259,6 +309,7 @@ impl Follower {
 pub(super) async fn follow(relay: Arc<Relay>, host: Arc<Host>, digest: Arc<AtomicU64>) {
     let mut follower = Follower {
         relay: Arc::clone(&relay),
+        saved_sets: (mirror::user_sets(&host).unwrap_or_default(), Instant::now()),
         host,
         digest,
         heard: Instant::now(),

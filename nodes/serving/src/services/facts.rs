@@ -1,5 +1,6 @@
 //! The event service: exposures and outcomes, by batch or by stream.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,8 +14,8 @@ use featureops_core::replication::freshness;
 use featureops_core::request::Reply;
 use featureops_proto::log::Batch;
 use featureops_proto::v1::{
-    FactBatch, RefusedBatch, ReportExposuresRequest, ReportFactsResponse, ReportOutcomesRequest,
-    StreamFactsResponse, Verdict,
+    EventVerdict, FactBatch, RefusedBatch, ReportExposuresRequest, ReportFactsResponse,
+    ReportOutcomesRequest, StreamFactsResponse, Verdict,
 };
 use prost::Message as _;
 use tokio::task::JoinSet;
@@ -105,6 +106,7 @@ impl Facts {
             .as_ref()
             .is_some_and(|log| !log.users.is_empty());
 
+        let partly_read = read_by_some_metric(&admitted, events);
         if let Some(id) = id {
             admitted.producer = String::new();
             admitted.sequence = id | featureops_state::BATCH_ID_BIT;
@@ -138,6 +140,21 @@ impl Facts {
                 .clone_into(&mut event.detail);
         }
 
+        let is_partly_read = |event: &&mut EventVerdict| {
+            let lacks_value = matches!(
+                event.verdict(),
+                Verdict::MissingValue | Verdict::NonFinite | Verdict::OutOfScale
+            );
+            lacks_value && partly_read.contains(&event.index)
+        };
+        for event in answered.verdicts.iter_mut().filter(is_partly_read) {
+            event.stored = true;
+            event.detail = format!(
+                "one metric leaves the event out, and the others use it: {}",
+                event.detail
+            );
+        }
+
         if let Some(mut guarded) = guarded {
             let duplicates = answered
                 .verdicts
@@ -167,6 +184,18 @@ impl Facts {
 
         Ok(answered)
     }
+}
+
+/// The indices of the sent events that a metric reads. Empty if no event has several metrics.
+fn read_by_some_metric(batch: &Batch, sent_events: usize) -> BTreeSet<u32> {
+    let origin = |index: u32| match (index as usize).checked_sub(sent_events) {
+        Some(further) => batch.origins.get(further).copied(),
+        None => Some(index),
+    };
+    let outcomes = batch.outcomes.iter().filter(|_| !batch.origins.is_empty());
+    outcomes
+        .filter_map(|outcome| origin(outcome.index))
+        .collect()
 }
 
 /// Whether a batch has an unknown name, or a receipt that no known key opens.

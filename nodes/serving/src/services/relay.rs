@@ -14,6 +14,7 @@ use featureops_core::request::Reply;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::{refusal, request, store, usage};
 use featureops_evaluation::evaluate_flag;
+use featureops_evaluation::flagd::extension::is_list_name;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{
@@ -33,6 +34,7 @@ use tonic::{Code, Request, Response, Status};
 use super::evaluation::{Evaluations, response};
 use super::tracking::{Tracking, default_environment};
 use crate::fronts::changes::heartbeat;
+use crate::fronts::sync::user_sets::{self, REFRESH_MS, Receiver};
 use crate::host::Host;
 use crate::transport::slice::Walk;
 
@@ -230,6 +232,7 @@ async fn send_rules(
     host: &Arc<Host>,
     environment: String,
     mut digest: u64,
+    mut receiver: Option<Receiver>,
     sender: &Sender<Result<RulesUpdate, Status>>,
 ) -> Result<(), Status> {
     let mut revisions = host.publisher.revisions();
@@ -260,6 +263,14 @@ async fn send_rules(
 
         let rules =
             (std::mem::replace(&mut digest, latest.1) != latest.1).then(|| latest.0.clone());
+        let mut sets = None;
+        let mut has_links = false;
+        if let Some(receiver) = &mut receiver {
+            let all = user_sets::current(host, &environment).await?;
+            has_links = all.by_name.keys().any(|name| !is_list_name(name));
+            sets = receiver.update(host, all).await?;
+        }
+
         let current = freshness::is_current(host, host.publisher.load().snapshot.log_time_ms());
         let update = RulesUpdate {
             position,
@@ -267,6 +278,7 @@ async fn send_rules(
             current,
             digest,
             rules,
+            sets,
         };
 
         if sender.send(Ok(update)).await.is_err() {
@@ -275,7 +287,12 @@ async fn send_rules(
         let next = tokio::time::Instant::now() + PACE;
         let heartbeat = {
             let snapshot = &host.publisher.load().snapshot;
-            heartbeat(snapshot, snapshot.flags(&environment)).min(HEARTBEAT)
+            let longest = if has_links {
+                Duration::from_millis(REFRESH_MS)
+            } else {
+                HEARTBEAT
+            };
+            heartbeat(snapshot, snapshot.flags(&environment)).min(longest)
         };
 
         if tokio::time::timeout(heartbeat, revisions.changed())
@@ -298,9 +315,10 @@ impl RelayService for Relays {
         let environment = self.environment(&request.get_ref().parent, request.extensions())?;
         let host = Arc::clone(&self.0);
         let digest = request.get_ref().digest;
+        let sets = request.get_ref().sets_digest.map(Receiver::new);
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
-            if let Err(status) = send_rules(&host, environment, digest, &sender).await {
+            if let Err(status) = send_rules(&host, environment, digest, sets, &sender).await {
                 let _ = sender.send(Err(status)).await;
             }
         });

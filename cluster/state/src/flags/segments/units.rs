@@ -71,6 +71,13 @@ impl Units {
         Arc::clone(&self.shards)
     }
 
+    pub fn contains(&self, hash: u64) -> bool {
+        let at = shard_of(hash, self.shards.len().trailing_zeros());
+        self.shards
+            .get(at)
+            .is_some_and(|shard| shard.binary_search(&hash).is_ok())
+    }
+
     /// All hashes, ascending.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
         self.shards.iter().flat_map(|shard| shard.iter().copied())

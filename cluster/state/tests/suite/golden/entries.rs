@@ -522,6 +522,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 unit_key_id: 7,
                 add: vec![0xabcd, u64::MAX],
                 remove: vec![5],
+                client_hashes: Vec::new(),
             }),
         ),
         (

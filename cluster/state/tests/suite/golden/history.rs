@@ -44,6 +44,7 @@ fn the_history_reads_and_writes_its_golden_bytes() {
         links: vec![log::LinkFact {
             anonymous_hash: 5,
             user_hash: 6,
+            ..Default::default()
         }],
         events: Some(events.clone()),
         origins: vec![7],

@@ -332,6 +332,7 @@ fn a_state_with_segments_is_read_and_written_again_as_its_golden_bytes() {
             unit_key_id: 7,
             add,
             remove,
+            client_hashes: Vec::new(),
         })
     };
 

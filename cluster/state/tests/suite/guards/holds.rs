@@ -337,6 +337,7 @@ fn an_agent_cannot_widen_a_held_flag_through_its_segment() {
             unit_key_id: 7,
             add,
             remove: Vec::new(),
+            client_hashes: Vec::new(),
         })
     };
 

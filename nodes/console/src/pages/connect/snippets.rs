@@ -111,12 +111,12 @@ var value = OpenFeatureAPI.getInstance().getClient().$GETTER($FLAG, $FALLBACK, n
     },
     Language {
         name: "HTTP",
-        setup: "The first request evaluates the flag, and the second sends an event. Raise `sequence` with each event request.",
+        setup: "The first request evaluates the flag, and the second sends an event. Give each event request a new `batchId`, and repeat the id if you retry the request.",
         template: r#"url=$URL flag=$FLAG auth="Authorization: Bearer $FEATUREOPS_TOKEN"
 curl "$url/ofrep/v1/evaluate/flags/$flag" -H "$auth" -H "Flagd-Selector: "$SELECTOR \
   --json '{"context": {"targetingKey": "user-1", "country": "US"}}'
-curl "$url/featureops.v1.FactService/ReportOutcomes" -H "$auth" \
-  --json '{"environment": $ENVIRONMENT, "producer": "app-1", "sequence": 1,
+curl "$url/featureops.v1.TrackingService/ReportActivity" -H "$auth" \
+  --json '{"environment": $ENVIRONMENT, "batchId": "order-2026-000001",
            "outcomes": [{"metric": "purchase", "unit": "user-1", "value": 1}]}'"#,
         getters: [("", ""); 4],
         integer_getter: None,

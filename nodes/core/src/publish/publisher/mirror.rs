@@ -2,27 +2,36 @@
 
 use std::sync::Arc;
 
-use featureops_evaluation::Snapshot;
+use featureops_evaluation::flagd::extension::list_name;
+use featureops_evaluation::{Snapshot, UnitKey};
 use featureops_proto::v1::RelayRules;
-use featureops_proto::{Collection, Name};
+use featureops_proto::{Collection, Name, environment_of};
 
 use super::{Published, Publisher, Seen};
+use crate::publish::user_sets::{RelayedUsers, UserSets};
 use crate::publish::{fingerprint, membership};
 
 impl Publisher {
-    /// Without rules, only the position and the time move. With them, all is replaced, because a cluster that was
-    /// restored from a backup has older versions.
+    /// Without `has_changed`, only the position, the time and the links move. With it, all is replaced, because a cluster
+    /// that was restored from a backup has older versions.
     pub(crate) fn publish_mirror(
         &self,
-        rules: Option<&RelayRules>,
-        position: u64,
-        log_time_ms: i64,
+        rules: &RelayRules,
+        sets: &UserSets,
+        has_changed: bool,
+        (position, log_time_ms): (u64, i64),
     ) {
         let before = self.current.load();
         let mut registry = before.registry.clone();
-        let snapshot = match rules {
-            None => before.snapshot.apply([], position, log_time_ms),
-            Some(rules) => {
+        let environment = rules.environment.as_ref().map_or("", |environment| {
+            environment_of(&environment.name).unwrap_or_default()
+        });
+        let users = RelayedUsers::new(environment, &rules.flags, sets);
+        registry.relayed_users = Some(Arc::new(users));
+
+        let snapshot = match has_changed {
+            false => before.snapshot.apply([], position, log_time_ms),
+            true => {
                 registry.put_environment(rules.environment.clone().unwrap_or_default());
                 registry.revision += 1;
                 let mut seen = Seen::default();
@@ -35,11 +44,18 @@ impl Publisher {
                     rules.segments.iter().filter_map(|segment| {
                         let name = Name::parse(&segment.name, Collection::Segments).ok()?;
 
-                        // A list without its members, which the evaluator reports as unreadable.
+                        // The evaluator cannot read a list that was not sent, because it has another key's id.
+                        let sent = sets.by_name.get(&list_name(name.environment, name.id));
+                        let key_id = sent.and(sets.key.as_ref()).map_or(0, UnitKey::id);
+                        let shards = sent.map(|set| Arc::clone(set.hashes())).into_iter();
                         let list = (segment.unit_count > 0)
-                            .then(|| (Arc::default(), segment.segment_version));
+                            .then(|| (shards.collect(), segment.segment_version));
+
                         let id = (name.environment.to_owned(), name.id.to_owned());
-                        Some(membership::compiled((id, Some((segment.clone(), list))), 0))
+                        Some(membership::compiled(
+                            (id, Some((segment.clone(), list))),
+                            key_id,
+                        ))
                     })
                 };
 

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::mirror;
 use featureops_core::publish::publisher::{Published, READ_MAX};
+use featureops_evaluation::flagd::extension::{self, References, shared_name};
 use featureops_evaluation::flagd::{LIST_ATTRIBUTE_PREFIX, SyncForm, What, left_out_of};
 use featureops_proto::v1::{Environment, Flag, Segment};
 use featureops_proto::{Collection, Name};
 use featureops_state::MAX_SEGMENTS;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-use crate::fronts::selector::Scope;
+use crate::fronts::selector::{Scope, Selection};
 use crate::host::Host;
 
 /// By flag: the attributes that stand for segment lists in its rule.
@@ -109,15 +110,7 @@ pub fn export(
             };
 
             for flag in page {
-                // Another environment's flag may stand over it, or the selector leave it out. One that State has and the
-                // publication not yet comes with the next.
-                let is_seen = |id: &&str| {
-                    selection
-                        .find(id)
-                        .is_some_and(|seen| seen.environment() == environment)
-                };
-
-                let Some(id) = id(flag).filter(is_seen) else {
+                let Some(id) = selected_id(&selection, environment, flag) else {
                     continue;
                 };
                 let Some(mut written) = form.flag(flag, &others) else {
@@ -145,6 +138,89 @@ pub fn export(
 
     document.push_str("}}");
     document
+}
+
+/// The flag's key, unless another environment's flag stands over it or the selector leaves it out.
+/// A flag that the state has and the publication does not comes with the next publication.
+fn selected_id<'f>(
+    selection: &Selection<'_>,
+    environment: &str,
+    flag: &'f Flag,
+) -> Option<&'f str> {
+    id(flag).filter(|id| {
+        selection
+            .find(id)
+            .is_some_and(|seen| seen.environment() == environment)
+    })
+}
+
+/// The rules of a scope with the operators of the featureops providers.
+#[derive(Default)]
+pub struct Extended {
+    /// A flagd document.
+    pub document: String,
+    /// What the rules refer to, by name.
+    pub segments: Map<String, Value>,
+    pub prerequisites: Map<String, Value>,
+    pub user_sets: BTreeSet<String>,
+}
+
+impl Extended {
+    pub fn of(host: &Host, scope: &Scope, published: &Published) -> Self {
+        let selection = scope.select(published);
+        let mut extended = Self::default();
+        let mut entries = Vec::new();
+        for environment in selection.environments() {
+            let (shared, segments) = shared(host, environment);
+            let form = SyncForm::of(&shared)
+                .with_segments(&segments)
+                .with_extension(environment);
+
+            each_page(host, environment, |page, below| {
+                let mut references = References::default();
+                for flag in page {
+                    let id = selected_id(&selection, environment, flag);
+                    let written = id.and_then(|_| form.flag(flag, &|_| None));
+                    if let Some((id, written)) = id.zip(written) {
+                        references.add(written.get("targeting").unwrap_or(&Value::Null));
+                        entries.push(format!("{}:{written}", Value::from(id)));
+                    }
+                }
+                extended.add_referenced(&form, environment, below, references);
+            });
+        }
+
+        extended.document = format!("{{\"flags\":{{{}}}}}", entries.join(","));
+        extended
+    }
+
+    /// Adds the prerequisites and segments that rules refer to, and those that these refer to.
+    fn add_referenced(
+        &mut self,
+        form: &SyncForm<'_>,
+        environment: &str,
+        flags: &BTreeMap<String, Flag>,
+        mut waiting: References,
+    ) {
+        while let Some(key) = waiting.prerequisites.pop_first() {
+            let entry = self.prerequisites.entry(shared_name(environment, &key));
+            entry.or_insert_with(|| {
+                let written = extension::prerequisite(form, flags.get(&key));
+                waiting.add(&written);
+                written
+            });
+        }
+
+        while let Some(id) = waiting.segments.pop_first() {
+            let entry = self.segments.entry(shared_name(environment, &id));
+            entry.or_insert_with(|| {
+                let written = extension::segment(form, environment, &id);
+                waiting.add(&written);
+                written
+            });
+        }
+        self.user_sets.append(&mut waiting.user_sets);
+    }
 }
 
 fn find_lists(rule: &Value, found: &mut dyn FnMut(&str)) {

@@ -1,201 +1,212 @@
-//! The sync stream of the featureops providers: a status at least every two seconds, and the rules only when they differ.
+//! The sync stream of the featureops providers: a status at least every two seconds, and the rest only when it differs.
 //!
 //! ```text
-//!   {"status":{"position":123,"current":true,"ageMs":210,"rules":"<digest>"}}
-//!   {"flags":{...},"featureops":{"limits":{...},"stale":{...}}}          after a status with a new digest
+//!   {"status":{"position":123,"current":true,"ageMs":210,"rules":"<digest>","answers":"<digest>","sets":"<digest>"}}
+//!   {"flags":{...},"featureops":{...}}                                    after a status with other rules
+//!   {"sets":{"key":"<base64>","base":"<digest>","changes":{...},...}}     after a status with other user sets
 //! ```
+//!
+//! A provider says in headers what it knows and holds. `featureops-operators: 1` asks for the extended operators.
+//! `featureops-rules` and `featureops-sets` name its digests. Without the latter it gets no user sets, and `0` asks for all.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use featureops_api::flagd::sync::v1::SyncFlagsResponse;
+use featureops_core::access::grant::granted;
 use featureops_core::publish::publisher::Published;
+use featureops_core::publish::user_sets::UserSets;
 use featureops_core::publish::view::View;
 use featureops_core::usage;
-use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
-use featureops_evaluation::internal::{local_limits, stale_limit};
-use prost::Message as _;
-use prost_types::Struct;
-use serde_json::{Value, json};
+use featureops_evaluation::flagd::extension::{is_list_name, object_to_json};
+use featureops_proto::v1::UserSetsUpdate;
+use serde_json::{Map, Value, json};
 use tokio::sync::mpsc::Sender;
-use tonic::Status;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
+use tonic::{Request, Status};
 
-use super::document::{Lists, export};
-use crate::connectors::features;
-use crate::fronts::changes::heartbeat;
+use super::provider_rules::{Operators, Rules};
+use super::user_sets::{self, REFRESH_MS, Receiver};
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
 /// The shortest time between two messages with rules.
 const PACE: Duration = Duration::from_millis(500);
+const TEST_FILE_FORMAT: &str = "featureops-test-rules-1";
 
-pub struct Rules {
-    document: String,
-    context: Struct,
+/// What a provider has said of itself.
+pub struct Provider {
+    pub operators: Operators,
+    /// Of the rules that it has.
     digest: String,
-    heartbeat: Duration,
+    /// `None` if it takes no user sets, or may not have them.
+    sets: Option<Receiver>,
 }
 
-/// Adds `featureops`, which tells the providers how each flag hashes, when to ask a node, and when their rules are too old.
-pub fn with_limits(
-    host: &Host,
+impl Provider {
+    pub fn of<T>(request: &Request<T>) -> Self {
+        let header = |name| request.metadata().get(name)?.to_str().ok();
+        let operators = match header("featureops-operators") {
+            Some(_) => Operators::Extended,
+            None => Operators::Flagd,
+        };
+
+        // Whoever has a set can test a guessed id, so anonymous callers get none once tokens exist.
+        let may_have_sets =
+            granted(request.extensions()).is_none_or(|grant| grant.principal().is_some());
+        let sets = header("featureops-sets")
+            .filter(|_| may_have_sets)
+            .map(|digest| Receiver::new(u64::from_str_radix(digest, 16).unwrap_or(0)));
+
+        Self {
+            operators,
+            digest: header("featureops-rules").unwrap_or_default().to_owned(),
+            sets,
+        }
+    }
+
+    /// The messages that bring the provider up to date, and the time until the next status.
+    async fn update(
+        &mut self,
+        host: &Arc<Host>,
+        scope: &Scope,
+    ) -> Result<(Vec<SyncFlagsResponse>, Duration), Status> {
+        let published = Arc::clone(&host.publisher.load());
+        usage::synced(host, scope.select(&published).environments());
+        let rules = Rules::get(host, scope, self.operators, &published).await?;
+        let mut heartbeat = rules.heartbeat;
+        let mut messages = Vec::new();
+        if self.digest != rules.digest {
+            self.digest.clone_from(&rules.digest);
+            messages.push(SyncFlagsResponse {
+                flag_configuration: rules.document.clone(),
+                sync_context: Some(rules.context.clone()),
+            });
+        }
+
+        if let Some(receiver) = &mut self.sets {
+            let sets = sets_for(host, scope, &published, &rules).await?;
+            if sets.by_name.keys().any(|name| !is_list_name(name)) {
+                heartbeat = heartbeat.min(Duration::from_millis(REFRESH_MS));
+            }
+            let changes = receiver.update(host, Arc::new(sets)).await?;
+            messages.extend(changes.map(|changes| message(&json!({ "sets": written(&changes) }))));
+        }
+
+        let view = View::new(host, &published, "");
+        let status = json!({ "status": {
+            "position": published.snapshot.position(),
+            "current": view.is_current(),
+            "ageMs": view.state_age_ms(),
+            "rules": rules.digest,
+            "answers": rules.answers_digest,
+            "sets": self.sets.as_ref().map(|receiver| format!("{:x}", receiver.digest())),
+        } });
+        messages.insert(0, message(&status));
+        Ok((messages, heartbeat))
+    }
+
+    /// Runs until the provider leaves.
+    pub async fn run(
+        mut self,
+        host: &Arc<Host>,
+        scope: &Scope,
+        sender: &Sender<Result<SyncFlagsResponse, Status>>,
+    ) -> Result<(), Status> {
+        let mut revisions = host.publisher.revisions();
+        loop {
+            revisions.borrow_and_update();
+            let (messages, heartbeat) = self.update(host, scope).await?;
+            for message in messages {
+                if sender.send(Ok(message)).await.is_err() {
+                    return Ok(());
+                }
+            }
+
+            let next = tokio::time::Instant::now() + PACE;
+            if tokio::time::timeout(heartbeat, revisions.changed())
+                .await
+                .is_ok()
+            {
+                tokio::time::sleep_until(next).await;
+            }
+        }
+    }
+
+    /// The file from which an application's tests read the rules and lists. It has no links, which change with every sign-in.
+    pub async fn test_file(&self, host: &Arc<Host>, scope: &Scope) -> Result<String, Status> {
+        let published = Arc::clone(&host.publisher.load());
+        let rules = Rules::get(host, scope, Operators::Extended, &published).await?;
+        let mut sets = match self.sets {
+            Some(_) => sets_for(host, scope, &published, &rules).await?,
+            None => UserSets::default(),
+        };
+        sets.by_name.retain(|name, _| is_list_name(name));
+        sets.key.take_if(|_| sets.by_name.is_empty());
+
+        let used_lists = rules.user_sets.iter().filter(|name| is_list_name(name));
+        let missing = used_lists.filter(|name| !sets.by_name.contains_key(*name));
+        let document: Value = serde_json::from_str(&rules.document)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let file = json!({
+            "format": TEST_FILE_FORMAT,
+            "rules": document,
+            "syncContext": object_to_json(&rules.context),
+            "sets": written(&sets.update_from(&UserSets::default())),
+            "missingLists": Vec::from_iter(missing),
+        });
+        Ok(file.to_string())
+    }
+}
+
+/// The user sets that the rules use, as far as they can be sent.
+async fn sets_for(
+    host: &Arc<Host>,
     scope: &Scope,
     published: &Published,
-    document: &str,
-    lists: &Lists,
-) -> String {
-    let selection = scope.select(published);
-    let snapshot = &published.snapshot;
-    let is_added_here = |name: &str| {
-        host.fronts
-            .settings
-            .context_headers
-            .values()
-            .any(|attribute| attribute == name)
-            || features::provides(host, name)
-    };
-
-    let mut limits = BTreeMap::new();
-    let mut stale = BTreeMap::new();
-    let relayed = featureops_core::mirror::rules(host);
-    for flag in selection.sorted() {
-        if let Some(mut flag_limits) = local_limits(snapshot, flag, &published.registry) {
-            flag_limits.needs_node |= snapshot.depends_on(flag, &is_added_here, &|_| false)
-                || is_added_here(TARGETING_KEY_ATTRIBUTE)
-                || relayed.as_ref().is_some_and(|rules| {
-                    let is_personal =
-                        |number| rules.personal_experiments.binary_search(&number).is_ok();
-                    crate::relay::is_enriched(rules, flag)
-                        || snapshot.depends_on(flag, &|_| false, &is_personal)
-                });
-
-            let mut limits_json = json!(flag_limits);
-            if let Some((fields, lists)) = limits_json.as_object_mut().zip(lists.get(flag.key())) {
-                fields.insert("lists".to_owned(), json!(lists));
-            }
-            limits.insert(flag.key(), limits_json);
-        }
-
-        if let Some(limit) = stale_limit(snapshot, flag) {
-            let mut stale_fields =
-                serde_json::Map::from_iter([("afterMs".to_owned(), Value::from(limit.after_ms))]);
-            stale_fields.extend(
-                limit
-                    .safe
-                    .map(|(variant, _)| ("variant".to_owned(), variant.into())),
-            );
-
-            stale_fields.extend(
-                limit
-                    .is_inherited
-                    .then(|| ("inherited".to_owned(), true.into())),
-            );
-
-            stale.insert(flag.key(), stale_fields);
-        }
+    rules: &Rules,
+) -> Result<UserSets, Status> {
+    let mut used = UserSets::default();
+    if rules.user_sets.is_empty() {
+        return Ok(used);
     }
 
-    let extension = json!({ "limits": limits, "stale": stale });
-    format!(
-        "{},\"featureops\":{extension}}}",
-        document.strip_suffix('}').unwrap_or(document)
-    )
-}
-
-fn make(host: &Host, scope: &Scope) -> Rules {
-    let published = Arc::clone(&host.publisher.load());
-    let mut lists = Lists::new();
-    let document = export(host, scope, &published, Some(&mut lists));
-    let document = with_limits(host, scope, &published, &document, &lists);
-    let context = super::static_context(host);
-
-    // A list can change while the rules stay, and the providers must then forget the answers that they have cached.
-    let faces = scope
-        .select(&published)
-        .sorted()
-        .iter()
-        .fold(0_u64, |all, flag| all.rotate_left(1) ^ flag.face());
-
-    let digest = xxh3_128_with_seed(
-        &[document.as_bytes(), &context.encode_to_vec()].concat(),
-        faces,
-    );
-
-    let heartbeat = heartbeat(&published.snapshot, scope.select(&published).sorted());
-    Rules {
-        document,
-        context,
-        digest: format!("{digest:032x}"),
-        heartbeat,
+    let environments = scope.select(published).environments().to_vec();
+    for environment in environments {
+        let all = user_sets::current(host, &environment).await?;
+        let is_used = |name: &String| rules.user_sets.contains(name);
+        for (name, set) in all.by_name.iter().filter(|(name, _)| is_used(name)) {
+            used.key.clone_from(&all.key);
+            used.by_name.insert(name.clone(), set.clone());
+        }
     }
+    Ok(used)
 }
 
-/// The messages that bring a provider with the rules of `digest` up to date, and the time until the next status.
-async fn update(
-    host: &Arc<Host>,
-    scope: &Scope,
-    digest: &mut String,
-) -> Result<(Vec<SyncFlagsResponse>, Duration), Status> {
-    let published = Arc::clone(&host.publisher.load());
-    usage::synced(host, scope.select(&published).environments());
-    let made = async {
-        let exporter = Arc::clone(host);
-        let scope = scope.clone();
-        host.beside(move || make(&exporter, &scope)).await
-    };
-
-    let rules = host
-        .fronts
-        .documents
-        .for_providers
-        .get(scope, published.registry.revision(), made)
-        .await?;
-
-    let view = View::new(host, &published, "");
-    let status = json!({ "status": {
-        "position": published.snapshot.position(), "current": view.is_current(), "ageMs": view.state_age_ms(), "rules": rules.digest,
-    } });
-    let mut messages = vec![SyncFlagsResponse {
-        flag_configuration: status.to_string(),
+fn message(content: &Value) -> SyncFlagsResponse {
+    SyncFlagsResponse {
+        flag_configuration: content.to_string(),
         sync_context: None,
-    }];
-
-    if *digest != rules.digest {
-        digest.clone_from(&rules.digest);
-        messages.push(SyncFlagsResponse {
-            flag_configuration: rules.document.clone(),
-            sync_context: Some(rules.context.clone()),
-        });
     }
-
-    Ok((messages, rules.heartbeat))
 }
 
-/// Runs until the provider leaves. `digest` is that of the rules which it has.
-pub async fn run(
-    host: &Arc<Host>,
-    scope: &Scope,
-    mut digest: String,
-    sender: &Sender<Result<SyncFlagsResponse, Status>>,
-) -> Result<(), Status> {
-    let mut revisions = host.publisher.revisions();
-    loop {
-        revisions.borrow_and_update();
-        let (messages, heartbeat) = update(host, scope, &mut digest).await?;
-        for message in messages {
-            if sender.send(Ok(message)).await.is_err() {
-                return Ok(());
-            }
-        }
+/// An update as JSON, with bytes in base64 and digests in hexadecimal.
+fn written(update: &UserSetsUpdate) -> Value {
+    let changes = update.changes.iter().map(|change| {
+        let added = STANDARD.encode(&change.added);
+        let removed = STANDARD.encode(&change.removed);
+        (
+            change.name.clone(),
+            json!({ "added": added, "removed": removed }),
+        )
+    });
 
-        let next = tokio::time::Instant::now() + PACE;
-        if tokio::time::timeout(heartbeat, revisions.changed())
-            .await
-            .is_ok()
-        {
-            tokio::time::sleep_until(next).await;
-        }
-    }
+    json!({
+        "key": STANDARD.encode(&update.key),
+        "base": format!("{:x}", update.base),
+        "digest": format!("{:x}", update.digest),
+        "changes": Map::from_iter(changes),
+        "dropped": update.dropped,
+    })
 }

@@ -92,6 +92,10 @@ pub fn read(host: &Host, environment: &str) -> (RelayRules, u64) {
 
     rules.bulk_experiments.sort_unstable();
     rules.personal_experiments.sort_unstable();
+    let personal = rules.personal_experiments.iter().copied();
+    rules.linked_experiments = personal
+        .filter(|number| !registry.covers(*number))
+        .collect();
     let digest = xxh3_64(&rules.encode_to_vec());
     (rules, digest)
 }

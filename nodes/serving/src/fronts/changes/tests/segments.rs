@@ -79,6 +79,7 @@ fn who_asks_about_a_segment_changes_with_it_however_far_and_nobody_else() {
             unit_key_id: 7,
             add,
             remove: vec![],
+            client_hashes: Vec::new(),
         };
 
         Command::UpdateSegmentUnits(update)

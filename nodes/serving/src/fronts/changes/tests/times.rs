@@ -69,6 +69,7 @@ fn it_advances_with_a_flags_dependencies_and_never_goes_back() {
             unit_key_id: 7,
             add,
             remove: vec![],
+            client_hashes: Vec::new(),
         })
     };
 

@@ -1,0 +1,63 @@
+//! Names the lists and sign-ins that providers and relays cannot receive, and therefore lack in an outage.
+
+use featureops_serving::fronts::sync::user_sets::{Obstacle, Owner, unsent};
+use featureops_serving::host::Host;
+use featureops_state::State;
+use featureops_state::client_hashes::{LEVEL, MAX_SENT};
+use featureops_text::format::count_text;
+
+use super::Finding;
+
+const MAX_NAMED: usize = 5;
+
+/// They only warn, because nodes still answer for these users.
+pub(super) fn findings(host: &Host) -> Vec<Finding> {
+    let unsent = unsent(host);
+    let mut details = Vec::from_iter(unsent.iter().take(MAX_NAMED).map(
+        |(environment, owner, obstacle)| {
+            format!(
+                "warning: providers and relays need a node for {} in {environment}, because {}",
+                subject(host, owner),
+                cause(host, owner, *obstacle)
+            )
+        },
+    ));
+
+    if unsent.len() > MAX_NAMED {
+        let others = unsent.len() - MAX_NAMED;
+        details.push(format!("warning: the same holds for {others} more"));
+    }
+    let finding = |detail| Finding::note("lists for clients", detail);
+    details.into_iter().map(finding).collect()
+}
+
+fn subject(host: &Host, owner: &Owner) -> String {
+    match owner {
+        Owner::Segment(segment) => format!("the list of segment {segment}"),
+        Owner::Experiment(number) => {
+            let published = host.publisher.load();
+            let key = published.registry.experiment_key(*number);
+            format!("the users of experiment {}", key.unwrap_or("?"))
+        }
+    }
+}
+
+fn cause(host: &Host, owner: &Owner, obstacle: Obstacle) -> String {
+    let is_level_too_low = host.replica.read(State::feature_level) < LEVEL;
+    match (obstacle, owner) {
+        (Obstacle::TooLarge, _) => format!(
+            "they receive at most {} listed and signed-in users per environment. Describe a large group by an attribute instead",
+            count_text(MAX_SENT as u64)
+        ),
+        (Obstacle::NoClientHashes, _) if is_level_too_low => {
+            format!("that takes feature level {LEVEL}. See `featureops upgrade plan`")
+        }
+        (Obstacle::NoClientHashes, Owner::Segment(segment)) => format!(
+            "some users were added before feature level {LEVEL}, or by a very large import. \
+             Add the same users again with `featureops segment add {segment} --file FILE`"
+        ),
+        (Obstacle::NoClientHashes, Owner::Experiment(_)) => format!(
+            "some users signed in before feature level {LEVEL}. Later experiments are not affected"
+        ),
+    }
+}
