@@ -258,6 +258,15 @@ impl Extended {
             (Check::Plain(test), Seen::Text(text)) if self.lowers => {
                 test.holds(&Seen::Text(&text.to_lowercase()))
             }
+            (Check::Plain(test), Seen::List(items)) if self.lowers => {
+                let in_small_letters = |item: &Value| match &item.kind {
+                    Some(Kind::StringValue(text)) => text.to_lowercase().into(),
+                    _ => item.clone(),
+                };
+                test.holds(&Seen::List(&Vec::from_iter(
+                    items.iter().map(in_small_letters),
+                )))
+            }
             (Check::Plain(test), _) => test.holds(seen),
             (Check::Pattern(pattern), Seen::Text(text)) => {
                 text.len() <= MAX_MATCHED_BYTES && pattern.is_match(text)

@@ -198,7 +198,7 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
                                 value.push(escaped(other, &mut characters).ok_or_else(|| {
                                     fault(
                                         place,
-                                        "an escape is one of \\\" \\' \\\\ \\n \\t \\r \\u00e9",
+                                        "an escape is one of \\\" \\' \\\\ \\n \\t \\r \\u00e9; in a pattern, write \\d as \\\\d",
                                     )
                                 })?)
                             }

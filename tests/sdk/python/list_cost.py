@@ -26,6 +26,8 @@ def started(shop: NodeTest, language: str, url: str, file: Path) -> Worker:
     worker = Worker(language, url, shop.token, file)
     shop.addCleanup(worker.stop)
     worker.read("in process", [("full", {"targetingKey": "first"})])
+    # Node.js needs some tens of megabytes for a moment, while it compiles its HTTP parser.
+    time.sleep(10)
     return worker
 
 
@@ -64,7 +66,9 @@ def main(shop: NodeTest) -> None:
         time.sleep(1)
         sent = link.received - before
         assert worker.read("in process", [("full", {"targetingKey": language})])[0][0] == "a"
-        print(f"{language}: {megabytes:.1f} MB more, {time_ratio(worker):.2f} times the time, {sent} bytes for one user")
+        print(
+            f"{language}: {megabytes:.1f} MB more, {time_ratio(worker):.2f} times the time, {sent} bytes for one user"
+        )
 
 
 if __name__ == "__main__":

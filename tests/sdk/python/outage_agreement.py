@@ -75,7 +75,10 @@ class OutageAgreement(NodeTest):
             flags[f"operator-{number}"] = generated.plain_flag(rng) | {"defaultVariant": "c", "rules": [rule]}
         for number in range(15):
             flags[f"rules-{number}"] = generated.native_flag(rng, [*flags, *LOCAL_EXPERIMENTS])
-        after_sign_in = {"prerequisites": [{"flag": "even", "variants": ["b"]}], "rules": [{"id": "all", "variant": "b"}]}
+        after_sign_in = {
+            "prerequisites": [{"flag": "even", "variants": ["b"]}],
+            "rules": [{"id": "all", "variant": "b"}],
+        }
         flags["after-even"] = generated.plain_flag(rng) | after_sign_in
 
         for key, flag in flags.items():
@@ -120,7 +123,9 @@ class OutageAgreement(NodeTest):
     def flush(self) -> None:
         self.assertTrue(all(worker.ask({"flush": True}) for worker in self.workers.values()))
 
-    def differences(self, name: str, cases: list[Case], answers: list[Answer], wanted: list[str | None]) -> list[object]:
+    def differences(
+        self, name: str, cases: list[Case], answers: list[Answer], wanted: list[str | None]
+    ) -> list[object]:
         compared = zip(cases, answers, wanted, strict=True)
         return [(name, *case, answer, variant) for case, answer, variant in compared if answer[0] != variant]
 
@@ -131,7 +136,10 @@ class OutageAgreement(NodeTest):
     def sign_in(self, rng: random.Random, count: int) -> list[Json]:
         """Each visitor reads the experiments through one client, and signs in through another."""
         clients = list(self.clients.values())
-        variants = [rng.choice(clients)(every(["even", "closed"], [{"targetingKey": f"device-{n}"}]))[0][0] for n in range(count)]
+        variants = [
+            rng.choice(clients)(every(["even", "closed"], [{"targetingKey": f"device-{n}"}]))[0][0]
+            for n in range(count)
+        ]
         self.flush()
 
         users: list[Json] = [{"targetingKey": f"member-{n}", "anonymousId": f"device-{n}"} for n in range(count)]

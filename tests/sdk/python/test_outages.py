@@ -135,6 +135,14 @@ class Outages(NodeTest):
                 context = EvaluationContext(f"member-{visitor}", {"anonymousId": visitor})
                 self.assertEqual(client.get_string_value(flag, "fallback", context), variant, visitor)
 
+    def test_ignoring_case_also_applies_to_the_items_of_a_list(self) -> None:
+        rule = """'roles contains "Banned" ignore-case -> b'"""
+        self.cli(f"flag set bans --type string --variant a=a --variant b=b --default a --rule {rule}")
+        for is_local in (True, False):
+            _, client = self.connect(self.url, in_process=is_local)
+            contexts = [EvaluationContext("u", {"roles": ["x", role]}) for role in ("Banned", "BANNED", "Unbanned")]
+            self.assertEqual([client.get_string_value("bans", "", context) for context in contexts], ["b", "b", "a"])
+
     def test_a_split_takes_ids_of_64_bits(self) -> None:
         self.cli("flag set wide --type string --variant a=a --variant b=b --default a")
         self.cli("flag on wide --variant b --share 50% --by player")

@@ -90,7 +90,9 @@ class UserSetsTest(NodeTest):
         relay, file = self.relay(), Path(self.enterContext(tempfile.TemporaryDirectory()), "rules.json")
         client = self.connect(relay.url, in_process=True, rules_file=file)[1]
         changed = []
-        api.add_handler(ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, lambda details: changed.extend(details.flags_changed))
+        api.add_handler(
+            ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, lambda details: changed.extend(details.flags_changed)
+        )
 
         before = relay.received
         self.add("large", ["latecomer"])

@@ -22,11 +22,11 @@ GEVENT = "gunicorn --worker-class gevent --preload --workers 2 --no-control-sock
 
 class Workers(NodeTest):
     def setUp(self) -> None:
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
     def start(self, flag: str, command: list[str], *descriptors: int) -> subprocess.Popen[bytes]:
         variables = {"FLAG": flag, "PORT": str(self.port), "TOKEN": self.token, "PYTHONPATH": HERE}
-        process = subprocess.Popen(command, cwd=self.folder, env=ENVIRONMENT | variables, pass_fds=descriptors)
+        process = subprocess.Popen(command, cwd=self.directory, env=ENVIRONMENT | variables, pass_fds=descriptors)
         self.addCleanup(self.enterContext(process).terminate)
         return process
 

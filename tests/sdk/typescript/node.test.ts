@@ -181,15 +181,19 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     await eventually(() => [new Set(events), provider.dropped], [new Set(["Error"]), 1]);
   });
 
-  test("asks a node about a flag that uses a segment's list", async (t) => {
+  test("follows a segment's list, and bootstraps a page from it in an outage", async (t) => {
     const folder = await mkdtemp(join(tmpdir(), "list-"));
     t.after(() => rm(folder, { recursive: true }));
     await writeFile(join(folder, "users.txt"), "kim\n");
     await node.cli("segment set banned --description Banned");
-    await node.cli("flag set listed --type string --variant a=a --variant b=b --default a --rule in-segment(banned)->b");
-    const { serve } = await connected(t, { url: node.url, inProcess: true });
+    await node.cli("flag set listed --type string --variant a=a --variant b=b --default a --rule in-segment(banned)->b --client");
+    const relay = await node.relay();
+    const { provider, serve } = await connected(t, { url: relay.url, inProcess: true });
     await node.cli(`segment add banned --file ${join(folder, "users.txt")}`);
     await eventually(() => serve("listed", ["kim", "lee"]), { kim: "b", lee: "a" });
+    relay.set("down");
+    const { flags = [] } = await provider.bootstrap({ targetingKey: "kim" });
+    assert.equal(flags.find(({ key }) => key === "listed")?.value, "b");
   });
 
   test("follows a trip in process through another node, and again after it was closed", async (t) => {

@@ -27,8 +27,8 @@ use super::{ramps, segments};
   segment-empty         a segment with no clause that can match, and an empty list
   segment-everybody     a segment that matches all users
   segment-unused        a segment that no flag or other segment uses
-  segment-list          a flag uses a segment list, which in-process clients do not receive
-  prerequisite-lost     a prerequisite that a flagd document cannot express; in-process clients treat it as not met
+  segment-list          a flag uses a segment list, which third-party in-process providers do not receive
+  prerequisite-lost     a prerequisite that a flagd document cannot express; third-party in-process providers treat it as not met
   targeting             targeting that is not JSON, names an unknown variant, or contains an invalid expression")]
 pub struct LintArgs {
     /// Only these flags [default: all].

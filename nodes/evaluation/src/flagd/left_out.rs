@@ -73,7 +73,7 @@ pub fn left_out_of<'a>(
         let conditions = flag.rules.iter().flat_map(|rule| &rule.conditions);
         for segment in segments::with_lists(conditions, form.segments()) {
             let message = format!(
-                "the list of segment {segment} is not exported: in-process clients treat it as empty"
+                "the list of segment {segment} is not exported: third-party in-process providers treat it as empty"
             );
             add(What::SegmentList, message);
         }
@@ -84,7 +84,7 @@ pub fn left_out_of<'a>(
         if varies && !flag.prerequisites.is_empty() {
             for why in prerequisites::lost(flag, &form, &others) {
                 let message = format!(
-                    "a prerequisite is not exported ({why}): in-process clients treat it as not met"
+                    "a prerequisite is not exported ({why}): third-party in-process providers treat it as not met"
                 );
                 add(What::Prerequisite, message);
             }

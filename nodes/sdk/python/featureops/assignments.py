@@ -31,6 +31,8 @@ class Entry(NamedTuple):
     # The flag's, if the rules were known.
     fingerprint: int | None
     in_transit_until: float
+    # The anonymous id that a node knew when it chose the variant.
+    judged_visitor: Any = None
 
 
 # By flag and id.
@@ -52,7 +54,8 @@ class Assignments:
 
     def note_from_node(self, read: Read, variant: str, rules: Rules | None) -> None:
         source = Source.SIGN_IN if _visitor(read) else Source.NODE
-        self._note(read, Entry(variant, source, rules.fingerprint(read.flag) if rules else None, 0))
+        fingerprint = rules.fingerprint(read.flag) if rules else None
+        self._note(read, Entry(variant, source, fingerprint, 0, _visitor(read)))
 
     def note_from_rules(self, read: Read, variant: str, rules: Rules) -> None:
         in_transit_until = time.monotonic() + RECOVERY_SECONDS
@@ -72,7 +75,10 @@ class Assignments:
     def visit(self, read: Read, rules: Rules) -> Entry | None:
         """What this process served to the context's anonymous id. Only that may outrank a node's answer."""
         visitor = _visitor(read)
-        return self._find(read, visitor, rules) if visitor else None
+        of_user = self._find(read, read.fields.get("targetingKey"), rules)
+        # A node has had the last word on this sign-in.
+        is_judged = of_user is not None and of_user.judged_visitor == visitor
+        return self._find(read, visitor, rules) if visitor and not is_judged else None
 
     def contradicts(self, read: Read, variant: str, rules: Rules) -> bool:
         """Whether the user signed in here with another variant than the rules give."""

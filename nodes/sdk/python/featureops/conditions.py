@@ -120,12 +120,16 @@ def _test(condition: Mapping[str, Any]) -> Test:
     raise Inexact
 
 
+def _lowered(value: Any) -> Any:
+    return value.lower() if isinstance(value, str) else value
+
+
 def _in_any_form(condition: Mapping[str, Any]) -> Test:
     """The test, with the options that change the attribute's value first."""
     test = _test(condition)
 
     def in_small_letters(value: Any) -> bool:
-        return test(value.lower() if isinstance(value, str) else value)
+        return test([_lowered(item) for item in value] if isinstance(value, list) else _lowered(value))
 
     as_given = in_small_letters if condition.get("lowercase") else test
 

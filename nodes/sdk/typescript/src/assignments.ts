@@ -20,8 +20,15 @@ type Source =
   /** The user took it over from their anonymous id. It outranks the rules, which may not have the link yet. */
   | "sign-in";
 
-/** `fingerprint` is the flag's, if the rules were known. */
-type Entry = { variant: string; source: Source; fingerprint?: string; inTransitUntil: number };
+type Entry = {
+  variant: string;
+  source: Source;
+  /** The flag's, if the rules were known. */
+  fingerprint?: string;
+  inTransitUntil: number;
+  /** The anonymous id that a node knew when it chose the variant. */
+  judgedVisitor?: string;
+};
 
 /** The anonymous id, if it is another one than the user's. */
 function visitorOf({ targetingKey, anonymousId }: Fields): string | undefined {
@@ -39,12 +46,15 @@ export class Assignments {
 
   noteFromNode(flag: string, fields: Fields, variant: string, rules?: Rules): void {
     const source = visitorOf(fields) ? "sign-in" : "node";
-    this.note(flag, fields, { variant, source, fingerprint: rules?.fingerprint(flag), inTransitUntil: 0 });
+    this.note(flag, fields, { variant, source, fingerprint: rules?.fingerprint(flag), inTransitUntil: 0, judgedVisitor: visitorOf(fields) });
   }
 
   /** What this process served to the context's anonymous id. Only that may outrank a node's answer. */
   visit(flag: string, fields: Fields, rules: Rules): Entry | undefined {
-    return this.find(flag, visitorOf(fields), rules);
+    const visitor = visitorOf(fields);
+    // A node has had the last word on this sign-in.
+    if (this.find(flag, fields.targetingKey, rules)?.judgedVisitor === visitor) return undefined;
+    return this.find(flag, visitor, rules);
   }
 
   /** An answer of the rules. As on a node, a user keeps the variant that they had as a visitor, or else their own. */

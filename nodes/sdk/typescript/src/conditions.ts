@@ -95,7 +95,8 @@ function plainTest({ test, values, sign = "<" }: Condition): Test {
 /** The test, with the options that change the attribute's value first. */
 function inAnyForm(condition: Condition): Test {
   const test = plainTest(condition);
-  const inSmallLetters: Test = (value) => test(typeof value === "string" ? value.toLowerCase() : value);
+  const lowered = (value: unknown): unknown => (typeof value === "string" ? value.toLowerCase() : value);
+  const inSmallLetters: Test = (value) => test(Array.isArray(value) ? value.map(lowered) : lowered(value));
   const asGiven = condition.lowercase ? inSmallLetters : test;
   const alsoConverted: Test = (value) => {
     const other = converted(value);

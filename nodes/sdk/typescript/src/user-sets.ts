@@ -16,6 +16,21 @@ export const NO_SETS = "0";
 export const CAN_USE_SETS = nodeCrypto !== undefined;
 const IS_BIG_ENDIAN = new Uint8Array(Uint16Array.of(1).buffer)[0] === 0;
 
+/** An unsigned 64-bit hash in two halves, because a `bigint` would be allocated at every step of a search. */
+export type Hash = { high: number; low: number };
+/** Reused for the key and the user's id, if they fit. */
+const SHORT_INPUT = new Uint8Array(512);
+const ENCODER = new TextEncoder();
+/** UTF-8 takes at most this many bytes for each UTF-16 unit. */
+const BYTES_PER_UNIT = 3;
+
+/** Four little-endian bytes of a text that holds one byte in each character. */
+function wordAt(bytes: string, start: number): number {
+  let word = 0;
+  for (let place = start + 3; place >= start; place--) word = word * 256 + bytes.charCodeAt(place);
+  return word;
+}
+
 function unpack(text: string): BigUint64Array {
   const bytes = Buffer.from(text, "base64");
   // The copy is aligned.
@@ -73,14 +88,31 @@ export class UserSets {
     return CAN_USE_SETS && this.byName.has(name);
   }
 
-  hash(user: string): bigint {
-    const input = Buffer.concat([this.key, Buffer.from(user)]);
-    return nodeCrypto!.hash("sha256", input, "buffer").readBigUInt64LE(0);
+  hash(user: string): Hash {
+    const longest = this.key.length + BYTES_PER_UNIT * user.length;
+    const input = longest <= SHORT_INPUT.length ? SHORT_INPUT : new Uint8Array(longest);
+    input.set(this.key);
+    const { written } = ENCODER.encodeInto(user, input.subarray(this.key.length));
+    // A digest as text is several times quicker than one in a new buffer.
+    const digest = nodeCrypto!.hash("sha256", input.subarray(0, this.key.length + written), "binary");
+    return { high: wordAt(digest, 4), low: wordAt(digest, 0) };
   }
 
-  contains(name: string, hash: bigint): boolean {
+  contains(name: string, { high, low }: Hash): boolean {
     const hashes = this.byName.get(name);
-    return hashes !== undefined && hashes[placeOf(hashes, hash)] === hash;
+    if (hashes === undefined) return false;
+    const words = new Uint32Array(hashes.buffer, hashes.byteOffset, 2 * hashes.length);
+    const highPlace = IS_BIG_ENDIAN ? 0 : 1;
+    let start = 0;
+    let end = hashes.length;
+    while (start < end) {
+      const middle = (start + end) >>> 1;
+      const difference = words[2 * middle + highPlace] - high || words[2 * middle + 1 - highPlace] - low;
+      if (difference === 0) return true;
+      if (difference < 0) start = middle + 1;
+      else end = middle;
+    }
+    return false;
   }
 
   /** The sets after an update from a server. */

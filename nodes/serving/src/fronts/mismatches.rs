@@ -31,7 +31,8 @@ impl Counts {
     fn warning(self) -> String {
         format!(
             "{} of {} recent in-process evaluations served another variant than this node would, so guardrails may \
-             blame the wrong variant; upgrade the featureops SDK and use its in-process option instead of `local`",
+             blame the wrong variant; a few are normal after users sign in during an outage; otherwise \
+             upgrade the featureops SDK and use its in-process option instead of `local`",
             self.mismatches, self.reports
         )
     }
