@@ -492,6 +492,13 @@ impl<F: Fold> Cluster<F> {
         self.proposer.strayed()
     }
 
+    /// Whether this node has learned that it was removed from its cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.proposer.belonging().is_removed()
+    }
+
     /// Reads this node's current state. This blocks applying entries, so keep it short.
     pub fn read<T>(&self, look: impl FnOnce(&F) -> T) -> T {
         self.proposer.shared().read(look)

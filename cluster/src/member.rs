@@ -283,6 +283,13 @@ impl<F: Fold> Member<F> {
         self.opened().ok()?.strayed()
     }
 
+    /// As [`Cluster::is_removed`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.opened().is_ok_and(|cluster| cluster.is_removed())
+    }
+
     /// As [`Cluster::ingest`].
     ///
     /// # Errors

@@ -1,17 +1,25 @@
 """The rendered Helm chart and Compose file give nodes and relays their settings and files."""
 
 import json
+import os
+import re
 import shutil
 import subprocess
 import tempfile
 import unittest
+import urllib.request
+from contextlib import ExitStack
 from pathlib import Path
 
 import kubernetes_validate
 import yaml
+from node_process import free_address, start_node, wait_until_ready
 
 DEPLOY = Path(__file__).resolve().parents[2] / "nodes/deploy"
 CHART = DEPLOY / "helm/featureops"
+BINARY = os.environ.get("FEATUREOPS_BIN", str(DEPLOY.parents[1] / "target/debug/featureops"))
+for variable in [name for name in os.environ if name.startswith("FEATUREOPS_")]:
+    del os.environ[variable]
 
 
 def output(*command):
@@ -83,6 +91,61 @@ class Rendered(unittest.TestCase):
         self.assertIn(
             {"name": "FEATUREOPS_LIMITS_REQUEST_BYTES_IN_FLIGHT", "value": "67108864"}, pod["containers"][0]["env"]
         )
+
+    def test_a_node_starts_from_lists_and_nested_settings(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        settings = {
+            "console": {"url": "https://flags.example"},
+            "limits": {"request_bytes_in_flight": 67108864},
+            "cors_origins": ["https://shop.example", "https://admin.example"],
+            "context_values": {"region": "eu", "tier": 2},
+            "metrics_need_token": True,
+            "oidc": {"roles": ["*@example.com=view", "group:cn=sre,ou=it=admin"], "scopes": ["profile"]},
+        }
+        (folder / "values.yaml").write_text(yaml.safe_dump({"settings": settings}))
+        _, pod, _ = self.chart("-f", folder / "values.yaml")
+        _, plain_pod, _ = self.chart()
+        added = [own for own in pod["containers"][0]["env"] if own not in plain_pod["containers"][0]["env"]]
+        variables = {own["name"]: own["value"] for own in added}
+        self.assertEqual(variables.pop("FEATUREOPS_OIDC_ROLES").splitlines(), settings["oidc"]["roles"])
+        self.assertEqual(variables.pop("FEATUREOPS_OIDC_SCOPES").splitlines(), ["profile"])
+
+        address = free_address()
+        node = start_node(self.enterContext(ExitStack()), BINARY, folder, address, variables=variables)
+        wait_until_ready(node, address)
+        output(BINARY, "--server", address, "flag", "create", "eu")
+        output(BINARY, "--server", address, "flag", "on", "eu", "--for", 'region = "eu"')
+        headers = {"content-type": "application/json", "origin": "https://admin.example"}
+        request = urllib.request.Request(f"http://{address}/ofrep/v1/evaluate/flags/eu", b'{"context": {}}', headers)
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
+            self.assertEqual(response.headers["access-control-allow-origin"], "https://admin.example")
+            self.assertTrue(json.load(response)["value"])
+
+    def test_the_chart_knows_every_group_of_settings(self):
+        groups = set(re.findall(r"(?m)^\| `(\w+)\.", output(BINARY, "reference", "--settings")))
+        listed = re.search(r"\$sections := list (.*) }}", (CHART / "templates/_settings.tpl").read_text())
+        self.assertEqual(set(re.findall(r"\w+", listed[1])), groups)
+
+    def test_the_restore_job_fills_the_first_pods_volume_under_its_security_context(self):
+        kinds, pod, _ = self.chart("--set", "backup.existingClaim=backups,restore.file=monday.fobackup")
+        job = kinds["Job"]["spec"]["template"]["spec"]
+        self.assertEqual(job["securityContext"], pod["securityContext"])
+        claim = kinds["PersistentVolumeClaim"]
+        self.assertEqual(claim["metadata"]["name"], "data-shop-featureops-0")
+        self.assertEqual(claim["spec"], kinds["StatefulSet"]["spec"]["volumeClaimTemplates"][0]["spec"])
+
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for name in ("backups", "secret", "var/lib/featureops"):
+            (folder / name).mkdir(parents=True)
+        (folder / "secret/passphrase").touch(0o640)
+        (folder / "secret/passphrase").write_text("a passphrase for this test")
+        address = free_address()
+        node = start_node(self.enterContext(ExitStack()), BINARY, folder, address)
+        wait_until_ready(node, address)
+        create = f"backup create {folder}/backups/monday.fobackup --with-history --with-unit-key"
+        output(BINARY, "--server", address, *create.split(), "--passphrase-file", folder / "secret/passphrase")
+        output(BINARY, *(re.sub("(^|=)/", rf"\1{folder}/", word) for word in job["containers"][0]["args"]))
+        self.assertTrue((folder / "var/lib/featureops/data/unit.key").exists())
 
     def test_an_unknown_value_is_refused(self):
         for value in ("imagePullSecret=x", "storage.sise=1Gi", "relay.token.name=x"):

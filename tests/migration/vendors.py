@@ -1,4 +1,7 @@
-"""For each product: a generated export, and its own SDK's answers by the key that a flag has after the import."""
+"""For each product: a generated export, and its own SDK's answers by the key that a flag has after the import.
+
+`edit` changes the export before the SDK loads it, as someone would at the vendor.
+"""
 
 import base64
 import json
@@ -41,7 +44,7 @@ def keys(step, count):
     return [f"user-{number}" for number in range(0, step * count, step)]
 
 
-def launchdarkly(rng):
+def launchdarkly(rng, edit=id):
     tests = [
         ("country", "in", ["DE", "FR"]),
         ("email", "matches", ["@example.com$"]),
@@ -85,6 +88,7 @@ def launchdarkly(rng):
             "rules": [{"clauses": clauses(pool), **serve()} for _ in range(rng.randrange(4))],
             "fallthrough": serve(),
         }
+    edit({"flags": flags})
     store = InMemoryFeatureStore()
     store.init({FEATURES: flags, SEGMENTS: segments})
     client = LDClient(Config("none", feature_store=store, use_ldd=True, send_events=False, diagnostic_opt_out=True))
@@ -96,7 +100,7 @@ def launchdarkly(rng):
     return {"flags": flags, "segments": segments}, answers
 
 
-def unleash(rng):
+def unleash(rng, edit=id):
     tests = [
         {"contextName": "country", "operator": "IN", "values": ["DE", "FR"]},
         {"contextName": "age", "operator": "NOT_IN", "values": ["0", "17"]},
@@ -135,6 +139,7 @@ def unleash(rng):
             {"name": key, "enabled": rng.random() < 0.85, "strategies": strategies, "dependencies": needed, **more}
         )
     export = {"version": 2, "features": features, "segments": [{"id": 1, "name": "Adults", "constraints": tests[4:5]}]}
+    edit(export)
     engine = UnleashEngine()
     assert not engine.take_state(json.dumps(export))
 
@@ -158,7 +163,7 @@ def unleash(rng):
     return export, answers
 
 
-def growthbook(rng):
+def growthbook(rng, edit=id):
     tests = [
         {"country": "DE"},
         {"country": {"$nin": ["US", "de"]}},
@@ -181,7 +186,7 @@ def growthbook(rng):
         }
         return own | rng.choice(
             [
-                {"force": "c", "condition": rng.choice(tests)},
+                {"force": rng.choice("ac"), "condition": rng.choice(tests)},
                 {"force": "b", "coverage": rng.choice([0.1, 0.25, 0.5])},
                 test,
                 test | {"seed": "7f3", "namespace": ["checkout", 0.2, 0.7]},
@@ -194,6 +199,7 @@ def growthbook(rng):
         rules = [gate][: number > 3 and rng.random() < 0.3] + [rule(number) for _ in range(rng.randint(1, 3))]
         features[f"flag-{number}"] = {"defaultValue": "a", "rules": rules}
     export = {"features": features, "savedGroups": {"staff": keys(2, 100)}}
+    edit(export)
     client = GrowthBook(features=features, savedGroups=export["savedGroups"])
 
     def answers(fields):
@@ -203,7 +209,7 @@ def growthbook(rng):
     return export, answers
 
 
-def flipt(rng):
+def flipt(rng, edit=id):
     tests = [
         ("STRING", "country", "isoneof", '["DE","FR"]'),
         ("STRING", "country", "neq", "US"),
@@ -265,6 +271,7 @@ def flipt(rng):
                 {"rule_id": key, "rollout": own, "variant_key": name} for name, own in shares.items()
             ]
         snapshot["flags"][key] = flag
+    edit(snapshot)
     encoded = base64.b64encode(json.dumps({"version": 1, "namespace": snapshot}).encode()).decode()
     return {"namespace": "default", "flags": flags, "segments": list(segments.values())}, FliptAnswers(flags, encoded)
 
@@ -297,7 +304,7 @@ class FliptAnswers:
         return next((own["variant"] for own in shares if (bucket := bucket - int(own["rollout"] * 10)) < 0), None)
 
 
-def flagsmith(rng):
+def flagsmith(rng, edit=id):
     tests = [
         ("country", "EQUAL", "DE"),
         ("country", "IN", "FR,US"),
@@ -347,6 +354,7 @@ def flagsmith(rng):
     ]
     export = {"api_key": "K3y", "name": "Production", "feature_states": [state(number) for number in range(FLAGS)]}
     export |= {"project": {"segments": segments}, "identity_overrides": overrides}
+    edit(export)
     context = map_environment_document_to_context(export)
 
     def answers(fields):

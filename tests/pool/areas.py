@@ -63,7 +63,7 @@ AREAS = {
     "delivery": Area(scripts={"trips": ".ci/checks/delivery"}),
     "demo": Area(scripts={"texts": end_to_end("texts")}),
     "deploy": Area(
-        tests=["test_anonymous", "test_connections", "test_proxy"],
+        tests=["test_anonymous", "test_audit", "test_connections", "test_operations", "test_proxy", "test_tokens"],
         scripts={"files": ".ci/deploy"},
         imports=["tests/deploy", "tests/history", "tests/relay"],
     ),

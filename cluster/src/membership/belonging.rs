@@ -144,16 +144,13 @@ impl Belonging {
             .as_ref()
             .is_none_or(|(known, _)| *known == Cause::Removed && cause == Cause::Copy);
         if is_news {
-            tracing::error!(
-                why,
-                "this node is not participating in its cluster; serving its stored state"
-            );
+            tracing::error!(why, "this node is not participating in its cluster");
             *excluded = Some((cause, why));
         }
         is_news
     }
 
-    fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         matches!(&*self.0.excluded.lock(), Some((Cause::Removed, _)))
     }
 }

@@ -99,7 +99,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = [
          the slope; a rollout compares business metrics per user, returns from a step back that did not help, and can wait \
          for approval before a stage; a metric's window can last 180 days, and a result asks for a guardrail's direction; \
          younger users count sooner; an experiment keeps its conclusion; flags and metrics have display names; \
-         providers and relays receive lists and links",
+         providers and relays receive lists and links; a token can rotate its secret; the role scan",
     ),
 ];
 
@@ -107,6 +107,16 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = [
 fn needed(kind: &C) -> u32 {
     match kind {
         _ if crate::flags::display_names::needs_level(kind) => crate::flags::display_names::LEVEL,
+        C::CreateToken(create)
+            if create.overlap_seconds.is_some()
+                || create
+                    .token
+                    .iter()
+                    .flat_map(Token::roles)
+                    .any(|role| role == Role::Scan) =>
+        {
+            crate::access::tokens::ROTATION_LEVEL
+        }
         C::StartRollout(start)
             if start
                 .rollout

@@ -423,6 +423,7 @@ async fn token(cluster: &Cluster<State>, id: &str, role: Role, ends_ms: Option<i
         }),
         secret_hash: Sha256::digest(secret.as_bytes()).to_vec(),
         key_id,
+        overlap_seconds: None,
     };
 
     let reply = does(cluster, entry::Command::CreateToken(made)).await;

@@ -1,8 +1,8 @@
 //! `audit tail|list|verify|export`: the hash-linked record of every command, refused ones too.
 
 mod export;
+mod tail;
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -21,15 +21,10 @@ use super::listing::{parse_limit, read_pages};
 
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
-    /// Stream new audit records until interrupted.
-    Tail {
-        /// Record number to start from [default: new records only].
-        #[arg(long)]
-        from: Option<u64>,
-        /// Accepted for familiarity; this command always follows.
-        #[arg(long)]
-        follow: bool,
-    },
+    /// Stream new audit records until interrupted. It reconnects when its node stops, and warns of any gap.
+    #[command(after_help = "Example:
+  featureops audit tail --from 1 --cursor audit.cursor -o json >> audit.jsonl")]
+    Tail(tail::TailArgs),
     /// List records, newest first.
     List(ListArgs),
     /// Verify the hash chain of the server's audit log, or of an exported file (needs no server).
@@ -82,10 +77,7 @@ const HEADINGS: [&str; 7] = [
 
 pub async fn run(session: &Session, command: AuditCommand) -> Result<(), Failure> {
     match command {
-        // To the node nothing is "only new ones"; records are numbered from 1.
-        AuditCommand::Tail { from, follow: _ } => {
-            tail(session, from.map_or(0, |from| from.max(1))).await
-        }
+        AuditCommand::Tail(args) => tail::run(session, args).await,
         AuditCommand::List(args) => list(session, args).await,
         AuditCommand::Verify { file: None, .. } => verify(session).await,
         AuditCommand::Verify {
@@ -158,37 +150,6 @@ fn row(record: &v1::AuditRecord) -> Vec<Cell> {
         Cell::new(record.refused.to_lowercase()).tone(Tone::Warn),
         Cell::new(told(record)),
     ]
-}
-
-async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
-    let mut stream = records_from(session, from).await?;
-    loop {
-        tokio::select! {
-            _ = tokio::signal::ctrl_c() => return Ok(()),
-            message = stream.message() => match message {
-                // A line each: a stream has no columns to align, as the next record's widths are not known.
-                Ok(Some(record)) => session.show_next(&record, |page| {
-                    let mut line = format!(
-                        "{:>6}  {}  {}  {}  {}",
-                        record.number,
-                        moment_text(record.time.as_ref()),
-                        caller_text(&record),
-                        record.action,
-                        record.resource,
-                    );
-                    if !told(&record).is_empty() {
-                        let _ = write!(line, "  {}", told(&record));
-                    }
-                    if !record.refused.is_empty() {
-                        let _ = write!(line, "  refused: {}", record.refused.to_lowercase());
-                    }
-                    page.line(if record.refused.is_empty() { Tone::Plain } else { Tone::Warn }, line);
-                })?,
-                Ok(None) => return Ok(()),
-                Err(status) => return Err(session.client.stream_failure(&status)),
-            },
-        }
-    }
 }
 
 async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {

@@ -35,6 +35,9 @@ pub enum EnvironmentCommand {
     Delete {
         /// Environment name
         id: String,
+        /// Refuse if applications use the environment, instead of asking or warning. Use it in scripts.
+        #[arg(long)]
+        if_unused: bool,
         #[command(flatten)]
         write: WriteArgs,
     },
@@ -111,7 +114,11 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
         EnvironmentCommand::List => list(session).await,
         EnvironmentCommand::Set(args) => set(session, *args).await,
         EnvironmentCommand::Promote(args) => promote::promote(session, args).await,
-        EnvironmentCommand::Delete { id, write } => {
+        EnvironmentCommand::Delete {
+            id,
+            if_unused,
+            write,
+        } => {
             let name = name(session, Some(&id))?;
             let writer = session.writer(&write)?;
             let request = v1::DeleteEnvironmentRequest {
@@ -119,7 +126,7 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
                 ..Default::default()
             };
 
-            confirm_deletion(session, &request, write.dry_run).await?;
+            confirm_deletion(session, &request, if_unused, write.dry_run).await?;
             let answer = writer.write(request).await?;
             let flags = featureops_text::format::plural(answer.archived_flags.into(), "flag");
             let text = match write.dry_run {
@@ -136,9 +143,10 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
 async fn confirm_deletion(
     session: &Session,
     request: &v1::DeleteEnvironmentRequest,
+    if_unused: bool,
     is_dry_run: bool,
 ) -> Result<(), Failure> {
-    use featureops_text::format::{key_of, plural};
+    use featureops_text::format::plural;
     let rehearsal = v1::DeleteEnvironmentRequest {
         validate_only: true,
         ..request.clone()
@@ -149,7 +157,9 @@ async fn confirm_deletion(
         .read(rehearsal, featureops_api::internal::unary)
         .await
     {
-        Err(failure) if failure.exit == failure::Exit::Unavailable => return Err(failure),
+        Err(failure) if if_unused || failure.exit == failure::Exit::Unavailable => {
+            return Err(failure);
+        }
         Ok(usage) if usage.recent_requests > 0 || usage.application_tokens > 0 => usage,
         _ => return Ok(()),
     };
@@ -161,7 +171,7 @@ async fn confirm_deletion(
         plural(usage.application_tokens.into(), "application token")
     ));
 
-    if is_dry_run || crate::ask::agrees_or_is_absent("Delete it?") {
+    if !if_unused && (is_dry_run || crate::ask::agrees_or_is_absent("Delete it?")) {
         Ok(())
     } else {
         Err(Failure::refused("the environment was not deleted"))

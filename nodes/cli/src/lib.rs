@@ -52,6 +52,7 @@ mod model;
 mod query;
 mod reference;
 mod relay;
+mod replace_file;
 mod rollout;
 mod schedule;
 mod segment;

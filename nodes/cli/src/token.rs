@@ -1,4 +1,7 @@
-//! `token create|list|get|revoke`: who may do what.
+//! `token create|update|rotate|list|get|revoke`: who may do what.
+
+mod last_use;
+mod rotate;
 
 use std::ffi::OsStr;
 
@@ -11,6 +14,7 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, principal_text, verb};
 use featureops_terminal::{session, surroundings};
+use featureops_text::internal::dependents;
 use featureops_text::span::{moment_text, parse_moment_from, parse_span};
 use prost_types::Timestamp;
 
@@ -22,11 +26,13 @@ pub enum TokenCommand {
     Create(CreateArgs),
     /// Change a token's roles. Its secret and a person's session stay valid.
     Update(UpdateArgs),
-    /// List tokens with their roles, scopes, expiry and last use.
+    /// Give a token a new secret. The old one keeps working for an overlap.
+    Rotate(rotate::RotateArgs),
+    /// List tokens with their roles, scopes, expiry, and last use on the nodes that --server names.
     List,
-    /// Show a token.
+    /// Show a token, and the schedules, change requests and relays that depend on it.
     Get { name_or_secret: String },
-    /// Revoke a token and close its open streams.
+    /// Revoke a token and close its open streams. With --dry-run, only show what would fail without it.
     Revoke {
         name_or_secret: String,
         /// Revoke the last token and turn authentication off: anyone on a node's machine can then do everything.
@@ -68,6 +74,8 @@ pub enum RoleName {
     Backup,
     /// View, and trip its teams' flags; limits edit, approve and operate to what those teams own
     Member,
+    /// Only upload code references with `stale scan --upload`
+    Scan,
 }
 
 impl RoleName {
@@ -87,6 +95,7 @@ impl RoleName {
             Self::Load => Role::Load,
             Self::Backup => Role::Backup,
             Self::Member => Role::Member,
+            Self::Scan => Role::Scan,
         }
     }
 }
@@ -240,11 +249,13 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
     match command {
         TokenCommand::Create(args) => create(session, args).await,
         TokenCommand::Update(args) => update(session, args).await,
+        TokenCommand::Rotate(args) => rotate::run(session, args).await,
         TokenCommand::List => list(session).await,
         TokenCommand::Get { name_or_secret } => {
             let id = resolve(session, name_or_secret).await?;
             let request = v1::GetTokenRequest { name: name_of(&id) };
-            let token = session.read(request).await?;
+            let mut token = session.read(request).await?;
+            last_use::add_other_nodes(session, std::slice::from_mut(&mut token)).await;
             session.show(&token, |page| describe(page, &token))
         }
         TokenCommand::Revoke {
@@ -260,6 +271,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
             };
 
             let answer = session.writer(&write)?.write(request).await?;
+            warn_of_failures(&answer.dependents);
             let verb = verb(write.dry_run, "revoked", "would revoke");
             let effect = if disable_auth {
                 ", turning authentication off"
@@ -269,6 +281,12 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
 
             session.show_done(&answer, format!("{verb} {id}{effect}"))
         }
+    }
+}
+
+fn warn_of_failures(all: &[v1::TokenDependent]) {
+    for warning in dependents::warnings(all) {
+        session::progress(&format!("warning: {warning}"));
     }
 }
 
@@ -309,6 +327,7 @@ async fn update(session: &Session, args: UpdateArgs) -> Result<(), Failure> {
         })
         .await?;
 
+    warn_of_failures(&token.dependents);
     session.show_write(&token, &args.write, |page, token| {
         page.line(Tone::Plain, format!("before: {}", what(&before)));
         page.line(Tone::Good, format!("after:  {}", what(token)));
@@ -372,11 +391,13 @@ async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Fa
     let Some(key_id) = featureops_text::secret::key_id(&name_or_secret) else {
         return Ok(name_or_secret);
     };
-    let token = all_tokens(session)
-        .await?
-        .tokens
-        .into_iter()
-        .find(|token| token.key_id == key_id);
+    let token = all_tokens(session).await?.tokens.into_iter().find(|token| {
+        token.key_id == key_id
+            || token
+                .earlier_secrets
+                .iter()
+                .any(|secret| secret.key_id == key_id)
+    });
     let unknown = || {
         Failure::new(
             Exit::NotFound,
@@ -393,7 +414,8 @@ async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let all = all_tokens(session).await?;
+    let mut all = all_tokens(session).await?;
+    last_use::add_other_nodes(session, &mut all.tokens).await;
     session.show(&all, |page| {
         let none = "no tokens; create the first with: featureops token create NAME --role admin";
         page.list(&all.tokens, none, |token| {
@@ -407,15 +429,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 ("TOKEN", Cell::new(id_of(token))),
                 ("ACCESS", Cell::new(what(token))),
                 ("EXPIRES", Cell::new(ends(token)).tone(tone)),
-                (
-                    "LAST USED HERE",
-                    Cell::new(
-                        token
-                            .last_use_time
-                            .as_ref()
-                            .map_or("-".to_owned(), |time| moment_text(Some(time))),
-                    ),
-                ),
+                ("LAST USED", Cell::new(last_use::text(token.last_use_time))),
                 ("KEY", Cell::new(&token.key_id)),
                 (
                     "CREATED BY",
@@ -461,16 +475,26 @@ fn describe(page: &mut Page, token: &v1::Token) {
         ("token", id_of(token).to_owned()),
         ("may", what(token)),
         ("ends", ends(token)),
-        (
-            "last used here",
-            token
-                .last_use_time
-                .as_ref()
-                .map_or("-".to_owned(), |time| moment_text(Some(time))),
-        ),
+        ("last used", last_use::text(token.last_use_time)),
         ("key", token.key_id.clone()),
         ("made", moment_text(token.create_time.as_ref())),
         ("created by", principal_text(token.author.as_ref())),
         ("note", token.description.clone()),
     ]);
+
+    let earlier = token.earlier_secrets.iter().map(|secret| {
+        let end = moment_text(secret.expire_time.as_ref());
+        let last_use = last_use::text(secret.last_use_time);
+        format!(
+            "key {} works until {end}; last used: {last_use}",
+            secret.key_id
+        )
+    });
+
+    page.section("Earlier secrets", Tone::Plain, earlier);
+    page.section(
+        "Depends on this token",
+        Tone::Plain,
+        token.dependents.iter().map(dependents::name),
+    );
 }

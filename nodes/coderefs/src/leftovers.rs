@@ -9,10 +9,10 @@ use crate::index::Index;
 use crate::namesakes::speaks_of_flags;
 use crate::remove::Removal;
 use crate::repository::{Note, Progress, Repository, is_document, is_test};
-use crate::scan::{Kind, Reference, survey};
+use crate::scan::{Kind, Reference, split_second_flag, survey};
 use crate::sdk::Wrapper;
 use crate::spelling::is_distinctive;
-use crate::syntax::{has_word, words};
+use crate::syntax::{contains_any, has_word, words};
 
 const MAX_LISTED: usize = 500;
 /// A name in more files than this does not belong to one branch.
@@ -101,6 +101,14 @@ pub fn leftovers(
             .is_empty()
             .then(|| Note::new(".", 0, "has no text file")),
     );
+
+    if let Some((original, part)) = split_second_flag(key) {
+        let uses = leftovers(repository, wrappers, original, &|_, _| {}).uses;
+        found.uses.extend(
+            uses.into_iter()
+                .filter(|reference| contains_any(&reference.code, part)),
+        );
+    }
 
     found.uses.sort();
     found

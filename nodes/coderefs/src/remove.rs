@@ -15,9 +15,9 @@ use crate::index::Index;
 use crate::mentions::{Mention, Search};
 use crate::records::is_changelog;
 use crate::repository::{Note, Progress, Repository, Source, is_document, is_test, is_typescript};
-use crate::rewrite::{Rewriter, Rewritten, wrapper_option};
+use crate::rewrite::{Rewriter, Rewritten, wrapper_advice};
 use crate::scan::Reference;
-use crate::sdk::{Wrapper, conventional};
+use crate::sdk::{Wrapper, conventional, reads_flagsmith_value};
 use crate::syntax::{AWAITS, FUNCTIONS, Node, contains_any, has_word};
 use crate::wrappers::Shape;
 
@@ -335,10 +335,14 @@ impl Draft<'_> {
 
             let name = receiver.map_or(String::new(), |receiver| format!("{}.", receiver.text()))
                 + original_name(call.name);
-            let message = format!(
-                "the flag is still mentioned; if `{name}` only returns its value, pass {}",
-                wrapper_option(&name, position)
-            );
+            let message = if reads_flagsmith_value(&call) {
+                format!(
+                    "`{name}` reads the value that an import keeps in the flag {key}.value; replace the call with that value"
+                )
+            } else {
+                let advice = wrapper_advice(&name, position);
+                format!("the flag is still mentioned; if `{name}` only returns its value, {advice}")
+            };
 
             Some(Note::new(&node.tree.path, argument.line(), message))
         };

@@ -212,10 +212,10 @@ pub fn survey(
         }
     }
 
-    // An import keeps a flag's variants in a second flag, which the old code reads under the first one's key.
+    // The old code reads a second flag under the first one's key.
     for (key, original) in known
         .iter()
-        .filter_map(|key| Some((*key, key.strip_suffix(".variant")?)))
+        .filter_map(|key| Some((*key, split_second_flag(key)?.0)))
     {
         let uses = scan.references.iter().filter(|found| found.key == original);
         let copies: Vec<_> = uses
@@ -326,4 +326,10 @@ impl Mentions {
             self.dropped += usize::from(!ambiguous);
         }
     }
+}
+
+/// An import keeps a flag's variants, values or attachments in a second flag. For `hero.variant`, this gives `hero` and `variant`.
+pub(crate) fn split_second_flag(key: &str) -> Option<(&str, &str)> {
+    key.rsplit_once('.')
+        .filter(|(_, part)| matches!(*part, "variant" | "value" | "attachment"))
 }

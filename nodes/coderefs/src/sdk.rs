@@ -311,6 +311,14 @@ fn vendor_method(call: &Call<'_>, name: &str, plain: Method) -> Option<Method> {
     })
 }
 
+/// Whether a call reads a Flagsmith flag's value, which is separate from whether the flag is enabled.
+pub fn reads_flagsmith_value(call: &Call<'_>) -> bool {
+    let name = call.name.text().replace('_', "").to_ascii_lowercase();
+    matches!(name.as_str(), "getfeaturevalue" | "getvalue")
+        && contains_any(&call.name.tree.text, "flagsmith")
+        || name == "getfeaturevalue" && call.arguments.len() == 1
+}
+
 /// Recognizes a function that reads a flag by its name, such as `isFeatureEnabled`, `has_feature` or `flags.Bool`.
 pub fn conventional(call: &Call<'_>) -> Option<Method> {
     conventional_for(call, &|| false)

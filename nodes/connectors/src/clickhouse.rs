@@ -21,8 +21,11 @@ const USUAL_STATEMENT_BYTES: usize = 256 << 10;
 fn remedy(error: &str) -> &'static str {
     if error.contains("(READONLY)") {
         "; give the user readonly = 2, which also forbids writes: with readonly = 1, ClickHouse reads no files"
+    } else if error.contains("(DATABASE_ACCESS_DENIED)") || error.contains("(PATH_ACCESS_DENIED)") {
+        "; ClickHouse reads files only below its user_files_path, so mount the history's folder there"
     } else if error.contains("(ACCESS_DENIED)") {
-        "; the user needs the grants CREATE TEMPORARY TABLE, and FILE or S3"
+        "; the user needs the grants CREATE TEMPORARY TABLE, and FILE or S3; to read S3 with the server's cloud role, it \
+         also needs the setting s3_allow_server_credentials_in_user_queries"
     } else {
         ""
     }

@@ -89,11 +89,15 @@ pub struct Core {
     /// While the disk takes no writes: whether another member may be ahead of this one.
     #[doc(hidden)]
     pub has_better_peer: std::sync::atomic::AtomicBool,
+    /// This node was removed from its cluster, so no kill switch reaches it any more.
+    #[doc(hidden)]
+    pub is_removed: std::sync::atomic::AtomicBool,
 }
 
 crate::thread_safe! { Core {
     replica, publisher, arrival, log_clock, barrier, anonymous, exposures, unit_key, keys, unit_key_fault, clock,
-    entropy, observation, usage, reports, limits, access, drain, parting, compute, heavy, mirror, has_better_peer
+    entropy, observation, usage, reports, limits, access, drain, parting, compute, heavy, mirror, has_better_peer,
+    is_removed
 }}
 
 impl AsRef<Self> for Core {

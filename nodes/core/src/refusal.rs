@@ -232,6 +232,21 @@ pub fn no_state(what: Option<&str>) -> Status {
     with_reason(Code::Unavailable, "NO_STATE", message, &[])
 }
 
+/// This node evaluates no flags, because changes no longer reach it.
+#[doc(hidden)]
+pub fn removed() -> Status {
+    let message =
+        "this node was removed from its cluster, so its flags are out of date; use another node";
+    with_reason(Code::Unavailable, "NODE_REMOVED", message.to_owned(), &[])
+}
+
+/// The caller asked for a node that is current.
+#[doc(hidden)]
+pub fn not_current() -> Status {
+    let message = "this node may be missing recent changes; try another node";
+    with_reason(Code::Unavailable, "NOT_CURRENT", message.to_owned(), &[])
+}
+
 /// A stream on a connection that has only a temporary slot.
 pub fn no_place() -> Status {
     let message = "this node is at its connection limit and cannot open another stream; try another node, or raise \

@@ -177,6 +177,7 @@ meant! {
     SetContextSampleRequest {}
     CreateTokenRequest { ; token: definition::token }
     UpdateTokenRequest { ; token: definition::token }
+    RotateTokenRequest {}
     RevokeTokenRequest {}
     SetTeamRequest { etag }
     DeleteTeamRequest {}

@@ -122,6 +122,7 @@ impl Core {
             heavy: Semaphore::new(1),
             mirror: OnceLock::new(),
             has_better_peer: AtomicBool::new(true),
+            is_removed: AtomicBool::new(false),
         });
 
         let has_run = AtomicBool::new(false);

@@ -2,6 +2,11 @@
 #
 # Every writer of a repository can read its secrets from a branch. So create the environment `flags`, limit it to main, and store
 # FEATUREOPS_EDIT_TOKEN only there. Give it runners of its own: a group `flags-apply` that only this workflow on main may use.
+#
+# GitHub's Free plan gives private repositories no environments, and only organizations have runner groups. In that case, remove
+# `environment` and replace `group` with `labels: self-hosted` below. Every writer can then read the token, so require
+# approval for changes in production (docs/guides/changes.md).
+#
 # Both self-hosted runners need the featureops binary and a route to the server, and the one for plans needs gh.
 name: Flags
 on:
@@ -12,6 +17,9 @@ on:
     paths: ["flags/**"]
   # Applies the edits that waited for a rollout or an experiment to end.
   workflow_dispatch:
+  # Applies those too, and then looks for changes that were made outside git.
+  schedule:
+    - cron: "0 5 * * *"
 permissions:
   contents: read
 env:
@@ -80,8 +88,20 @@ jobs:
           FEATUREOPS_TOKEN: ${{ secrets.FEATUREOPS_EDIT_TOKEN }}
         run: |
           failed=0
+          # The job fails while a merged edit waits for a rollout or an experiment, because users do not have it yet.
           # A conflict in staging must not stop a switch-off in production.
           for environment in staging production; do
-            featureops --environment "$environment" apply flags --prune --tripped --reason "Commit $(git rev-parse --short HEAD)" || failed=1
+            featureops --environment "$environment" apply flags --prune --tripped --fail-on-held \
+              --reason "Commit $(git rev-parse --short HEAD)" || failed=1
+          done
+          exit "$failed"
+      - name: Check for drift
+        if: ${{ !cancelled() && github.event_name == 'schedule' }}
+        env:
+          FEATUREOPS_TOKEN: ${{ secrets.FEATUREOPS_EDIT_TOKEN }}
+        run: |
+          failed=0
+          for environment in staging production; do
+            featureops --environment "$environment" plan flags --tripped --allow-changes --fail-on-drift || failed=1
           done
           exit "$failed"

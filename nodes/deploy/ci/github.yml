@@ -1,4 +1,5 @@
 # Copy to .github/workflows/flag-references.yml. The runner needs the featureops binary and a route to the server.
+# The secret FEATUREOPS_TOKEN needs only the role scan.
 name: Flag references
 on:
   push:

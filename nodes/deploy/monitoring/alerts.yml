@@ -9,11 +9,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
       - alert: FeatureOpsNoLeader
-        expr: max by (job) (featureops_raft_leads) == 0
+        # A node that cannot be scraped counts as no leader, so this also fires when all nodes are down.
+        expr: max by (job) (featureops_raft_leads or 0 * last_over_time(featureops_raft_leads[1d])) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The cluster has no leader. Flags are served but cannot change."
+          summary: "The cluster has no leader. Running nodes still serve flags, but no flag can change, and no kill switch works."
       - alert: FeatureOpsStateMachineHalted
         expr: featureops_fold_halted == 1
         labels: {severity: critical}
@@ -37,6 +38,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster has no backup. Run featureops backup create."
+      # For nightly backups. Raise the two days if yours are less frequent.
+      - alert: FeatureOpsBackupOld
+        expr: time() - (max by (job) (featureops_backup_timestamp_seconds) > 0) > 2 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup is more than two days old. Check your backup job."
       - alert: FeatureOpsExposuresLost
         expr: increase(featureops_exposures_lost_total[10m]) > 0
         labels: {severity: warning}

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::fields::{Fields, plain};
 use crate::forms::{self, Form, both, or_impossible, view};
+use crate::import::StoredSegments;
 use crate::logic::{all, is_text, present, relation};
 use crate::{FlagFile, Note, Result, Vendor, flagd, lifecycle};
 
@@ -106,6 +107,11 @@ pub(crate) struct Builder {
     pub projects: BTreeMap<String, String>,
     /// Of prerequisites, by key.
     pub variants: BTreeMap<String, Map<String, Value>>,
+    /// The export has only the values of its variants.
+    pub lacks_variant_names: bool,
+    /// The ids of the segments that flags take from the environment, because the export lacks them.
+    pub borrowed_segments: BTreeSet<String>,
+    stored_segments: StoredSegments,
     keys: BTreeSet<String>,
     shared: BTreeMap<String, Shared>,
     /// By a native segment's id: its name in `shared`.
@@ -122,8 +128,9 @@ pub(crate) struct Builder {
 
 impl Builder {
     /// A list that many flags share may be copied into each, so their rules are limited to a multiple of the file's size.
-    pub fn for_file(bytes: usize) -> Self {
+    pub fn for_file(bytes: usize, stored_segments: StoredSegments) -> Self {
         Self {
+            stored_segments,
             max_rule_bytes: (32 << 20) + 16 * bytes,
             ..Self::default()
         }
@@ -309,16 +316,6 @@ impl Builder {
     ) -> Result<Value> {
         let name = format!("segment:{key}");
         let logic = self.shared(name.clone(), convert)?;
-        let slug = |text: &str| {
-            let words = text
-                .split(|character: char| {
-                    !character.is_ascii_alphanumeric() && !"._-".contains(character)
-                })
-                .filter(|word| !word.is_empty());
-
-            format!("{:.100}", words.collect::<Vec<_>>().join("-"))
-        };
-
         let ids = [slug(title), format!("segment-{}", slug(key))]
             .into_iter()
             .chain((2..).map(|number| format!("segment-{number}")));
@@ -333,6 +330,20 @@ impl Builder {
         let id = ids.into_iter().find(is_free).unwrap_or_default();
         self.segments.insert(id.clone(), name);
         Ok(both(json!({forms::SEGMENT: id}), logic))
+    }
+
+    /// The test for a segment that an earlier import brought. Without one, `missing` is the error.
+    pub fn stored_segment(&mut self, key: &str, missing: String) -> Result<Value> {
+        let id = slug(key);
+        if !self.stored_segments.has(&id) {
+            return Err(missing);
+        }
+
+        self.borrowed_segments.insert(id.clone());
+        Ok(both(
+            json!({forms::SEGMENT: id}),
+            forms::impossible(missing),
+        ))
     }
 
     /// The native view of a segment's test.
@@ -519,6 +530,14 @@ impl Builder {
         file.skipped.extend(self.skipped);
         file.notes.splice(..0, notes);
     }
+}
+
+/// A segment's id for its name in the export.
+fn slug(text: &str) -> String {
+    let words = text
+        .split(|character: char| !character.is_ascii_alphanumeric() && !"._-".contains(character))
+        .filter(|word| !word.is_empty());
+    format!("{:.100}", words.collect::<Vec<_>>().join("-"))
 }
 
 /// Seconds from `time` to an RFC 3339 time with an offset. More than a day apart, only the sign is exact.

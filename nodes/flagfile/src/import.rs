@@ -27,6 +27,44 @@ pub struct Target<'a> {
     pub safe: &'a [String],
     /// Takes the place of the project that a vendor's export names.
     pub project: Option<&'a str>,
+    pub segments: StoredSegments,
+}
+
+/// The segments that the environment has, for flags whose export names a segment without defining it.
+#[derive(Debug, Clone)]
+pub enum StoredSegments {
+    /// By id.
+    Known(BTreeSet<String>),
+    /// No server has been asked yet, so any segment may be there.
+    Unknown,
+}
+
+impl Default for StoredSegments {
+    fn default() -> Self {
+        Self::Known(BTreeSet::new())
+    }
+}
+
+impl StoredSegments {
+    /// Those that the flags' rules name. `prefix` was put before each when it was imported.
+    #[must_use]
+    pub fn used_by(flags: &[Flag], prefix: &str) -> Self {
+        let conditions = flags
+            .iter()
+            .flat_map(|flag| &flag.rules)
+            .flat_map(|rule| &rule.conditions);
+        let ids = conditions
+            .flat_map(flagd::asked)
+            .filter_map(|id| id.strip_prefix(prefix));
+        Self::Known(ids.map(str::to_owned).collect())
+    }
+
+    pub(crate) fn has(&self, id: &str) -> bool {
+        match self {
+            Self::Known(ids) => ids.contains(id),
+            Self::Unknown => true,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +107,10 @@ fn add_segments<'c>(
     conditions: impl Iterator<Item = &'c featureops_proto::v1::Condition>,
     found: &mut Vec<ImportedSegment>,
 ) -> Result<()> {
-    for id in conditions.flat_map(flagd::asked) {
+    for id in conditions
+        .flat_map(flagd::asked)
+        .filter(|id| !out.borrowed_segments.contains(*id))
+    {
         let name = Name::format(environment, Collection::Segments, id);
         if found
             .iter()
@@ -103,7 +144,8 @@ fn add_segments<'c>(
 }
 
 /// Variants without a name in the file are numbered by their place. Each takes the name that its value has here.
-fn keep_names(flags: &mut [Flag], live: &[Flag]) {
+/// `is_unnamed` says that the file names no variant at all.
+fn keep_names(flags: &mut [Flag], live: &[Flag], is_unnamed: bool) {
     let is_numbered = |name: &str| {
         name.strip_prefix("value").is_some_and(|rest| {
             rest.chars()
@@ -117,8 +159,26 @@ fn keep_names(flags: &mut [Flag], live: &[Flag]) {
         let Some(held) = live.get(flag.name.as_str()) else {
             continue;
         };
+
+        // LaunchDarkly's SDK export has only the values of the variants that its REST list names.
+        for (name, value) in flag.variants.iter().filter(|_| is_unnamed) {
+            let is_same = |(held_name, known): &(&String, &_)| {
+                *known == value && !flag.variants.contains_key(*held_name)
+            };
+            if let Some((held_name, _)) = held.variants.iter().find(is_same) {
+                let key = id_of(&flag.name, Collection::Flags);
+                renamed.insert((key.to_owned(), name.clone()), held_name.clone());
+            }
+        }
+
         let mut fresh = (2..=u32::MAX).map(|number| format!("value-{number}"));
         for (name, value) in flag.variants.iter().filter(|(name, _)| is_numbered(name)) {
+            if renamed.contains_key(&(
+                id_of(&flag.name, Collection::Flags).to_owned(),
+                name.clone(),
+            )) {
+                continue;
+            }
             let same = held
                 .variants
                 .iter()
@@ -320,7 +380,11 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
         }
     }
 
-    keep_names(&mut import.request.flags, target.live);
+    keep_names(
+        &mut import.request.flags,
+        target.live,
+        out.lacks_variant_names,
+    );
 
     // Without those of flags that fell back to JsonLogic.
     let conditions = import
@@ -353,6 +417,11 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
     }
 
     import.skipped.extend(out.skipped.iter().cloned());
+    let skipped_keys = import
+        .skipped
+        .iter()
+        .filter_map(|note| note.path.strip_prefix("flags."));
+    import.request.skipped = skipped_keys.map(str::to_owned).collect();
     out.document(document)
 }
 
@@ -408,7 +477,7 @@ fn convert_flagd(document: &Value, target: &Target<'_>, import: &mut Import) {
 /// # Errors
 /// The text cannot be parsed, or it needs a selection that was not given.
 pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<Import> {
-    let (mut file, converted) = crate::parsed(text, select)?;
+    let (mut file, converted) = crate::parsed(text, select, target.segments.clone())?;
     let mut import = Import::default();
     match &converted {
         Some((source, out)) => {

@@ -37,6 +37,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         .map(|(name, _)| name);
 
     let environment = choose("environment", names, select)?;
+    out.lacks_variant_names = !flags.iter().any(|(_, flag)| is_of_rest_api(flag));
     let segments = entries(root.at("segments")).collect();
     let export = Export {
         flags: flags.iter().copied().collect(),
@@ -70,6 +71,10 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
     Ok(())
 }
 
+fn is_of_rest_api(flag: &Value) -> bool {
+    flag.has("environments") || flag.has("_links")
+}
+
 struct Export<'a> {
     flags: BTreeMap<&'a str, &'a Value>,
     segments: BTreeMap<&'a str, &'a Value>,
@@ -84,7 +89,7 @@ impl Export<'_> {
             .get(key)
             .ok_or_else(|| format!("flag '{key}' is not in the file"))?;
 
-        let rest = source.has("environments") || source.has("_links");
+        let rest = is_of_rest_api(source);
         let settings = if rest {
             source.at("environments").at(self.environment)
         } else {
@@ -249,9 +254,10 @@ impl Export<'_> {
 
     fn segment(&self, key: &str, out: &mut Builder) -> Result<Value> {
         let Some(segment) = self.segments.get(key) else {
-            return Err(format!(
-                "segment '{key}' is not in the file; the SDK export /sdk/latest-all has it"
-            ));
+            let missing = format!(
+                "segment '{key}' is not in the file; first import the SDK export /sdk/latest-all, which has it"
+            );
+            return out.stored_segment(key, missing);
         };
 
         if segment.is("unbounded")? {

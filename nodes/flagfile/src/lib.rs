@@ -12,6 +12,8 @@ mod import;
 mod launchdarkly;
 mod lifecycle;
 mod logic;
+mod outline;
+mod rewrite;
 mod rules;
 mod safe;
 mod syntax;
@@ -25,7 +27,8 @@ pub use syntax::parse;
 
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::import::{Import, Target, prepare};
+    pub use crate::import::{Import, StoredSegments, Target, prepare};
+    pub use crate::rewrite::rewrite;
     pub use crate::yaml::line_of;
 
     /// Whether a document has what only `featureops export` writes, which reading it as flagd would drop.
@@ -108,7 +111,7 @@ pub struct FlagFile {
 /// # Errors
 /// The text cannot be parsed, or it needs a selection that was not given.
 pub fn read(text: &str, select: Option<&str>) -> Result<FlagFile> {
-    let (mut file, converted) = parsed(text, select)?;
+    let (mut file, converted) = parsed(text, select, import::StoredSegments::default())?;
     if let Some((_, out)) = converted {
         out.finish(&mut file);
     }
@@ -119,6 +122,7 @@ pub fn read(text: &str, select: Option<&str>) -> Result<FlagFile> {
 fn parsed(
     text: &str,
     select: Option<&str>,
+    segments: import::StoredSegments,
 ) -> Result<(FlagFile, Option<(&'static str, builder::Builder)>)> {
     let (documents, notes) = syntax::documents(text, yaml::LeadingZeros::Number)?;
     if documents.iter().any(internal::is_flags_file) {
@@ -128,7 +132,7 @@ fn parsed(
     }
 
     let vendor = documents.iter().find_map(Vendor::of);
-    let mut out = builder::Builder::for_file(text.len());
+    let mut out = builder::Builder::for_file(text.len(), segments);
     let (source, converted) = match (vendor, documents.as_slice()) {
         (Some(Vendor::Flipt), _) => ("Flipt", flipt::convert(&documents, select, &mut out)),
         (Some(Vendor::LaunchDarkly), [root]) => (

@@ -4,6 +4,7 @@ use featureops_evaluation::{BUCKETS, TARGETING_KEY_ATTRIBUTE, as_float};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Hashing, Prerequisite, Rule, Split, WeightedVariant};
+use prost_types::value::Kind;
 use serde_json::{Value, json};
 
 use crate::Result;
@@ -291,8 +292,15 @@ fn ranged((conditions, serve): &(Clause, Serve)) -> Option<(Clause, Hashing, (f6
     ))
 }
 
-/// The last rules as splits, if they divide the same buckets alike and leave the rest to the default.
-fn as_splits(last: &[(Clause, Serve)], default: &str) -> Option<Vec<(Clause, Serve)>> {
+/// The last rules as splits, if they divide the same buckets alike.
+///
+/// A split names a variant for every bucket, so the buckets that no rule covers would miss a later change of the default. That
+/// is harmless only for a share of an on/off flag, whose other buckets get the flag once it is turned on.
+fn as_splits(
+    last: &[(Clause, Serve)],
+    default: &str,
+    is_on_off: bool,
+) -> Option<Vec<(Clause, Serve)>> {
     let all = last.iter().map(ranged).collect::<Option<Vec<_>>>()?;
     let (first, hashing, _) = all.first()?;
     let ranges_of = |audience: &Clause| {
@@ -306,6 +314,12 @@ fn as_splits(last: &[(Clause, Serve)], default: &str) -> Option<Vec<(Clause, Ser
     if all.iter().any(|(audience, range_hashing, _)| {
         range_hashing != hashing || ranges_of(audience) != ranges
     }) {
+        return None;
+    }
+
+    let covered: f64 = ranges.iter().map(|(from, to, _)| to - from).sum();
+    let is_share = is_on_off && ranges.iter().all(|(.., variant)| variant != default);
+    if basis_points(covered) < BUCKETS && !is_share {
         return None;
     }
 
@@ -343,6 +357,10 @@ pub(crate) fn lower(expression: &Value, flag: &mut Flag) -> Result<()> {
     let mut required = Vec::new();
     requirements(rule, &mut required);
     let mut all = branches(rule, &|_| true)?;
+    let named_count = all
+        .iter()
+        .rposition(|(_, serve)| serve.is_some())
+        .map_or(0, |at| at + 1);
     for (_, serve) in all.iter_mut().filter(|(_, serve)| serve.is_none()) {
         *serve = flag.default_variant.clone().map(Serve::Variant);
     }
@@ -372,10 +390,17 @@ pub(crate) fn lower(expression: &Value, flag: &mut Flag) -> Result<()> {
 
     let mut rules = without_nulls(all)?;
     if let Some(default) = &flag.default_variant {
-        while rules
-            .pop_if(|(_, serve)| matches!(serve, Serve::Variant(variant) if variant == default))
-            .is_some()
-        {}
+        // A rule that names today's default stays: it is an exclusion or an exception once the default changes.
+        let is_default =
+            |serve: &Serve| matches!(serve, Serve::Variant(variant) if variant == default);
+        if rules
+            .iter()
+            .skip(named_count)
+            .all(|(_, serve)| is_default(serve))
+        {
+            rules.truncate(named_count);
+        }
+        rules.pop_if(|(conditions, serve)| conditions.is_empty() && is_default(serve));
 
         // Where order does not matter, percentages go last, so that they can be splits.
         if rules
@@ -385,8 +410,12 @@ pub(crate) fn lower(expression: &Value, flag: &mut Flag) -> Result<()> {
             rules.sort_by_key(|rule| ranged(rule).is_some());
         }
 
-        if let Some((at, splits)) =
-            (0..rules.len()).find_map(|at| Some((at, as_splits(rules.get(at..)?, default)?)))
+        let is_on_off = flag
+            .variants
+            .values()
+            .all(|value| matches!(value.kind, Some(Kind::BoolValue(_))));
+        if let Some((at, splits)) = (0..rules.len())
+            .find_map(|at| Some((at, as_splits(rules.get(at..)?, default, is_on_off)?)))
         {
             rules.splice(at.., splits);
         }

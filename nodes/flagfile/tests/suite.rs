@@ -572,3 +572,48 @@ fn many_flags_that_copy_an_oversized_list_do_not_block_the_others() {
     assert_eq!(file.skipped.len(), 80);
     assert!(file.document["flags"]["plain"].is_object());
 }
+
+/// Rewrites with values in JSON, which is also YAML.
+fn rewritten(text: &str, wanted: &Value) -> Result<String, String> {
+    let render = |value: &Value| {
+        Ok(match value {
+            Value::Array(items) => format!("- {}\n", items[0]),
+            _ => value
+                .as_object()
+                .unwrap()
+                .iter()
+                .map(|(key, field)| format!("{key}: {field}\n"))
+                .collect(),
+        })
+    };
+    featureops_flagfile::internal::rewrite(text, wanted, &render)
+}
+
+#[test]
+fn a_rewrite_keeps_comments_with_their_entries_and_line_ends() {
+    let before = "# Top\nä: 'é # no'  # beside\nlist:\n  # first\n  - a\n  - b # second\ntext: |\n  # no comment\n# gone\nold: 1\n";
+    let after = "# Top\nä: \"x\"  # beside\nlist:\n  - b # second\n  # first\n  - \"c\"\ntext: \"y\"\nnew: 2\n";
+    let wanted = json!({"ä": "x", "list": ["b", "c"], "text": "y", "new": 2});
+    assert_eq!(rewritten(before, &wanted).unwrap(), after);
+
+    let of_windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    assert_eq!(
+        rewritten(&of_windows(before), &wanted).unwrap(),
+        of_windows(after)
+    );
+}
+
+#[test]
+fn a_rewrite_of_an_anchor_leaves_its_aliases_as_they_were_or_is_refused() {
+    let text = "a: &shared\n  x: 1\nb:\n  <<: *shared\n  y: 2\n";
+    let wanted = json!({"a": {"x": 5}, "b": {"x": 1, "y": 2}});
+    assert_eq!(
+        rewritten(text, &wanted).unwrap(),
+        "a: &shared\n  x: 5\nb:\n  <<: *shared\n  y: 2\n  x: 1\n"
+    );
+    assert!(
+        rewritten(text, &json!({"b": {"x": 1, "y": 2}}))
+            .unwrap_err()
+            .contains("anchors")
+    );
+}

@@ -692,12 +692,25 @@ async fn follow_readiness(host: Arc<Host>, health: HealthReporter) {
         }
 
         drained = drains;
+        follow_removal(&host);
         compare_with_peers(&host).await;
         let ready = doctor::is_ready(&host);
         if said.replace(ready) != Some(ready) {
             http::set_serving(&health, ready).await;
         }
         supervisor::sleep(READINESS_INTERVAL).await;
+    }
+}
+
+/// Notes whether this node was removed from its cluster, and then ends the streams of its clients.
+fn follow_removal(host: &Host) {
+    let is_removed = host.replica.member().is_removed();
+    let was_removed = host
+        .is_removed
+        .swap(is_removed, std::sync::atomic::Ordering::Relaxed);
+
+    if is_removed && !was_removed {
+        host.parting.begin();
     }
 }
 

@@ -98,6 +98,11 @@ async fn probe(
                     blank = true;
                     return;
                 }
+                // A removed node must not answer, because no kill switch reaches it.
+                Answer::Unknown(why) if why.contains("was removed from its cluster") => {
+                    blank = true;
+                    return;
+                }
                 _ => {}
             }
 

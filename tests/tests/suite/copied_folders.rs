@@ -1,5 +1,5 @@
 //! Data folders that were copied or put back from a backup, and a member that was removed: none of them takes part any more, each says so
-//! where an operator looks, with the fix, and evaluates on.
+//! where an operator looks, with the fix. All but the removed member keep evaluating.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use featureops_tests::{http, runtime};
 /// Longest wait for anything.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until the node says a word where operators look, and sees that it evaluates.
+/// Waits until the node says a word where operators look, and checks whether it still evaluates.
 async fn says(site: &Site, word: &str) {
     let begin = Instant::now();
     loop {
@@ -65,12 +65,24 @@ async fn says(site: &Site, word: &str) {
         ..EvaluateRequest::default()
     };
 
-    site.client()
-        .evaluation
-        .clone()
-        .evaluate(request)
-        .await
-        .unwrap();
+    // A removed node notices within a second that it must stop evaluating.
+    let expected = word.contains("removed").then_some(tonic::Code::Unavailable);
+    loop {
+        let answer = site
+            .client()
+            .evaluation
+            .clone()
+            .evaluate(request.clone())
+            .await;
+        if answer.as_ref().err().map(tonic::Status::code) == expected {
+            return;
+        }
+        assert!(
+            expected.is_some() && begin.elapsed() < TIMEOUT,
+            "{answer:?}"
+        );
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 async fn started_so_often(trio: &Several, node: u64, starts: u64) {

@@ -341,24 +341,34 @@ impl<'a> Evidence<'a> {
             && (self.since(flag.created_day) >= RECENT_DAYS || !flag.usage.is_empty())
     }
 
-    /// Why a rule of thumb puts the flag up for review, whatever the model says.
-    pub fn plain_rule(&self) -> Option<String> {
+    fn is_gone(&self) -> bool {
+        self.is_missing_from_code() && !(self.evaluated() && self.dynamic_keys())
+    }
+
+    /// Whether a rule of thumb puts the flag up for review, whatever the model says.
+    pub fn meets_plain_rule(&self) -> bool {
         let flag = self.flag;
         let is_on = flag.fixed_variant.is_some() && !flag.disabled && !flag.serves_false;
-        if flag.running_experiment || self.is_kept() {
-            None
-        } else if self.is_missing_from_code() && !(self.evaluated() && self.dynamic_keys()) {
-            Some("The last scan did not find it in the code".to_owned())
-        } else {
-            let is_finished =
-                is_on && self.has_settled() && flag.flag_type != FlagType::Operational;
-            is_finished.then(|| {
-                format!(
-                    "Has served one value to everyone for {} days",
-                    self.unchanged_days()
-                )
-            })
+        let is_finished = is_on && self.has_settled() && flag.flag_type != FlagType::Operational;
+        !flag.running_experiment && !self.is_kept() && (self.is_gone() || is_finished)
+    }
+
+    /// What was seen that makes the flag a candidate for removal.
+    pub fn observation(&self) -> Option<String> {
+        if self.is_gone() {
+            return Some("The last scan did not find it in the code".to_owned());
         }
+
+        let state = match self.flag.fixed_variant.as_deref() {
+            _ if self.flag.disabled || self.flag.serves_false => "Off".to_owned(),
+            Some("on" | "true") => "On".to_owned(),
+            Some(variant) => format!("Has served `{variant}`"),
+            None => return None,
+        };
+        Some(format!(
+            "{state} for everyone for {} days",
+            self.unchanged_days()
+        ))
     }
 
     fn is_kept(&self) -> bool {

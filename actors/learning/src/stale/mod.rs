@@ -120,10 +120,8 @@ pub fn assess_facts(model: &Model, facts: &FlagFacts, today: i64) -> Result<Asse
         (category, objection.map(String::from))
     };
 
-    let plain_rule = evidence
-        .plain_rule()
-        .filter(|_| category != Category::SafeToRemove);
-    let category = if plain_rule.is_some() {
+    let is_rule_decisive = evidence.fixed_category(facts).is_some();
+    let category = if evidence.meets_plain_rule() && category != Category::SafeToRemove {
         Category::Review
     } else {
         category
@@ -136,9 +134,18 @@ pub fn assess_facts(model: &Model, facts: &FlagFacts, today: i64) -> Result<Asse
 
     let from_prior = classifier.algorithm() == Algorithm::Prior;
     let (probability, factors) = classifier.explain(&SAFETY, features);
-    let rule = rule
+    let is_candidate = matches!(category, Category::SafeToRemove | Category::Review);
+    let observation = evidence.observation().filter(|_| is_candidate);
+
+    // A contradiction in the evidence matters more than what was seen, and an objection less.
+    let leading = if is_rule_decisive {
+        [rule, observation]
+    } else {
+        [observation, rule]
+    };
+    let rule = leading
         .into_iter()
-        .chain(plain_rule)
+        .flatten()
         .chain(marked.map(|import| format!("Marked stale in {}", import.source)));
 
     let supporting = factors.iter().filter(|factor| match category {

@@ -4,6 +4,7 @@ pub(crate) mod approval;
 pub(crate) mod audit;
 pub mod changes;
 pub(crate) mod concerns;
+mod dependents;
 pub(crate) mod oversight;
 #[doc(hidden)]
 pub mod teams;

@@ -1,5 +1,6 @@
 //! Access tokens: each principal's name and permissions. Only a hash of the secret is stored.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -7,8 +8,8 @@ use featureops_proto::internal::roles::reaches_all_teams;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{Principal, Token};
-use featureops_proto::{timestamp_if_set, unix_ms};
+use featureops_proto::v1::{EarlierSecret, Principal, Token};
+use featureops_proto::{timestamp, timestamp_if_set, unix_ms};
 
 use crate::State;
 use crate::state::{Key, key};
@@ -25,6 +26,9 @@ pub const MAX_TOKEN_DESCRIPTION_BYTES: usize = 512;
 pub const SECRET_HASH_BYTES: usize = 32;
 /// Hexadecimal digits of the secret's public part.
 pub const KEY_ID_DIGITS: usize = 16;
+
+/// The feature level from which a token can rotate its secret, and have the role `scan`.
+pub const ROTATION_LEVEL: u32 = 9;
 
 /// By name.
 pub type Tokens = BTreeMap<String, Arc<TokenRecord>>;
@@ -163,6 +167,29 @@ impl State {
         self.tokens.values()
     }
 
+    /// One record for each secret. A secret from before a rotation appears as a copy of its token that expires earlier.
+    #[doc(hidden)]
+    pub fn token_secrets(&self) -> impl Iterator<Item = Cow<'_, TokenRecord>> {
+        self.tokens.values().flat_map(|record| {
+            let earlier = record.earlier_secrets.iter().map(|secret| {
+                let definition = record.definition.clone().map(|token| Token {
+                    expire_time: Some(timestamp(secret.expire_ms)),
+                    ..token
+                });
+
+                Cow::Owned(TokenRecord {
+                    token: record.token.clone(),
+                    definition,
+                    secret_hash: secret.secret_hash.clone(),
+                    key_id: secret.key_id.clone(),
+                    ..TokenRecord::default()
+                })
+            });
+
+            earlier.chain([Cow::Borrowed(record.as_ref())])
+        })
+    }
+
     /// Whether any token exists, in which case every caller needs one.
     #[must_use]
     pub fn has_tokens(&self) -> bool {
@@ -192,7 +219,18 @@ impl State {
 
     fn token_message(&self, record: &TokenRecord) -> Token {
         let definition = record.definition.clone().unwrap_or_default();
+        let earlier_secrets = record
+            .earlier_secrets
+            .iter()
+            .filter(|secret| secret.expire_ms > self.clock.now_ms())
+            .map(|secret| EarlierSecret {
+                key_id: secret.key_id.clone(),
+                expire_time: Some(timestamp(secret.expire_ms)),
+                last_use_time: None,
+            });
+
         Token {
+            earlier_secrets: earlier_secrets.collect(),
             name: token_name(&record.token),
             author: record.author.clone(),
             create_time: timestamp_if_set(record.create_ms),

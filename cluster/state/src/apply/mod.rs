@@ -54,6 +54,7 @@ mod team;
 mod team_approval;
 mod tick;
 mod token;
+mod token_rotation;
 mod trip;
 mod unit;
 
@@ -484,6 +485,7 @@ impl State {
                 .inspect(|_| self.guard_removed(ctx, &c.name, effects)),
             C::PutBlobChunk(c) => self.put_blob_chunk(ctx, c),
             C::AddAggregates(c) => self.add_aggregates(ctx, c),
+            C::CreateToken(c) if c.overlap_seconds.is_some() => self.rotate_token(ctx, c, effects),
             C::CreateToken(c) if self.is_token_update(c) => self.update_token(ctx, c, effects),
             C::CreateToken(c) => self.create_token(ctx, c, effects),
             C::RevokeToken(c) => self.revoke_token(ctx, c, false, effects),
@@ -744,6 +746,7 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::DeleteRecord(c) => ("record.delete", c.name.clone()),
         C::PutBlobChunk(c) => ("blob.put", c.digest.clone()),
         C::AddAggregates(c) => ("aggregate.add", c.kind.clone()),
+        C::CreateToken(c) if c.overlap_seconds.is_some() => ("token.rotate", token::resource_of(c)),
         C::CreateToken(c) if c.key_id.is_empty() && c.secret_hash.is_empty() => {
             ("token.update", token::resource_of(c))
         }

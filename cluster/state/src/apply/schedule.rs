@@ -16,7 +16,6 @@ use featureops_proto::log::{
     SetFlag,
 };
 use featureops_proto::v1::schedule::{Action, State as Phase};
-use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Flag, Principal, Schedule, principal};
 use featureops_proto::{Collection, ErrorCode, Name, unix_ms};
 use prost::Message as _;
@@ -522,17 +521,10 @@ impl State {
         c: &ExecuteSchedule,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
-        let flag = flag_of(record);
         let name = flag_name(&flag_of(record));
         if !self.rechecks() {
             self.check_verified(author)?;
-        } else if !self.may(&author.principal, Role::Edit, &flag)
-            && !record
-                .approver
-                .iter()
-                .any(|approver| self.may(approver, Role::Approve, &flag))
-            && !self.is_withdrawal(record)
-        {
+        } else if self.lacks_rights(record) {
             let message = match author.principal.verified {
                 true => {
                     "the author's token was revoked or has expired, or may not edit this flag any more"

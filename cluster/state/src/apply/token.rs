@@ -86,25 +86,7 @@ impl State {
         }
 
         let definition = checked(ctx, given)?;
-        let is_key_id = c.key_id.len() == KEY_ID_DIGITS
-            && c.key_id
-                .bytes()
-                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-
-        if c.secret_hash.len() != SECRET_HASH_BYTES || !is_key_id {
-            let message = "a node makes secrets: 32 bytes of hash, 16 hexadecimal digits of key id";
-            return invalid("secret_hash", c.secret_hash.len(), message);
-        }
-
-        if self.tokens.values().any(|held| held.key_id == c.key_id) {
-            return refuse(
-                ErrorCode::AlreadyExists,
-                "key_id",
-                &c.key_id,
-                "is taken; try again",
-            );
-        }
-
+        self.check_new_secret(c)?;
         let record = TokenRecord {
             token: id.to_owned(),
             definition: Some(definition),
@@ -112,6 +94,7 @@ impl State {
             key_id: c.key_id.clone(),
             author: Some(ctx.principal.clone()),
             create_ms: ctx.now_ms,
+            earlier_secrets: Vec::new(),
         };
 
         if self.tokens.is_empty() && !is_whole_admin(&record) {
@@ -133,6 +116,35 @@ impl State {
             detail,
             touched: Vec::new(),
         })
+    }
+
+    pub(super) fn check_new_secret(&self, c: &CreateToken) -> Result<(), Refusal> {
+        let is_key_id = c.key_id.len() == KEY_ID_DIGITS
+            && c.key_id
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+
+        if c.secret_hash.len() != SECRET_HASH_BYTES || !is_key_id {
+            let message = "a node makes secrets: 32 bytes of hash, 16 hexadecimal digits of key id";
+            return invalid("secret_hash", c.secret_hash.len(), message);
+        }
+
+        if self.token_secrets().any(|held| held.key_id == c.key_id) {
+            return refuse(
+                ErrorCode::AlreadyExists,
+                "key_id",
+                &c.key_id,
+                "is taken; try again",
+            );
+        }
+
+        Ok(())
+    }
+
+    pub(super) fn has_other_whole_admin(&self, id: &str) -> bool {
+        self.tokens
+            .iter()
+            .any(|(other, record)| other != id && is_whole_admin(record))
     }
 
     pub(super) fn is_token_update(&self, c: &CreateToken) -> bool {
@@ -202,12 +214,7 @@ impl State {
             ..held.as_ref().clone()
         };
 
-        if !is_whole_admin(&record)
-            && !self
-                .tokens
-                .iter()
-                .any(|(other, other_record)| other != id && is_whole_admin(other_record))
-        {
+        if !is_whole_admin(&record) && !self.has_other_whole_admin(id) {
             let message = "is the only admin of everything; make another such one first";
             return wrong_state("token.name", &name, message);
         }
@@ -281,7 +288,7 @@ impl State {
     }
 
     /// Allows the node itself (for recovery), a global admin, or any person while no token exists.
-    fn check_may_manage(&self, ctx: &Context) -> Result<(), Refusal> {
+    pub(super) fn check_may_manage(&self, ctx: &Context) -> Result<(), Refusal> {
         if ctx.principal.kind() == principal::Kind::System {
             return Ok(());
         }
@@ -310,7 +317,7 @@ impl State {
 }
 
 /// The id in `tokens/{token}`, which becomes the principal's id.
-fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
+pub(super) fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
     let id = name.strip_prefix("tokens/").unwrap_or_default();
     // The id follows the same rules as other names.
     match environment_of(&format!("environments/{id}")) {
@@ -323,7 +330,7 @@ fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
 }
 
 /// Validates and normalizes a definition, and strips its output fields.
-fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
+pub(super) fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
     let roles: BTreeSet<i32> = given.roles.iter().copied().collect();
     if roles.is_empty() {
         let message =

@@ -37,6 +37,7 @@ fn create(token: Token) -> entry::Command {
         token: Some(token),
         secret_hash: vec![1; 32],
         key_id,
+        overlap_seconds: None,
     })
 }
 
@@ -466,6 +467,7 @@ fn what_cannot_be_kept_is_refused_by_its_field() {
         token: Some(base()),
         secret_hash: vec![1; 31],
         key_id: "0".repeat(16),
+        overlap_seconds: None,
     };
 
     let said = refusal(d.command_as(verified(human("root")), entry::Command::CreateToken(weak)));

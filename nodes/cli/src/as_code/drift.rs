@@ -1,6 +1,6 @@
 //! Decides what a file with `drift: keep` writes: what it has changed since it was last applied, and nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::merge::{self, Changed, Digests, STATE, TARGETING, digests, part_of};
 use featureops_proto::internal::flag::{FIELDS, copy};
@@ -9,7 +9,7 @@ use featureops_proto::v1::{AppliedFile, Flag};
 use prost_types::Timestamp;
 
 use super::file::Definitions;
-use super::plan::{hold, with_live_ids};
+use super::plan::{Place, hold, with_live_ids};
 use super::source::Source;
 
 /// The digest of a part that has never been applied.
@@ -37,6 +37,8 @@ pub struct Drift<'a> {
     /// What stays as it was changed in the environment.
     pub kept: Vec<String>,
     pub conflicts: Vec<String>,
+    /// The entries other than flags that stay as they were changed in the environment.
+    pub drifted: BTreeSet<Place>,
 }
 
 impl<'a> Drift<'a> {
@@ -58,6 +60,7 @@ impl<'a> Drift<'a> {
             record,
             kept: Vec::new(),
             conflicts: Vec::new(),
+            drifted: BTreeSet::new(),
         }
     }
 
@@ -357,6 +360,10 @@ impl<'a> Drift<'a> {
         changed
             .into_iter()
             .for_each(|changed| self.report((shown, key), changed, what));
+        if changed == Some(Changed::Here) {
+            self.drifted.insert((section, key.to_owned()));
+        }
+
         let entry = Entry {
             parts: [(WHOLE.to_owned(), said)].into(),
             differs: changed == Some(Changed::Here),
@@ -370,6 +377,15 @@ impl<'a> Drift<'a> {
         }
 
         changed == Some(Changed::File)
+    }
+
+    /// Whether the file has changed an entry that is no flag since it was last applied.
+    pub fn is_edited(&self, (section, key): (&'static str, &str), definition: &[u8]) -> bool {
+        let applied = self
+            .base
+            .get(&format!("{section}.{key}"))
+            .and_then(|entry| entry.parts.get(WHOLE));
+        applied != Some(&xxhash_rust::xxh3::xxh3_64(definition))
     }
 
     /// Whether an earlier version of the file gave this segment its list.

@@ -1,7 +1,9 @@
 //! `export`, `plan` and `apply`: an environment's definitions as files.
 
 mod drift;
+mod entry;
 mod file;
+mod folder;
 mod plan;
 mod request;
 mod schema;
@@ -17,7 +19,9 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::render;
 use featureops_terminal::session::{RequestArgs, Session, WriteArgs, print, progress};
 use featureops_terminal::settings::Output;
+use featureops_text::format::plural;
 use file::{Definitions, by_key};
+use prost_types::Timestamp;
 use serde_json::{Value as Json, json};
 
 use crate::listing::{MAX_LISTED, read_pages};
@@ -26,8 +30,10 @@ use crate::listing::{MAX_LISTED, read_pages};
 const TICKS: std::time::Duration = std::time::Duration::from_millis(1_200);
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:
-  featureops export --drift keep > flags.yaml
+#[command(after_help = "Examples:
+  featureops export --into flags --environments staging,production   # create the folder that CI applies
+  featureops export --into flags                                     # copy later changes in the console back into it
+  featureops export --drift keep > flags.yaml                        # one environment, as one file
 
 A trip, an experiment and a segment's list are not definitions, and are not in the file.")]
 pub struct ExportArgs {
@@ -37,6 +43,17 @@ pub struct ExportArgs {
     /// Make `apply` write only what the file changes, and keep what was changed elsewhere. Use it for CI.
     #[arg(long, value_name = "keep", value_parser = ["keep"], hide_possible_values = true)]
     drift: Option<String>,
+    /// Create this folder of flags files, or update it with what was changed outside git. Comments stay.
+    #[arg(long, value_name = "FOLDER", conflicts_with = "schema")]
+    into: Option<PathBuf>,
+    /// With --into, the environments to add to the files [default: those that they list, or --environment].
+    #[arg(
+        long,
+        value_name = "NAME,...",
+        value_delimiter = ',',
+        requires = "into"
+    )]
+    environments: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -49,6 +66,9 @@ pub struct PlanArgs {
     /// Exit with 0 also if there is something to apply, so that only a refused plan fails.
     #[arg(long)]
     allow_changes: bool,
+    /// Exit with 4 if something in the files was changed in the environment, as a nightly check does.
+    #[arg(long)]
+    fail_on_drift: bool,
 }
 
 #[derive(Debug, Args)]
@@ -80,6 +100,9 @@ pub struct ApplyArgs {
     /// Why, for the audit log and for whoever approves it.
     #[arg(long, default_value = "Apply the flags file")]
     reason: String,
+    /// Apply the rest, but exit with 4 while an edit waits for a trip, rollout or experiment to end. Use it in CI.
+    #[arg(long)]
+    fail_on_held: bool,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -146,25 +169,41 @@ async fn fetch(session: &Session) -> Result<Definitions, Failure> {
     })
 }
 
+/// The time of the last change to a flag or segment.
+fn last_change(live: &Definitions) -> Option<Timestamp> {
+    let of_flags = live.flags.values().map(|flag| flag.update_time);
+    let of_segments = live.segments.values().map(|segment| segment.update_time);
+    of_flags
+        .chain(of_segments)
+        .flatten()
+        .max_by_key(|time| (time.seconds, time.nanos))
+}
+
+/// The definitions, and the value of `exported`, which says that they include every change up to a time.
+async fn fetch_stamped(session: &Session) -> Result<(Definitions, Option<String>), Failure> {
+    let live = fetch(session).await?;
+    let Some(time) = last_change(&live) else {
+        return Ok((live, None));
+    };
+
+    // The cluster's clock moves in ticks. Only after the next one can no further change get the same time.
+    tokio::time::sleep(TICKS).await;
+    let stamp = format!("{} at {time}", session.settings.environment);
+    Ok((fetch(session).await?, Some(stamp)))
+}
+
 pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> {
     if args.schema {
         return print(&format!("{:#}\n", schema::schema()));
     }
-    let mut live = fetch(session).await?;
-    let times = live
-        .flags
-        .values()
-        .map(|flag| flag.update_time)
-        .chain(live.segments.values().map(|segment| segment.update_time));
-
-    let latest = times
-        .flatten()
-        .max_by_key(|time| (time.seconds, time.nanos));
-    if args.drift.is_some() && latest.is_some() {
-        // The cluster's clock moves in ticks. Only after the next one can no further change get the same time.
-        tokio::time::sleep(TICKS).await;
-        live = fetch(session).await?;
+    if let Some(path) = &args.into {
+        return Box::pin(folder::export(session, path, &args.environments)).await;
     }
+
+    let (mut live, stamp) = match args.drift {
+        Some(_) => fetch_stamped(session).await?,
+        None => (fetch(session).await?, None),
+    };
 
     live.flags.retain(|_, flag| !flag.archived);
     for (key, reason) in live
@@ -189,13 +228,7 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
 
     let mut sections = live.write()?;
     if let Some(drift) = args.drift {
-        let exported = latest.map(|time| {
-            (
-                "exported",
-                format!("{} at {time}", session.settings.environment).into(),
-            )
-        });
-
+        let exported = stamp.map(|stamp| ("exported", stamp.into()));
         sections.splice(..0, [("drift", drift.into())].into_iter().chain(exported));
     }
 
@@ -214,7 +247,7 @@ pub async fn plan(session: &Session, args: PlanArgs) -> Result<(), Failure> {
         request: RequestArgs { request_id: None },
     };
 
-    let has_changes = Box::pin(request::submit(
+    let outcome = Box::pin(request::submit(
         session,
         &args.file,
         "Plan".to_owned(),
@@ -222,7 +255,17 @@ pub async fn plan(session: &Session, args: PlanArgs) -> Result<(), Failure> {
     ))
     .await?;
 
-    if has_changes && !args.allow_changes {
+    if args.fail_on_drift && outcome.drift_count > 0 {
+        let message = format!(
+            "{} has drifted from the files in {}",
+            session.settings.environment,
+            plural(outcome.drift_count as u64, "place")
+        );
+        return Err(Failure::refused(message)
+            .note("copy the changes into git with 'featureops export --into FOLDER'"));
+    }
+
+    if outcome.has_changes && !args.allow_changes {
         progress(&format!(
             "{} differs from the file",
             session.settings.environment
@@ -235,12 +278,22 @@ pub async fn plan(session: &Session, args: PlanArgs) -> Result<(), Failure> {
 }
 
 pub async fn apply(session: &Session, args: ApplyArgs) -> Result<(), Failure> {
-    Box::pin(request::submit(
+    let outcome = Box::pin(request::submit(
         session,
         &args.plan,
         args.reason,
         &args.write,
     ))
-    .await
-    .map(drop)
+    .await?;
+    if args.fail_on_held && !outcome.held_flags.is_empty() {
+        let message = format!(
+            "the edit to {} is not in effect in {} yet",
+            outcome.held_flags.join(", "),
+            session.settings.environment
+        );
+        return Err(Failure::refused(message)
+            .note("if it cannot wait, make it with 'featureops flag' or in the console; otherwise apply again once the trip, rollout or experiment has ended"));
+    }
+
+    Ok(())
 }

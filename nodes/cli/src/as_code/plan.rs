@@ -464,9 +464,19 @@ impl<'a> Plan<'a> {
             };
 
             match live.flags.get(key).and_then(hold).filter(|_| differs) {
-                Some(reason) => self.notes.push(format!(
-                    "flag {key} {reason}, so its guardrails stay as they are"
-                )),
+                Some(reason) => {
+                    self.notes.push(format!(
+                        "flag {key} {reason}, so its guardrails stay as they are"
+                    ));
+                    let is_edited = |drift: &Drift<'_>| {
+                        drift.is_edited(("guardrails", key), &wanted.encode_to_vec())
+                    };
+                    if self.drift.as_ref().is_some_and(is_edited) {
+                        self.held
+                            .entry(key.clone())
+                            .or_insert_with(|| format!("Change the guardrails of {key}"));
+                    }
+                }
                 None => {
                     let live = differs.then_some((present.is_some(), None));
                     self.offer(

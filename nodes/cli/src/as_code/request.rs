@@ -256,13 +256,22 @@ async fn send(
     }
 }
 
-/// Submits the plan, or only previews it, and shows it. Returns whether that changes anything.
+/// What a plan found.
+pub struct Outcome {
+    pub has_changes: bool,
+    /// The differences that stay as they were changed in the environment.
+    pub drift_count: usize,
+    /// The keys of the flags whose edit waits.
+    pub held_flags: Vec<String>,
+}
+
+/// Submits the plan, or only previews it, and shows it.
 pub async fn submit(
     session: &Session,
     args: &FileArgs,
     reason: String,
     write: &WriteArgs,
-) -> Result<bool, Failure> {
+) -> Result<Outcome, Failure> {
     let source = Source::open(&args.file)?;
     let (mut plan, caller) = make_plan(session, &source, args).await?;
     let (file, kept, conflicts) = match plan.drift.take() {
@@ -397,11 +406,15 @@ pub async fn submit(
         );
 
         return Err(Failure::new(Exit::Conflict, message).note(
-            "make the file say what 'featureops export' says, or add --keep for the environment's side or --overwrite for the file's",
+            "take the environment's side into the files with 'featureops export --into FOLDER', or add --keep for the environment's side or --overwrite for the file's",
         ));
     }
 
-    Ok(count > 0 || !withdrawn.is_empty())
+    Ok(Outcome {
+        has_changes: count > 0 || !withdrawn.is_empty(),
+        drift_count: kept.len(),
+        held_flags: plan.held.into_keys().collect(),
+    })
 }
 
 fn describe(page: &mut Page, change: &ChangeRequest, count: usize, state: &str) {

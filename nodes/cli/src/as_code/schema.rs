@@ -100,7 +100,7 @@ pub fn schema() -> Json {
         "$schema": { "type": "string" },
         "drift": { "const": "keep", "description": "`apply` writes only what the file has changed." },
         "name": { "type": "string", "description": "Tells these files from others that are applied to the same environment." },
-        "exported": { "type": "string", "description": "Written by `export`: the environment, and its last change." },
+        "exported": { "type": ["string", "array"], "description": "Written by `export`: each environment, and its last change." },
         ENVIRONMENTS: { "type": "array", "items": { "type": "string" }, "description": "The environments that the files are for." },
         "environment": reference("Environment"),
         "segments": by_key("Segment"),

@@ -28,10 +28,10 @@ const SET_ELSEWHERE: [(&str, &str); 4] = [
 const MAX_FILES: usize = 2_000;
 const MAX_DEPTH: usize = 16;
 
-struct File {
-    path: PathBuf,
-    text: String,
-    root: Map<String, Json>,
+pub struct File {
+    pub path: PathBuf,
+    pub text: String,
+    pub root: Map<String, Json>,
 }
 
 impl File {
@@ -125,7 +125,7 @@ fn find(folder: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<(), Fai
 }
 
 pub struct Source {
-    files: Vec<File>,
+    pub files: Vec<File>,
     /// The file of each entry, by section and key.
     places: BTreeMap<(&'static str, String), usize>,
     /// `apply` leaves alone what the files have not changed.
@@ -150,6 +150,12 @@ impl Source {
 
     pub fn of_text(path: &Path, text: String) -> Result<Self, Failure> {
         Self::of(path, vec![File::open(path.to_owned(), text)?])
+    }
+
+    /// `texts` are those of the files in the folder `path`.
+    pub fn of_texts(path: &Path, texts: Vec<(PathBuf, String)>) -> Result<Self, Failure> {
+        let files = texts.into_iter().map(|(path, text)| File::open(path, text));
+        Self::of(path, files.collect::<Result<_, _>>()?)
     }
 
     fn of(path: &Path, files: Vec<File>) -> Result<Self, Failure> {
@@ -254,16 +260,16 @@ impl Source {
         environment: &str,
         updated: Option<Timestamp>,
     ) -> bool {
-        let exported = self
-            .file_of(section, key)
-            .and_then(|file| file.root.get("exported")?.as_str());
-        let time = exported.and_then(|export_note| {
-            export_note
-                .strip_prefix(environment)?
-                .strip_prefix(" at ")?
-                .parse::<Timestamp>()
-                .ok()
-        });
+        let file = self.file_of(section, key);
+        let time = file
+            .into_iter()
+            .flat_map(|file| stamps(&file.root))
+            .find_map(|stamp| {
+                let (name, time) = stamp.split_once(" at ")?;
+                time.parse::<Timestamp>()
+                    .ok()
+                    .filter(|_| name == environment)
+            });
         time.zip(updated).is_some_and(|(time, update_time)| {
             (update_time.seconds, update_time.nanos) <= (time.seconds, time.nanos)
         })
@@ -354,7 +360,8 @@ impl Source {
         Ok(definitions)
     }
 
-    fn read_for(&self, id: &str) -> Result<Definitions, Failure> {
+    /// As [`Self::read`], also for an environment that the files do not list.
+    pub fn read_for(&self, id: &str) -> Result<Definitions, Failure> {
         let whole = |message: String| (String::new(), message);
         let given = self
             .files
@@ -440,6 +447,14 @@ impl Source {
             guardrails,
             lists,
         })
+    }
+}
+
+/// What a file's `exported` says: `ENVIRONMENT at TIME`, or a list of those.
+pub fn stamps(root: &Map<String, Json>) -> Vec<&str> {
+    match root.get("exported") {
+        Some(Json::Array(all)) => all.iter().filter_map(Json::as_str).collect(),
+        one => Vec::from_iter(one.and_then(Json::as_str)),
     }
 }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
 use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
-use featureops_flagfile::internal::{Import, Target, prepare};
+use featureops_flagfile::internal::{Import, StoredSegments, Target, prepare};
 use featureops_proto::v1;
 use featureops_proto::v1::import_flags_request::Conflicts;
 use featureops_terminal::failure::{Exit, Failure};
@@ -122,6 +122,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         safe: &args.safe,
         live: &[],
         project: args.project.as_deref(),
+        segments: StoredSegments::Unknown,
     };
 
     // A fault in the file shows without a server.
@@ -133,6 +134,10 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         &text,
         &Target {
             live: &live,
+            segments: StoredSegments::used_by(
+                &live,
+                args.segment_prefix.as_deref().unwrap_or_default(),
+            ),
             takes_rules: level >= featureops_state::changes::STRICT_LEVEL,
             ..target
         },

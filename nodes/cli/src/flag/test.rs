@@ -1,14 +1,14 @@
 //! `flag test`: a table of contexts and what is expected, compared with what is answered.
 //!
-//! Asked are the server, by evaluations that imply no exposure, or definitions in a file, by the same evaluation in this
-//! process. Ends with 1 when a case does not get what it expects.
+//! It asks the server, or evaluates the definitions in a file. Neither counts as usage or as an exposure. The exit code is 1 if
+//! a case does not get what it expects.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use featureops_evaluation::{Context, evaluate};
 use featureops_proto::v1;
-use featureops_terminal::failure::Failure;
+use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::Session;
 use featureops_terminal::surroundings;
@@ -89,23 +89,36 @@ async fn answers_of_server(
 ) -> Result<Vec<v1::EvaluateResponse>, Failure> {
     let mut answers = Vec::with_capacity(cases.len());
     for case in cases {
-        let request = v1::EvaluateRequest {
-            environment: session.parent(),
-            flag: case.flag.clone(),
-            context: Some(case.context.clone()),
-            no_exposure: true,
-            ..v1::EvaluateRequest::default()
-        };
-
-        let answer = session.read(request);
-        answers.push(
-            answer
-                .await
-                .map_err(|failure| failure.note(format!("at {}", case.name)))?,
-        );
+        let answer = answer_of_server(session, case).await;
+        answers.push(answer.map_err(|failure| failure.note(format!("at {}", case.name)))?);
     }
 
     Ok(answers)
+}
+
+/// Asks for an explanation, because an evaluation would count as an application's use of the flag.
+async fn answer_of_server(session: &Session, case: &Case) -> Result<v1::EvaluateResponse, Failure> {
+    let request = v1::ExplainRequest {
+        environment: session.parent(),
+        flag: case.flag.clone(),
+        context: Some(case.context.clone()),
+    };
+
+    match session.read(request.clone()).await {
+        Ok(explained) => Ok(explained.evaluation.unwrap_or_default()),
+        Err(failure) if failure.exit == Exit::Unavailable => Err(failure),
+        // A relay explains nothing, and neither does a node for a browser token.
+        Err(_) => {
+            let evaluation = v1::EvaluateRequest {
+                environment: request.environment,
+                flag: request.flag,
+                context: request.context,
+                no_exposure: true,
+                ..v1::EvaluateRequest::default()
+            };
+            session.read(evaluation).await
+        }
+    }
 }
 
 fn answers_of_file(

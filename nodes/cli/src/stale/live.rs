@@ -26,6 +26,9 @@ pub enum LiveCommand {
         /// Show the report that the cluster saved at the start of this week.
         #[arg(long)]
         weekly: bool,
+        /// Only the flags of this owner.
+        #[arg(long, conflicts_with = "weekly")]
+        owner: Option<String>,
     },
     /// Show the evidence for and against removing a flag.
     Explain { key: String },
@@ -47,12 +50,16 @@ pub enum LiveCommand {
 
 pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure> {
     match command {
-        LiveCommand::Report { all, weekly } => {
+        LiveCommand::Report { all, weekly, owner } => {
             let mut report = if weekly {
                 weekly_report(session).await?
             } else {
                 report(session).await?
             };
+
+            if let Some(owner) = &owner {
+                limit_to_owner(&mut report, owner)?;
+            }
 
             report.flags.sort_by(|a, b| {
                 a.category
@@ -137,6 +144,35 @@ async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
     }
 }
 
+fn limit_to_owner(report: &mut v1::StaleReport, owner: &str) -> Result<(), Failure> {
+    report
+        .flags
+        .retain(|flag| flag.owner.eq_ignore_ascii_case(owner));
+    if report.flags.is_empty() {
+        let failure = Failure::new(Exit::NotFound, format!("no flag has the owner {owner}"));
+        return Err(failure.note("'featureops stale report --all' shows each flag's owner"));
+    }
+
+    // Keys that no flag has belong to no owner.
+    report.unknown_keys.clear();
+    report.totals.clear();
+    for flag in &report.flags {
+        *report
+            .totals
+            .entry(flag.category().as_str_name().to_owned())
+            .or_default() += 1;
+    }
+    Ok(())
+}
+
+/// A dash for a flag that stays. A safety rule may keep it, whatever the model says.
+fn chance_text(flag: &v1::StaleAssessment) -> String {
+    match flag.category() {
+        Category::Healthy | Category::Exempt => "-".to_owned(),
+        _ => percent(flag.probability),
+    }
+}
+
 fn title(category: Category) -> &'static str {
     match category {
         Category::SafeToRemove => "Safe to remove",
@@ -179,7 +215,7 @@ fn describe_report(page: &mut Page, report: &v1::StaleReport, all: bool) {
                 let [_, last_use] = usage::cells(flag.usage.as_ref());
                 [
                     ("FLAG", Cell::new(&flag.flag)),
-                    ("P(SAFE)", Cell::number(percent(flag.probability))),
+                    ("P(SAFE)", Cell::number(chance_text(flag))),
                     ("STALE BY", Cell::new(date_text(flag.stale_time))),
                     ("LAST USED", last_use),
                     (

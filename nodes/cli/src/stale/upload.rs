@@ -1,8 +1,8 @@
 //! `stale scan --upload`: sends a summary of the code references to the server.
 
 use featureops_proto::v1;
-use featureops_terminal::failure::Failure;
-use featureops_terminal::session::{Session, progress};
+use featureops_terminal::failure::{Exit, Failure};
+use featureops_terminal::session::{Session, WriteArgs, progress};
 use featureops_text::format::key_of;
 
 use super::code::{self, ScanArgs};
@@ -11,6 +11,31 @@ use super::project::Project;
 
 const MAX_LOCATIONS: usize = 3;
 
+/// A token with the role `scan` cannot list flags, so it learns their keys from a dry run of its upload.
+async fn flag_keys(session: &Session, scan_name: &str) -> Result<Vec<String>, Failure> {
+    match crate::flag::fetch_all(session, false).await {
+        Ok(listed) => Ok(listed
+            .flags
+            .iter()
+            .map(|flag| key_of(&flag.name).to_owned())
+            .collect()),
+        Err(failure) if failure.exit == Exit::NotPermitted => {
+            let request = v1::UploadCodeScanRequest {
+                name: scan_name.to_owned(),
+                scan: Some(v1::CodeScan::default()),
+                ..Default::default()
+            };
+
+            let dry_run = WriteArgs {
+                dry_run: true,
+                request: Default::default(),
+            };
+            Ok(session.writer(&dry_run)?.write(request).await?.flag_keys)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
 pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
     let project = Project::open(&args.path)?;
     let repository = args
@@ -18,12 +43,14 @@ pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
         .clone()
         .unwrap_or_else(|| project.scan_name(&args.path));
 
-    let flags = crate::flag::fetch_all(session, false).await?.flags;
-    let keys: Vec<_> = flags
-        .iter()
-        .map(|flag| key_of(&flag.name).to_owned())
-        .collect();
+    featureops_proto::check_id(&repository).map_err(|error| {
+        Failure::usage(format!(
+            "invalid repository name: {error}; set --repository"
+        ))
+    })?;
 
+    let name = scan_name(session, &repository);
+    let keys = flag_keys(session, &name).await?;
     let survey = code::scan(session, args, &keys)?;
     let found = survey.scan;
     if found.files == 0 {
@@ -31,12 +58,6 @@ pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
             "no source files were found, so nothing was uploaded; check the path",
         ));
     }
-
-    featureops_proto::check_id(&repository).map_err(|error| {
-        Failure::usage(format!(
-            "invalid repository name: {error}; set --repository"
-        ))
-    })?;
 
     let mut scan = v1::CodeScan {
         // A server that does not know the other fields doubts every key if this is not 0.
@@ -60,7 +81,6 @@ pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
         }
     }
 
-    let name = scan_name(session, &repository);
     session
         .write(v1::UploadCodeScanRequest {
             name,

@@ -9,7 +9,7 @@ use crate::effects::{effects, prepares_evaluation};
 use crate::evaluations::{Evaluation, SERVER_SDKS};
 use crate::names::Role;
 use crate::scan::excerpt;
-use crate::sdk::{Method, Type};
+use crate::sdk::{Method, Type, Wrapper};
 use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any, listed, words};
 use crate::wrappers::{Shape, unwrapping};
 
@@ -28,9 +28,9 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
             ));
         }
         Some((name, _)) => {
-            let option = wrapper_option(name, method.position);
+            let advice = wrapper_advice(name, method.position);
             return Err(format!(
-                "`{name}` may do more than return the flag's value; if its calls can be dropped, pass {option}"
+                "`{name}` may do more than return the flag's value; if its calls can be dropped, {advice}"
             ));
         }
         None if method.guessed && rewriter.index.confirmed.contains(rewriter.key) => {
@@ -41,10 +41,7 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
             });
 
             let hint = call.map_or("rewrite it by hand".to_owned(), |call| {
-                format!(
-                    "pass {}",
-                    wrapper_option(original_name(call.name), method.position)
-                )
+                wrapper_advice(original_name(call.name), method.position)
             });
 
             return Err(format!(
@@ -196,11 +193,14 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     Ok(hoisted.and(edit))
 }
 
-pub fn wrapper_option(name: &str, position: usize) -> String {
-    if position == 0 {
-        format!("--wrapper {name}")
+/// Names the option that declares a function as a wrapper, if the option can express its name.
+pub fn wrapper_advice(name: &str, position: usize) -> String {
+    if name.parse::<Wrapper>().is_err() {
+        "rewrite this use by hand".to_owned()
+    } else if position == 0 {
+        format!("pass --wrapper {name}")
     } else {
-        format!("--wrapper {name}:{position}")
+        format!("pass --wrapper {name}:{position}")
     }
 }
 

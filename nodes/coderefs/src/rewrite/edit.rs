@@ -317,7 +317,10 @@ fn describes(comment: &str, node: Node<'_>) -> bool {
         word.len() > 2
             && !is_one_of(FLAG_AFFIXES, word)
             && !is_one_of("export const key keys default function", word)
-            && subwords(comment).any(|other| other.eq_ignore_ascii_case(word))
+            && subwords(comment).any(|other| {
+                let singular = other.strip_suffix('s').unwrap_or(other);
+                other.eq_ignore_ascii_case(word) || singular.eq_ignore_ascii_case(word)
+            })
     };
     let mark = comment.get(..3).unwrap_or(comment);
     let next_has_own = node.following().next().is_some_and(|next| {

@@ -18,7 +18,7 @@ mod tables;
 mod unused;
 mod value;
 
-pub use calls::{is_only_tested, then_parameter, variable_of, wrapper_option};
+pub use calls::{is_only_tested, then_parameter, variable_of, wrapper_advice};
 use edit::Edit;
 use value::{PLACEHOLDER, Value};
 

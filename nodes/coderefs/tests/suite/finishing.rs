@@ -579,3 +579,29 @@ fn a_constructor_does_not_hide_its_class() {
         NONE
     );
 }
+
+#[test]
+fn no_wrapper_is_advised_that_would_give_a_wrong_value_or_be_refused() {
+    let flagsmith = "def limit():\n    return flags.get_feature_value('fast-pay')\n";
+    let left = check("true", None, &[("a.py", flagsmith, SAME)]);
+    assert!(
+        left[0].contains("the flag fast-pay.value") && !left[0].contains("--wrapper"),
+        "{left:?}"
+    );
+
+    let curried = "if (useToggles()('fast-pay')) { a(); }\n";
+    let left = check("true", None, &[("a.js", curried, SAME)]);
+    assert!(!left[0].contains("--wrapper"), "{left:?}");
+}
+
+#[test]
+fn an_imported_second_flag_is_in_use_while_the_code_reads_it_under_the_first_key() {
+    let uses = |code| {
+        let repository = Repository::from_files([("a.js", code)]);
+        featureops_coderefs::leftovers(&repository, &[], "fast-pay.variant", &|_, _| {})
+            .uses
+            .len()
+    };
+    assert_eq!(uses("show(unleash.getVariant('fast-pay'));\n"), 1);
+    assert_eq!(uses("show(unleash.isEnabled('fast-pay'));\n"), 0);
+}

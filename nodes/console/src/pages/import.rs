@@ -1,6 +1,6 @@
 //! Imports flags from a flagd file or another tool's export.
 
-use featureops_flagfile::internal::{Target, prepare};
+use featureops_flagfile::internal::{StoredSegments, Target, prepare};
 
 use super::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
@@ -40,6 +40,7 @@ async fn read(cx: &Context) -> Result<Import> {
         takes_rules: cx.caller.feature_level >= 6,
         convert: false,
         project: None,
+        segments: StoredSegments::used_by(&live, ""),
         safe: &cx.form.list("safe"),
     };
 

@@ -1,6 +1,7 @@
 //! Access tokens, for people and for programs.
 
 use featureops_proto::internal::roles::{self, ScopedRole, Teams};
+use featureops_text::internal::dependents;
 
 use crate::pages::prelude::*;
 
@@ -219,7 +220,17 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             ..Default::default()
         };
 
-        return cx.save(request, "Token revoked").await;
+        let revoked = cx.write(request).await?;
+        return cx.done(
+            &match dependents::warnings(&revoked.dependents).as_slice() {
+                [] => "Token revoked".to_owned(),
+                [only] => format!("Token revoked, so {only}"),
+                [first, others @ ..] => format!(
+                    "Token revoked, so {first}. {} more will fail too",
+                    others.len()
+                ),
+            },
+        );
     }
 
     if cx.action() == "update" {

@@ -158,13 +158,6 @@ impl Identity {
             .collect()
     }
 
-    fn is_listed_in(&self, teams: &[Team]) -> bool {
-        let mut names = teams
-            .iter()
-            .flat_map(|team| team.members.iter().chain(&team.reviewers));
-        names.any(|name| name.eq_ignore_ascii_case(self.display()) || *name == self.token_id())
-    }
-
     pub fn display(&self) -> &str {
         self.email.as_ref().unwrap_or(&self.subject)
     }
@@ -275,39 +268,17 @@ impl RoleMap {
             .collect()
     }
 
-    /// The missing claim that could limit these roles, or without which they would allow nothing.
+    /// The missing claims that could limit these roles to the user's teams.
     ///
-    /// Providers send no group claim for someone without groups, so one that could only add roles is not required.
-    fn lacking(
-        &self,
-        identity: &Identity,
-        roles: &[ScopedRole],
-        teams: &[Team],
-    ) -> Option<Missing> {
-        let has = |role: Role| roles.iter().any(|given| given.role == role);
-        if has(Role::Admin) {
-            return None;
-        }
-        let is_member = has(Role::Member) || roles.iter().any(|given| given.teams == Teams::Own);
-        let lacks_teams = is_member
-            && identity.groups.is_none()
-            && groups_of(teams).next().is_some()
-            && !identity.is_listed_in(teams);
-
-        if lacks_teams || (identity.are_groups_withheld && self.needs_groups(teams)) {
-            return Some(Missing::Groups);
-        }
-        let can_be_limited = !has(Role::Member)
-            && roles
-                .iter()
-                .any(|given| given.teams == Teams::Unstated && LOCAL_ROLES.contains(&given.role));
-
-        let mut limits = self
-            .0
+    /// A claim that could only add roles is not required.
+    fn lacking(&self, identity: &Identity, roles: &[ScopedRole]) -> Vec<Missing> {
+        let can_be_limited =
+            roles.iter().all(|given| given.role != Role::Member) && roles.iter().any(is_unlimited);
+        self.0
             .iter()
-            .filter(|(_, given)| can_be_limited && given.role == Role::Member);
-
-        limits.find_map(|(who, _)| identity.matches(who).err())
+            .filter(|(_, given)| can_be_limited && given.role == Role::Member)
+            .filter_map(|(who, _)| identity.matches(who).err())
+            .collect()
     }
 
     /// The user's roles, or why they cannot sign in and what would change that.
@@ -317,7 +288,7 @@ impl RoleMap {
         claims: &Map<String, Value>,
         teams: &[Team],
     ) -> Result<Vec<ScopedRole>, String> {
-        let roles = self.roles(identity);
+        let mut roles = self.roles(identity);
         let who = identity.display();
         if roles.is_empty() {
             let missing = self
@@ -334,14 +305,39 @@ impl RoleMap {
             ));
         }
 
-        match self.lacking(identity, &roles, teams) {
-            Some(claim) => Err(format!(
+        if roles.iter().any(|given| given.role == Role::Admin) {
+            return Ok(roles);
+        }
+
+        let lacking = self.lacking(identity, &roles);
+        let withheld =
+            (identity.are_groups_withheld && self.needs_groups(teams)).then_some(Missing::Groups);
+        let of_address = lacking
+            .iter()
+            .copied()
+            .find(|claim| !matches!(claim, Missing::Groups));
+        if let Some(claim) = withheld.or(of_address) {
+            return Err(format!(
                 "The roles or teams of {who} depend on a missing claim; tell an admin. {}",
                 identity.remedy(claim, claims)
-            )),
-            None => Ok(roles),
+            ));
         }
+
+        // Entra ID sends no claim for someone without groups, but a wrong setting looks the same. So assume the group with the
+        // fewest rights.
+        if !lacking.is_empty() {
+            for given in roles.iter_mut().filter(|given| is_unlimited(given)) {
+                given.teams = Teams::Own;
+            }
+        }
+
+        Ok(roles)
     }
+}
+
+/// Whether a role applies to all teams, unless its holder also has the role `member`.
+fn is_unlimited(given: &ScopedRole) -> bool {
+    given.teams == Teams::Unstated && LOCAL_ROLES.contains(&given.role)
 }
 
 #[cfg(test)]
@@ -488,7 +484,7 @@ mod tests {
                 serde_json::json!({"_claim_names": {"groups": "source"}}),
                 false,
             ),
-            ("*@example.com=edit/teams", serde_json::json!({}), false),
+            ("*@example.com=edit/teams", serde_json::json!({}), true),
             (
                 "*@example.com=edit/teams",
                 serde_json::json!({"groups": []}),
@@ -502,6 +498,34 @@ mod tests {
                 rights(&RoleMap::parse(setting).unwrap(), &claims, &teams).is_some(),
                 is_admitted,
                 "{setting}: {claims}"
+            );
+        }
+    }
+
+    #[test]
+    fn someone_without_a_group_claim_has_the_rights_of_a_member_of_no_team() {
+        let teams = [Team {
+            members: vec!["group:web".into()],
+            ..Team::default()
+        }];
+        let without_claim = serde_json::json!({"email": "a@corp.example", "email_verified": true});
+        let mut contractor = without_claim.clone();
+        contractor["groups"] = serde_json::json!(["Contractors"]);
+        for setting in [
+            "*@corp.example=edit,group:Contractors=member",
+            "*@corp.example=member+edit",
+        ] {
+            let map = RoleMap::parse(setting).unwrap();
+            let only_view = BTreeSet::from([(Role::View, "production"), (Role::View, "staging")]);
+            assert_eq!(
+                rights(&map, &without_claim, &teams),
+                Some(only_view.clone()),
+                "{setting}"
+            );
+            assert_eq!(
+                rights(&map, &contractor, &teams),
+                Some(only_view),
+                "{setting}"
             );
         }
     }

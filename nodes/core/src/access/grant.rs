@@ -169,6 +169,10 @@ impl Grant {
             == (&other.roles, &other.environments, &other.environment_roles)
     }
 
+    pub(super) fn ends_like(&self, other: &Self) -> bool {
+        self.expire_ms == other.expire_ms
+    }
+
     /// Opens OFREP's event stream and nothing else, for as long as the token is valid. Empty without a token.
     #[doc(hidden)]
     #[must_use]

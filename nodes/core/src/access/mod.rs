@@ -209,7 +209,8 @@ impl Access {
 
     /// Loads the current tokens, keeping the last use and rate limiters of those that remain.
     pub fn publish(&self, state: &State) {
-        self.publish_records(state.token_records().map(AsRef::as_ref));
+        let secrets = Vec::from_iter(state.token_secrets());
+        self.publish_records(secrets.iter().map(AsRef::as_ref));
     }
 
     /// Changes whenever the tokens may have.
@@ -224,8 +225,14 @@ impl Access {
         let keys = records.filter_map(|record| {
             let grant = Grant::of(record)?;
             let grant = match before.get(&record.key_id) {
-                Some(key) if key.grant.has_rights_of(&grant) => Arc::clone(&key.grant),
-                _ => Arc::new(grant),
+                Some(key) if key.grant.has_rights_of(&grant) && key.grant.ends_like(&grant) => {
+                    Arc::clone(&key.grant)
+                }
+                Some(key) => {
+                    grant.used(key.grant.last_use_ms());
+                    Arc::new(grant)
+                }
+                None => Arc::new(grant),
             };
             Some((
                 record.key_id.clone(),
@@ -304,7 +311,7 @@ impl Access {
             return Err(refusal::unauthenticated(
                 "TOKEN_EXPIRED",
                 format!(
-                    "token '{}' has expired; ask an admin for another",
+                    "token '{}' has expired, or its secret was rotated; ask an admin for a new secret",
                     grant.id()
                 ),
             ));
@@ -406,9 +413,9 @@ impl Access {
             self.keys
                 .load()
                 .get(grant.key_id())
-                .is_some_and(|key| key.grant.has_rights_of(grant))
+                .is_some_and(|key| key.grant.has_rights_of(grant) && !key.grant.is_expired(log_ms))
         };
-        grant.is_stranger() || (!grant.is_expired(log_ms) && is_current())
+        grant.is_stranger() || is_current()
     }
 
     /// Rechecks an admitted request after this node may have learned of new tokens.
@@ -438,7 +445,10 @@ impl Access {
     /// Waits until a grant is no longer valid, polling once a second.
     pub async fn revoked(&self, grant: &Grant, log_ms: impl Fn() -> i64) {
         while self.holds(grant, log_ms()) {
-            grant.used(log_ms());
+            // A rotation has replaced the stream's own grant.
+            if let Some(key) = self.keys.load().get(grant.key_id()) {
+                key.grant.used(log_ms());
+            }
             tokio::time::sleep(STANDING_INTERVAL).await;
         }
     }

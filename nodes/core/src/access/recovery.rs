@@ -66,6 +66,7 @@ pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Re
         };
 
         let command = entry::Command::CreateToken(CreateToken {
+            overlap_seconds: None,
             token: Some(token),
             secret_hash: made.hash.clone(),
             key_id: made.key_id.clone(),

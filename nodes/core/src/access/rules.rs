@@ -5,7 +5,7 @@ use At::{Handler, Listed, Names, Nothing, Whole};
 use Flags::{All, Any, ByName, In};
 use featureops_proto::v1::token::Role::{
     self, Admin, Agent, Approve, Backup, Browser, Edit, Evaluate, Load, Member, Operate, Relay,
-    Track, View,
+    Scan, Track, View,
 };
 
 /// What one way in takes.
@@ -284,6 +284,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         "featureops.v1.TokenService",
         &[
             ("CreateToken", ADMIN),
+            ("RotateToken", ADMIN),
             ("GetToken", ADMIN),
             ("ListTokens", ADMIN),
             ("UpdateToken", ADMIN),
@@ -620,7 +621,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("GetWeeklyStaleReport", view(Names(&["parent"]), All)),
             ("ExplainStaleFlag", view(Names(&["name"]), ByName)),
             ("KeepFlag", edit(Names(&["name"]), ByName)),
-            ("UploadCodeScan", edit(Names(&["name"]), All)),
+            ("UploadCodeScan", rule(&[Edit, Scan], Names(&["name"]), All)),
             ("DeleteCodeScan", edit(Names(&["name"]), All)),
         ],
     ),

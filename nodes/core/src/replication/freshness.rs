@@ -28,6 +28,9 @@ pub const STALE: (HeaderName, HeaderValue) = (
 /// The header with the log position of the state that an evaluation read.
 #[doc(hidden)]
 pub const POSITION: HeaderName = HeaderName::from_static("featureops-position");
+/// A proxy's request header. A node that may be behind then answers with status 503, so that the proxy asks another.
+#[doc(hidden)]
+pub const IF_CURRENT: HeaderName = HeaderName::from_static("featureops-if-current");
 /// The leader ticks twice a second, and an election takes about one.
 const CURRENT_MS: i64 = 3_000;
 /// How far a node's clock may be ahead of the leader's.

@@ -23,6 +23,9 @@ use crate::definition;
 
 const TURNED_OFF: &str = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
 
+/// Why a pending schedule will fail.
+pub const LACKS_RIGHTS: &str = "its author's token was revoked, has expired or may no longer edit this flag; cancel it, and schedule the change again";
+
 /// What an audience has, from the least to the most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
@@ -88,6 +91,8 @@ pub struct Timeline {
     past: Vec<Version>,
     /// The names of the schedules that fail while the flag is off.
     launches: BTreeSet<String>,
+    /// The names of the schedules whose author has lost the right to make them.
+    without_rights: BTreeSet<String>,
     highest_rule_number: u32,
 }
 
@@ -121,6 +126,11 @@ impl Timeline {
                 .iter()
                 .map(|schedule| schedule.name.clone())
                 .filter(|name| state.is_launch(name))
+                .collect(),
+            without_rights: pending
+                .iter()
+                .map(|schedule| schedule.name.clone())
+                .filter(|name| state.schedule_lacks_rights(name))
                 .collect(),
             highest_rule_number: state.highest_rule_number(environment, key),
             pending,
@@ -389,10 +399,13 @@ impl Iterator for Timeline {
     fn next(&mut self) -> Option<Step> {
         let schedule = (!self.pending.is_empty()).then(|| self.pending.remove(0))?;
         let before = self.flag.clone();
-        let failure = self
-            .outcome(&schedule)
-            .map(|outcome| self.apply(outcome))
-            .err();
+        let outcome = if self.without_rights.contains(&schedule.name) {
+            Err(LACKS_RIGHTS.to_owned())
+        } else {
+            self.outcome(&schedule)
+        };
+
+        let failure = outcome.map(|outcome| self.apply(outcome)).err();
         Some(Step {
             schedule,
             before,

@@ -22,7 +22,10 @@ peerTls:
 joinToken:
   secret: featureops-join
 
-# Further settings by their names, as snapshot_every_entries: "100000".
+# Further settings by their names, which can be nested and hold lists. For example:
+#   snapshot_every_entries: 100000
+#   cors_origins: [https://shop.example]
+#   oidc: {roles: ["*@example.com=view", "group:sre=admin"]}
 settings: {}
 
 # A ReadWriteMany claim for the event history, mounted at /history. Not needed with S3.
@@ -79,6 +82,10 @@ backup:
   # Secret with the keys `token`, of the role backup; `passphrase`, which encrypts the file; and `ca.crt`, the authority of the
   # nodes' certificates.
   secret: featureops-backup
+
+# Only for `helm template`: the name of a backup on that claim, to restore it into pod 0's volume. See the README.
+restore:
+  file: ""
 
 # Relays serve one environment's flags and queue its events, also while no node answers.
 relay:

@@ -571,7 +571,7 @@ fn membership_finding(health: &Health, restored: bool) -> Finding {
 /// The node's own membership finding: whether it makes the node unready, the description and the fix.
 fn own_finding(health: &Health, restored: bool) -> Option<(bool, String, &'static str)> {
     if let Some(why) = &health.excluded {
-        let remedy = "the node serves stale data; send requests elsewhere and fix the reported problem. Other nodes \
+        let remedy = "the node receives no changes; send requests elsewhere and fix the reported problem. Other nodes \
          do not need its data folder";
         return Some((true, why.clone(), remedy));
     }

@@ -138,8 +138,8 @@ fn with_checks(host: &Host, checked: &NodeHealth) -> String {
     metrics.gauge("raft_term", "current Raft term", health.term);
     metrics.gauge(
         "raft_leads",
-        "1 if this node is the leader",
-        u8::from(health.leads),
+        "1 if this node is the leader, and a majority follows it",
+        u8::from(health.leads && health.leader.is_some() && health.missing.is_none()),
     );
 
     metrics.gauge(

@@ -220,6 +220,7 @@ impl AdministrationService for Administration {
         let last = host.replica.read(super::overview::revision);
         let mut next = match request.into_inner().from {
             0 => last.saturating_add(1),
+            from if from > last.saturating_add(1) => return Err(beyond_the_log(from, last)),
             from => from,
         };
 
@@ -275,6 +276,15 @@ impl AdministrationService for Administration {
     async fn get_node_health(&self, _request: Request<GetNodeHealthRequest>) -> Reply<NodeHealth> {
         Ok(Response::new(doctor::look_around(&self.0).await))
     }
+}
+
+/// Waiting for such a number would skip the records before it.
+fn beyond_the_log(from: u64, last: u64) -> tonic::Status {
+    let hint = format!(
+        "is beyond the audit log, which ends with record {last}; if the cluster was restored, start from the number \
+         that 'featureops audit list --by restore' shows"
+    );
+    featureops_core::refusal::invalid("from", from, hint)
 }
 
 fn matching_audit(

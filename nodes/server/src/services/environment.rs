@@ -388,9 +388,13 @@ impl Environments {
         }
 
         if !(request.prune || request.document.is_empty() || request.flags.is_empty()) {
-            self.0
-                .replica
-                .read(|state| merge.name_missing(state, id, &request.archived));
+            self.0.replica.read(|state| {
+                merge.name_missing(
+                    state,
+                    id,
+                    &[&request.archived[..], &request.skipped].concat(),
+                )
+            });
         }
 
         let pruned = request

@@ -375,11 +375,12 @@ impl Merge {
     }
 
     /// Names the imported flags that the file lacks. GrowthBook's payload leaves out a feature that is switched off.
-    pub fn name_missing(&mut self, state: &State, environment: &str, archived: &[String]) {
+    /// `left_out` are the keys that the file has as archived, or that could not be converted.
+    pub fn name_missing(&mut self, state: &State, environment: &str, left_out: &[String]) {
         let flags = state.flags(environment, "", usize::MAX, false);
         let is_missing = |key: &&str| {
             !self.bases.contains_key(*key)
-                && archived.iter().all(|archived_key| archived_key != key)
+                && left_out.iter().all(|known| known != key)
                 && state.import_base(environment, key).is_some()
                 && self.other_source(state, environment, key).is_none()
         };

@@ -9,7 +9,7 @@ use featureops_core::definition::flag as definition;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
-use featureops_core::targeting::timeline::Timeline;
+use featureops_core::targeting::timeline::{LACKS_RIGHTS, Timeline};
 use featureops_core::{Write, refusal};
 use featureops_proto::log::{self, Refusal, entry, reply};
 use featureops_proto::v1::schedule::Action;
@@ -122,6 +122,14 @@ impl ScheduleService for Schedules {
             id_of(&schedule.name, Collection::Schedules).to_owned()
         });
         schedules.retain(|schedule| super::sees(&extensions, &schedule.flag));
+        self.0.replica.read(|state| {
+            for schedule in &mut schedules {
+                if state.schedule_lacks_rights(&schedule.name) {
+                    schedule.reason = format!("it will fail, because {LACKS_RIGHTS}");
+                }
+            }
+        });
+
         let mut timeline = Vec::new();
         if !(request.flag.is_empty() || schedules.is_empty()) && request.page_token.is_empty() {
             let steps = self

@@ -13,9 +13,11 @@ use featureops_proto::log::{self, entry};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, GetTokenRequest, ListTokensRequest,
-    ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, Token, UpdateTokenRequest,
+    ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, RotateTokenRequest,
+    RotateTokenResponse, Token, UpdateTokenRequest,
 };
 use featureops_serving::host::Host;
+use featureops_state::State;
 use tonic::{Request, Response, Status};
 
 /// The service.
@@ -35,13 +37,41 @@ fn id_of(name: &str) -> Result<&str, Status> {
         .ok_or_else(|| refusal::invalid("name", name, "is not of the form tokens/{token}"))
 }
 
+/// The key ids of all secrets of a token that work.
+pub(crate) fn key_ids(token: &Token) -> Vec<String> {
+    let earlier = token.earlier_secrets.iter().map(|secret| &secret.key_id);
+    earlier.chain([&token.key_id]).cloned().collect()
+}
+
+fn with_dependents(state: &State, id: &str) -> Option<Token> {
+    let token = state.token(id)?;
+    Some(Token {
+        dependents: state.token_dependents(id, &key_ids(&token)),
+        ..token
+    })
+}
+
 impl Tokens {
-    fn used(&self, token: Token) -> Token {
-        let last_use_ms = self.0.access.last_use_ms(&token.key_id);
-        Token {
-            last_use_time: timestamp_if_set(last_use_ms),
-            ..token
+    /// Adds when each secret was last used on this node.
+    fn used(&self, mut token: Token) -> Token {
+        let last_use = |key_id: &str| timestamp_if_set(self.0.access.last_use_ms(key_id));
+        token.last_use_time = key_ids(&token)
+            .iter()
+            .filter_map(|key_id| last_use(key_id))
+            .max_by_key(featureops_proto::unix_ms);
+
+        for secret in &mut token.earlier_secrets {
+            secret.last_use_time = last_use(&secret.key_id);
         }
+        token
+    }
+
+    fn new_secret(&self) -> Result<secret::Made, Status> {
+        secret::make(self.0.entropy.as_ref()).map_err(|error| {
+            Status::unavailable(format!(
+                "no entropy for a secret: {error}; nothing was written: try again"
+            ))
+        })
     }
 }
 
@@ -54,16 +84,12 @@ impl TokenService for Tokens {
         let (from, request) = sent(request);
         let token = definition(required(request.token, "token")?);
         let id = id_of(&token.name)?.to_owned();
-        let made = secret::make(self.0.entropy.as_ref()).map_err(|error| {
-            Status::unavailable(format!(
-                "no entropy for a secret: {error}; nothing was written: try again"
-            ))
-        })?;
-
+        let made = self.new_secret()?;
         let command = entry::Command::CreateToken(log::CreateToken {
             token: Some(token),
             secret_hash: made.hash,
             key_id: made.key_id.clone(),
+            overlap_seconds: None,
         });
 
         let is_first_token = !self.0.access.has_tokens();
@@ -97,9 +123,7 @@ impl TokenService for Tokens {
         let (from, request) = sent(request);
         let token = definition(required(request.token, "token")?);
         let id = id_of(&token.name)?.to_owned();
-        if self.0.replica.read(featureops_state::State::feature_level)
-            < featureops_state::changes::STRICT_LEVEL
-        {
+        if self.0.replica.read(State::feature_level) < featureops_state::changes::STRICT_LEVEL {
             return Err(Status::failed_precondition(
                 "changing a token needs feature level 6; see 'featureops upgrade plan'",
             ));
@@ -112,15 +136,44 @@ impl TokenService for Tokens {
 
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
-            .write(write, |state, _| state.token(&id))
+            .write(write, |state, _| with_dependents(state, &id))
             .await
             .map(Response::new)
+    }
+
+    async fn rotate_token(
+        &self,
+        request: Request<RotateTokenRequest>,
+    ) -> Reply<RotateTokenResponse> {
+        let (from, request) = sent(request);
+        let id = id_of(&request.name)?.to_owned();
+        let made = self.new_secret()?;
+        let command = entry::Command::CreateToken(log::CreateToken {
+            token: Some(Token {
+                name: request.name,
+                expire_time: request.expire_time,
+                ..Token::default()
+            }),
+            secret_hash: made.hash,
+            key_id: made.key_id.clone(),
+            overlap_seconds: Some(request.overlap_seconds),
+        });
+
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        let token = self.0.write(write, |state, _| state.token(&id)).await?;
+
+        // A repeated request gets its first reply, whose secret was another.
+        let is_shown = !request.validate_only && token.key_id == made.key_id;
+        Ok(Response::new(RotateTokenResponse {
+            token: Some(self.used(token)),
+            secret: if is_shown { made.text } else { String::new() },
+        }))
     }
 
     async fn get_token(&self, request: Request<GetTokenRequest>) -> Reply<Token> {
         let request = request.into_inner();
         let id = id_of(&request.name)?;
-        let token = self.0.replica.read(|state| state.token(id));
+        let token = self.0.replica.read(|state| with_dependents(state, id));
         let token = token.ok_or_else(|| refusal::not_found("name", &request.name))?;
         Ok(Response::new(self.used(token)))
     }
@@ -143,7 +196,9 @@ impl TokenService for Tokens {
         request: Request<RevokeTokenRequest>,
     ) -> Reply<RevokeTokenResponse> {
         let (from, request) = sent(request);
-        id_of(&request.name)?;
+        let id = id_of(&request.name)?.to_owned();
+        let token = self.0.replica.read(|state| state.token(&id));
+        let key_ids = token.as_ref().map(key_ids).unwrap_or_default();
         let revoke = log::RevokeToken { name: request.name };
         let disable = request.disable_authentication;
         let command =
@@ -161,7 +216,11 @@ impl TokenService for Tokens {
         let command = command.map_err(|error| refusal::refused(&error))?;
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
-            .write(write, |_, _| Some(RevokeTokenResponse {}))
+            .write(write, |state, _| {
+                let mut dependents = state.token_dependents(&id, &key_ids);
+                dependents.retain(|dependent| dependent.will_fail);
+                Some(RevokeTokenResponse { dependents })
+            })
             .await
             .map(Response::new)
     }

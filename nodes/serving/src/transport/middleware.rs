@@ -6,6 +6,7 @@
 //!                         └─ everything else ──> the router (gRPC, gRPC-web, plain HTTP)
 //! ```
 
+mod outdated;
 mod single;
 
 use std::convert::Infallible;
@@ -299,7 +300,11 @@ impl Front {
         let uri = request.uri();
         let headers = request.headers();
 
-        // Check this first, so that no caller is authorized against outdated tokens.
+        if let Some(response) = outdated::refusal(&self.host, uri.path(), headers) {
+            return Err(Box::new(response));
+        }
+
+        // Check this before the token, so that no caller is authorized against outdated tokens.
         let is_blank = self.host.is_blank();
         let no_state = || {
             let status = refusal::no_state(self.host.replica.health().joins.as_deref());

@@ -646,6 +646,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 }),
                 secret_hash: vec![7; 32],
                 key_id: text("0123456789abcdef"),
+                overlap_seconds: None,
             }),
         ),
         (

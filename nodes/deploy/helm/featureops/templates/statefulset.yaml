@@ -101,11 +101,7 @@ spec:
             - {name: FEATUREOPS_PEER_TLS_CA, value: /peer-tls/ca.crt}
             - {name: FEATUREOPS_JOIN_TOKEN, value: /join/token}
             - {name: FEATUREOPS_LOG_FORMAT, value: json}
-            {{- range $name, $value := .Values.settings }}
-            - name: FEATUREOPS_{{ $name | upper | replace "." "_" }}
-              {{- /* Helm reads every number as a float, and would write a large one with an exponent. */}}
-              value: {{ kindIs "float64" $value | ternary (toJson $value) $value | quote }}
-            {{- end }}
+            {{- include "featureops.settings" . | indent 12 }}
             {{- if (.Values.oidc).secret }}
             - {name: FEATUREOPS_OIDC_CLIENT_SECRET_FILE, value: /oidc/client-secret}
             - {name: FEATUREOPS_OIDC_TOKEN_FILE, value: /oidc/token}

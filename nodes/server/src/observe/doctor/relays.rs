@@ -23,7 +23,7 @@ pub fn listed(state: &State) -> Vec<ClusterRelay> {
             .tokens("", usize::MAX)
             .into_iter()
             .filter(|token| !token.expired)
-            .map(|token| token.key_id)
+            .flat_map(|token| crate::services::token::key_ids(&token))
             .collect(),
     };
 

@@ -58,8 +58,7 @@ pub(super) fn finding(host: &Host) -> Option<Finding> {
         (days < DAYS_MIN).then(|| format!("{name} {text}"))
     });
     let detail = format!("none in use expires within {DAYS_MIN} days");
-    let remedy =
-        "create another token, give it to those who use this one, and then revoke this one";
+    let remedy = "run featureops token rotate NAME --expires +90d, and give the new secret to those who use the token";
     host.access
         .has_tokens()
         .then(|| Finding::advice("tokens", some_of(soon), detail, remedy))

@@ -58,8 +58,8 @@ pub fn read(host: &Host, environment: &str) -> (RelayRules, u64) {
         rules.environment = Some(state.environment(environment));
         rules.segments = state.segments(environment, "", MAX_SEGMENTS);
         rules.callers = state
-            .token_records()
-            .filter_map(|record| caller(record, environment))
+            .token_secrets()
+            .filter_map(|record| caller(&record, environment))
             .collect();
     });
 

@@ -18,6 +18,9 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 /// A parsed value takes hundreds of bytes however short its text is, so a byte limit alone does not bound memory.
 const VALUES_MAX: usize = 100_000;
 
+/// Protobuf decodes 100 levels, and a JSON object in a value takes three of them.
+const SURELY_SHALLOW_VALUES: usize = 30;
+
 impl Call {
     /// Replaces the JSON body with its gRPC encoding.
     ///
@@ -69,7 +72,8 @@ impl Call {
             json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
         };
 
-        if count_values(json) > VALUES_MAX {
+        let value_count = count_values(json);
+        if value_count > VALUES_MAX {
             return Err(too_large(VALUES_MAX, "JSON values"));
         }
 
@@ -99,7 +103,20 @@ impl Call {
                 )
             })?;
 
-        Ok(envelope(0, &message.encode_to_vec()))
+        // What was just encoded is malformed only if it is too deep, which the codec would report as the node's own fault.
+        let encoded = message.encode_to_vec();
+        let is_too_deep = value_count > SURELY_SHALLOW_VALUES
+            && featureops_api::wire::check_size(self.method.input().full_name(), &encoded)
+                .is_err_and(|status| status.code() == tonic::Code::Internal);
+        if is_too_deep {
+            return Err(refusal::invalid(
+                "body",
+                "",
+                "is nested too deeply; flatten its values",
+            ));
+        }
+
+        Ok(envelope(0, &encoded))
     }
 }
 

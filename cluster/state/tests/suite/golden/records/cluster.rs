@@ -81,6 +81,7 @@ pub fn token() -> TokenRecord {
         key_id: text("0123456789abcdef"),
         author: Some(ada()),
         create_ms: 1_780_272_000_000,
+        earlier_secrets: Vec::new(),
     }
 }
 

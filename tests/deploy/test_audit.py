@@ -1,0 +1,77 @@
+"""`audit tail` follows the log through restarts and restores, and leaves no gap."""
+
+import json
+import os
+import subprocess
+import unittest
+
+from deployment import BINARY, Deployment
+from local_cluster import wait_for
+
+
+class Tail(unittest.TestCase):
+    def setUp(self):
+        self.cluster = self.enterContext(Deployment())
+        self.output, self.errors = self.cluster.folder / "audit.jsonl", self.cluster.folder / "tail.log"
+
+    def tail(self, nodes, *options):
+        variables = os.environ | {"FEATUREOPS_TOKEN": self.cluster.secrets["root"]}
+        command = [BINARY, "--server", ",".join(node.url for node in nodes), "-o", "json", "audit", "tail", *options]
+        with self.output.open("ab") as output, self.errors.open("ab") as errors:
+            process = subprocess.Popen(command, cwd=self.cluster.folder, env=variables, stdout=output, stderr=errors)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        return process
+
+    def records(self):
+        return [json.loads(line) for line in self.output.read_text().split("\n")[:-1]]
+
+    def create(self, key):
+        """Returns once the tail has shown it."""
+        self.cluster.run(f"flag create {key}")
+        wait_for(key, lambda: f"flags/{key}" in self.output.read_text())
+
+    def whole_log(self):
+        return [json.loads(line) for line in self.cluster.run("audit export -").splitlines()]
+
+    def test_it_continues_on_another_node(self):
+        self.cluster.start(3)
+        first, second, third = self.cluster.nodes
+        self.tail([second, third, first], "--from", "1")
+        self.create("before")
+        second.process.terminate()
+        self.create("after-a-stop")
+        second.process.wait()
+        second.start()
+        second.wait_until_ready()
+        third.kill()
+        self.create("after-a-crash")
+        self.assertEqual(self.records(), self.whole_log()[: len(self.records())])
+
+    def test_a_cursor_finds_the_restore_although_its_number_is_in_use_again(self):
+        cluster = self.cluster
+        cluster.start()
+        (node,) = cluster.nodes
+        cluster.run(f"backup create {cluster.folder}/last.fobackup --with-unit-key")
+        tail = self.tail([node], "--from", "1", "--cursor", "cursor")
+        for number in range(5):
+            self.create(f"lost-{number}")
+        lost = int(self.records()[-1]["number"])
+        wait_for("the cursor", lambda: json.loads((cluster.folder / "cursor").read_text())["number"] >= lost)
+        tail.kill()
+
+        cluster.stop_nodes()
+        cluster.run(f"restore {cluster.folder}/last.fobackup --data {cluster.folder}/restored")
+        node.arguments[1] = "restored"
+        cluster.start_nodes()
+        beyond = cluster.attempt(f"audit tail --from {lost + 1}")
+        self.assertIn("is beyond the audit log", beyond.stderr)
+        for number in range(8):
+            cluster.run(f"flag create new-{number}")
+
+        self.tail([node], "--from", "1", "--cursor", "cursor")
+        self.create("latest")
+        shown = self.records()
+        self.assertEqual([record for record in self.whole_log() if record not in shown], [])
+        self.assertEqual(len({record["hash"] for record in shown}), len(shown))
+        self.assertIn(f"to {lost}; their numbers are used again", self.errors.read_text())

@@ -1,0 +1,146 @@
+"""`export --into` creates the folder that CI applies to several environments, and copies drift back into it."""
+
+import json
+import os
+import random
+import subprocess
+from pathlib import Path
+
+import jsonschema
+import yaml
+from session import SEEDS
+
+import vendors
+from moving import MovingTest
+
+SCHEMA = json.loads(Path("docs/reference/flags.schema.json").read_text())
+WORKFLOW = yaml.safe_load(Path("nodes/deploy/ci/github-flags.yml").read_text())
+GENERATORS = [vendors.launchdarkly, vendors.unleash, vendors.growthbook, vendors.flagsmith, vendors.flipt]
+HANDWRITTEN = """\
+# The checkout team's flags.
+drift: keep
+environments: [staging, production]
+
+flags:
+  # Remove after the summer.
+  cart:
+    owner: checkout  # ask in #checkout
+    variants: {'on': true, 'off': false}
+    default_variant: 'off'
+    safeVariant: 'off'
+    rules:
+      # Legal has not approved Germany.
+      - country = "DE" -> off
+      - plan="pro" -> on  # early access
+    environments:
+      staging: {default_variant: 'on'}  # always on for testers
+
+  # Nobody uses this.
+  old-menu:
+    variants: {'on': true, 'off': false}
+    defaultVariant: 'on'
+
+  search: {variants: {'on': true, 'off': false}, defaultVariant: 'off', safeVariant: 'off'}
+"""
+
+
+class SharedFolder(MovingTest):
+    def run_in(self, environment, line):
+        return self.node.command(f"--environment {environment} {line}")
+
+    def edit(self, rng, environment):
+        """One change as a person would make it. It may be refused, for example for a flag that others need."""
+        flags = [
+            flag["name"].rpartition("/")[2]
+            for flag in self.node.json(f"--environment {environment} flag list").get("flags", [])
+        ]
+        key, name = rng.choice(flags or ["none"]), f"new-{rng.randrange(4)}"
+        country = f"""'country = "{rng.choice(["DE", "no", "0123"])}"'"""
+        line = rng.choice(
+            [
+                f"flag create {name} --here",
+                f"flag create {name} --here --variant 1=1.0 --variant on=2.5 --description 'Two\nlines: # yes'",
+                f"flag on {key} --share {rng.randrange(1, 99)}%",
+                f"flag on {key} --for {country}",
+                f"flag off {key} --for {country}",
+                f"flag off {key}",
+                f"flag archive {key}",
+                f"flag set {key} --update --owner team-{rng.randrange(3)}",
+                f"segment set group-{rng.randrange(2)} --clause {country}",
+                f"metric set sale-{rng.randrange(2)} --kind mean --event order-{rng.randrange(3)}",
+                f"guardrail set {key} --metric failed:rate",
+                f"environment set --description 'Number {rng.randrange(3)}'",
+            ]
+        )
+        self.run_in(environment, line)
+
+    def assert_in_sync(self, folder, environments, seed):
+        jsonschema.validate(yaml.safe_load((folder / "flags.yaml").read_text()), SCHEMA)
+        for environment in environments:
+            ended = self.run_in(environment, f"plan {folder} --prune --tripped --fail-on-drift -o json")
+            self.assertEqual(ended.returncode, 0, (seed, ended.stdout, ended.stderr))
+            self.assertEqual([note for note in json.loads(ended.stdout)["notes"] if "lacks" in note], [], seed)
+            said = yaml.safe_load((folder / "flags.yaml").read_text())["flags"]
+            in_file = {key for key, flag in said.items() if flag.get("environments", {}).get(environment) != "absent"}
+            self.assertEqual(in_file, set(self.node.json(f"--environment {environment} export")["flags"]), seed)
+
+    def test_an_export_of_a_generated_cluster_plans_no_change_also_after_drift(self):
+        for seed in SEEDS:
+            rng, folder = random.Random(seed), self.folder / str(seed)
+            environments = [f"staging-{seed}", f"live-{seed}"]
+            export, _ = rng.choice(GENERATORS)(rng)
+            for environment in environments:
+                self.node.ok(f"--environment {environment} flag import {self.file(export)}")
+                self.node.ok(f"--environment {environment} metric set failed --kind proportion --direction lower")
+                for _ in range(rng.randrange(8)):
+                    self.edit(rng, environment)
+            self.node.ok(f"export --into {folder} --environments {','.join(environments)}")
+            self.assert_in_sync(folder, environments, seed)
+
+            for environment in environments:
+                self.node.ok(f"--environment {environment} apply {folder} --prune")
+                for _ in range(rng.randrange(1, 6)):
+                    self.edit(rng, environment)
+            self.node.ok(f"export --into {folder}")
+            self.assert_in_sync(folder, environments, seed)
+
+    def workflow(self, name):
+        """Runs a step of the supplied workflow's job `apply`."""
+        (step,) = [step for step in WORKFLOW["jobs"]["apply"]["steps"] if step.get("name") == name]
+        path = f"{Path(self.node.binary).parent}:{os.environ['PATH']}"
+        variables = os.environ | {"PATH": path, "FEATUREOPS_SERVER": self.node.address}
+        command = ["bash", "-ec", step["run"]]
+        return subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, check=False).returncode
+
+    def test_the_workflow_finds_drift_and_held_edits_and_an_export_keeps_comments_and_unapplied_edits(self):
+        self.environment = "production"
+        file = self.folder / "flags/checkout.yaml"
+        file.parent.mkdir()
+        file.write_text(HANDWRITTEN)
+        self.assertEqual((self.workflow("Apply"), self.workflow("Check for drift")), (0, 0))
+        self.assertIn("is up to date", self.ok(f"export --into {file.parent}"))
+
+        self.ok("""flag off cart --for 'country = "AT"'""")
+        for environment in ("staging", "production"):
+            self.node.ok(f"--environment {environment} flag archive old-menu")
+        self.ok("flag create wishlist --here")
+        self.assertEqual(self.workflow("Check for drift"), 1)
+        file.write_text(HANDWRITTEN.replace("owner: checkout ", "owner: payments "))
+        self.ok(f"export --into {file.parent}")
+        text = file.read_text()
+        untouched = [line for line in HANDWRITTEN.splitlines() if "#" in line or "search" in line]
+        self.assertEqual(
+            [line.strip() for line in untouched if line not in text],
+            ["owner: checkout  # ask in #checkout", "# Nobody uses this."],
+        )
+        flags = yaml.safe_load(text)["flags"]
+        self.assertEqual((set(flags), flags["cart"]["owner"]), ({"cart", "search", "wishlist"}, "payments"))
+        self.assertEqual(flags["wishlist"]["environments"], {"staging": "absent"})
+        self.assertEqual((self.workflow("Apply"), self.workflow("Check for drift")), (0, 0))
+        self.assertIs(self.values({"country": "AT", "plan": "pro"})["cart"], False)
+
+        self.ok("rollout start search --by-time")
+        file.write_text(text.replace("search: {", """search: {rules: ['country = "DE" -> off'], """))
+        self.assertEqual(self.workflow("Apply"), 1)
+        self.ok(f"export --into {file.parent}")
+        self.assertIn("search: {rules: [", file.read_text())
