@@ -108,7 +108,7 @@ class Limits(Catalogue):
             "SummaryService/ConcludeExperiment": {"name": f"{HERE}/experiments/{EXPERIMENTS[0]}", "learned": "x"},
             "TelemetryService/SetTelemetrySettings": {"settings": {"periodSeconds": 5}},
             **{f"TokenService/{verb}Token": {"token": token} for verb in ("Create", "Update")},
-            "TokenService/RevokeToken": {"name": "tokens/bot"},
+            **{f"TokenService/{verb}Token": {"name": "tokens/bot"} for verb in ("Revoke", "Rotate")},
             "UpgradeService/RaiseLevel": {},
             "UpliftService/TrainUplift": {"name": f"{HERE}/experiments/{EXPERIMENTS[0]}"},
             "WebhookService/CreateWebhook": {"webhook": {"name": f"{HERE}/webhooks/new", "url": "http://127.0.0.1:9/"}},

@@ -125,11 +125,9 @@ class Guides(unittest.TestCase):
 
         imports = "from openfeature import api\nfrom openfeature.evaluation_context import EvaluationContext\n"
         read = 'print(api.get_client().get_boolean_value("checkout", False, EvaluationContext("user-1")))\n'
-        providers = blocks("testing.md", "python")
-        self.assertEqual(len(providers), 3)
-        for provider in providers:
-            offline = provider.replace("127.0.0.1:1", free_addresses(1)[0])
-            self.assertEqual(self.python(f"{imports}{offline}{read}api.shutdown()"), "True\n", provider)
+        fixed_values, real_rules = blocks("testing.md", "python")
+        for provider in (fixed_values, real_rules):
+            self.assertEqual(self.python(f"{imports}{provider}{read}api.shutdown()"), "True\n", provider)
 
         connect = f'import featureops\nprovider = featureops.FeatureOpsProvider("http://{address}")\n'
         track = 'api.get_client().track("purchase", EvaluationContext("user-1"))\nassert provider.flush()'

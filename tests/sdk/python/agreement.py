@@ -247,4 +247,5 @@ class Agreement(NodeTest):
         eventually(on_other_devices, list(visitors.values()))
         relay.mode = "down"
         details = client.get_string_details(flag, "", EvaluationContext("newcomer"))
-        self.assertEqual((details.value in "ab", details.reason, details.error_code), (True, "STALE", None))
+        on_node = self.post(f"/ofrep/v1/evaluate/flags/{flag}", {"context": {"targetingKey": "newcomer"}})["value"]
+        self.assertEqual((details.value, details.reason, details.error_code), (on_node, "SPLIT", None))

@@ -1,4 +1,4 @@
-"""An in-process provider asks a node only where it must, and then once per user."""
+"""An in-process provider asks a node only where it must: not about lists, sign-ins or versions."""
 
 from openfeature.evaluation_context import EvaluationContext
 
@@ -8,7 +8,7 @@ VARIANTS = "--type string --variant a=a --variant b=b --default a --safe a"
 
 
 class NodeAnswers(NodeTest):
-    def test_only_users_for_whom_a_list_matters_need_a_node(self) -> None:
+    def test_a_list_needs_no_node(self) -> None:
         self.cli("segment set early.birds")
         self.cli("segment add early.birds --unit kim")
         self.cli(f"""flag set beta {VARIANTS} --rule 'in-segment(early.birds) -> b' --rule 'plan = "team" -> b'""")
@@ -21,14 +21,14 @@ class NodeAnswers(NodeTest):
         self.assertEqual((on_team("ada"), node.evaluations("beta")), ("b", 0))
         for _ in range(5):
             self.assertEqual(serve(client, "beta", ["kim", "lee"]), {"kim": "b", "lee": "a"})
-        self.assertEqual(node.evaluations("beta"), 2)
+        self.assertEqual(node.evaluations("beta"), 0)
         self.assertTrue(provider.flush(60))
         eventually(lambda: int(self.cli("flag usage beta").get("evaluations", 0)), 11)
         claim = EvaluationContext("max", {"$list:early.birds": True})
         self.assertEqual(client.get_string_value("beta", "fallback", claim), "a")
         node.mode = "down"
         self.assertEqual(on_team("ben"), "b")
-        self.assertEqual(serve(client, "beta", ["kim", "zoe"]), {"kim": "b", "zoe": "fallback"})
+        self.assertEqual(serve(client, "beta", ["kim", "zoe"]), {"kim": "b", "zoe": "a"})
         node.mode = "up"
         self.cli("trip beta --reason test")
         eventually(lambda: serve(client, "beta", ["kim"]), {"kim": "a"})
@@ -51,7 +51,7 @@ class NodeAnswers(NodeTest):
         self.cli("resume ahead --reason test")
         eventually(lambda: client.get_string_value("ahead", "fallback", team), "b")
 
-    def test_a_list_that_changes_only_the_reason_takes_a_node_while_one_answers(self) -> None:
+    def test_a_list_that_changes_only_the_reason_gives_the_nodes_reason(self) -> None:
         self.cli("segment set blocked")
         self.cli("segment add blocked --unit kim")
         self.cli(f"flag set same {VARIANTS} --rule 'in-segment(blocked) -> a'")
@@ -63,7 +63,7 @@ class NodeAnswers(NodeTest):
         self.assertEqual(serve(client, "same", ["zoe"]), {"zoe": "a"})
         node.mode = "up"
 
-    def test_after_a_sign_in_each_user_is_asked_about_once(self) -> None:
+    def test_a_sign_in_sends_no_other_user_to_a_node(self) -> None:
         flag, node = self.experiment("signed-in"), self.relay()
         self.cli(f"flag set {flag} --update --client")
         provider, client = self.connect(node.url, in_process=True)
@@ -75,19 +75,19 @@ class NodeAnswers(NodeTest):
             self.assertEqual([own["variant"] for own in provider.bootstrap(user)["flags"]], [variant])
             self.assertEqual(client.get_string_value(flag, "fallback", user), variant)
         self.assertTrue(provider.flush(60))
-        # Once the rules say that this experiment has links, any user may have one.
+        # The rules now carry the hashes of the users who have signed in.
         linked = {f"user of {visitor}": variant for visitor, variant in visitors.items()}
         eventually(lambda: serve(client, flag, linked), linked)
         before, users = node.evaluations(flag), [f"other-{number}" for number in range(10)]
         rounds = [serve(client, flag, users) for _ in range(4)]
-        self.assertEqual((rounds, node.evaluations(flag) - before), ([rounds[0]] * 4, len(users)))
+        self.assertEqual((rounds, node.evaluations(flag) - before), ([rounds[0]] * 4, 0))
         details = client.get_string_details(flag, "fallback", EvaluationContext(users[0]))
-        self.assertEqual((details.reason, "featureopsReceipt" in details.flag_metadata), ("SPLIT", True))
+        self.assertEqual(details.reason, "SPLIT")
 
-    def test_a_version_of_four_parts_is_compared_by_a_node(self) -> None:
+    def test_a_version_of_four_parts_is_compared_without_a_node(self) -> None:
         self.cli(f"""flag set desktop {VARIANTS} --rule 'version >= "2.1.0" -> b'""")
         node = self.relay()
         _, client = self.connect(node.url, in_process=True)
         contexts = [EvaluationContext("ada", {"version": version}) for version in ("2.1.0", "2.1.0.7", "2.0.9.9")]
         self.assertEqual([client.get_string_value("desktop", "", context) for context in contexts], ["b", "b", "a"])
-        self.assertEqual(node.evaluations("desktop"), 2)
+        self.assertEqual(node.evaluations("desktop"), 0)

@@ -17,9 +17,11 @@ const EVALUATE = "/ofrep/v1/evaluate";
 
 describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
   test("serves a trip that a node answered before the rules have it", async (t) => {
-    const [flag, relay, rules] = ["ahead", await node.relay(), '--rule plan="team"->b --rule in-segment(early)->b'];
-    await node.list("early", ["kim"]);
-    await node.cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a ${rules}`);
+    const flag = "ahead";
+    const relay = await node.relay();
+    await node.cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a --rule plan="team"->b`);
+    await node.cli(`experiment create ${flag} --flag ${flag} --arm a --arm b --primary-metric orders`);
+    await node.cli(`experiment start ${flag}`);
     const { client } = await connected(t, { url: relay.url, inProcess: true });
     const ofTeam = (): Promise<string> => client.getStringValue(flag, "fallback", { targetingKey: "ada", plan: "team" });
     assert.equal(await ofTeam(), "b");
@@ -27,7 +29,9 @@ describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
     relay.set("down");
     relay.set("up");
     await node.cli(`trip ${flag} --reason test`);
-    await eventually(() => client.getStringValue(flag, "fallback", { targetingKey: "kim" }), "a");
+    // Only a node can check a receipt, so this context always goes to one.
+    const withReceipt = { targetingKey: "kim", featureopsReceipt: "unknown" };
+    await eventually(async () => (await client.getStringDetails(flag, "fallback", withReceipt)).reason, "DEFAULT");
     assert.equal(await ofTeam(), "a");
     relay.withholdsRules = false;
     await node.cli(`resume ${flag} --reason test`);
@@ -168,36 +172,35 @@ describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
     relay.set("up");
   });
 
-  test("asks a node only if the answer depends on a list, and once", async (t) => {
+  test("asks no node about a list, and ignores an attribute that claims membership", async (t) => {
     await node.list("beta.testers", ["kim", "lee"]);
     const [flag, relay] = [await node.launched("beta", '--rule country="NO"->b --rule in-segment(beta.testers)->a'), await node.relay()];
     const { client, serve } = await connected(t, { url: relay.url, inProcess: true });
     const inNorway = (targetingKey: string): Promise<string> => client.getStringValue(flag, "fallback", { targetingKey, country: "NO" });
     assert.deepEqual([await inNorway("kim"), relay.requests(EVALUATE)], ["b", 0]);
     for (const served of await Promise.all([1, 2, 3].map(() => serve(flag, ["kim", "max", "kim"])))) assert.deepEqual(served, { kim: "a", max: "b" });
-    // Other tests change the rules, which ends the reuse.
-    assert(relay.requests(EVALUATE) <= 4, `${relay.requests(EVALUATE)} requests`);
+    assert.equal(relay.requests(EVALUATE), 0);
     await node.expectReads(flag, 10);
     relay.set("down");
     const pretender = await client.getStringValue(flag, "fallback", { targetingKey: "eve", "$list:beta/testers": true });
-    assert.deepEqual([await inNorway("nils"), await serve(flag, ["kim", "lee"]), pretender], ["b", { kim: "a", lee: "fallback" }, "fallback"]);
+    assert.deepEqual([await inNorway("nils"), await serve(flag, ["kim", "lee"]), pretender], ["b", { kim: "a", lee: "a" }, "b"]);
     relay.set("up");
   });
 
-  test("asks once for each user after a sign-in, until the rules change", async (t) => {
+  test("learns of a sign-in from the rules, and asks no node about other users", async (t) => {
     const own = await Node.start("--role evaluate --role track");
     const [flag, relay] = [await own.experiment("linked"), await own.relay()];
     const { client, serve } = await connected(t, { url: relay.url, token: own.token, inProcess: true });
     const { visitor } = await serve(flag, ["visitor"]);
     await own.expectCounts(flag, { visitor }, 0);
     await eventually(() => client.getStringValue(flag, "fallback", { targetingKey: "member", anonymousId: "visitor" }), visitor);
-    const earlier = relay.requests(EVALUATE);
-    await eventually(() => serve(flag, ["stranger"]).then(() => relay.requests(EVALUATE) > earlier), true);
-    const [before, served] = [relay.requests(EVALUATE), await serve(flag, users(flag, 10))];
-    assert.deepEqual([await serve(flag, users(flag, 10)), relay.requests(EVALUATE) - before], [served, 10]);
-    await own.cli(`flag set ${flag} --update --rule targetingKey="linked-0"->${served["linked-0"] === "a" ? "b" : "a"}`);
-    await eventually(() => relay.received.includes('\\"linked-0\\"'), true);
-    await eventually(() => serve(flag, ["linked-0"]).then(() => relay.requests(EVALUATE) - before), 11);
+    await eventually(() => serve(flag, ["member"]), { member: visitor });
+    const before = relay.requests(EVALUATE);
+    const served = await serve(flag, users(flag, 10));
+    assert.deepEqual([await serve(flag, users(flag, 10)), relay.requests(EVALUATE) - before], [served, 0]);
+    const overridden = served["linked-0"] === "a" ? "b" : "a";
+    await own.cli(`flag set ${flag} --update --rule targetingKey="linked-0"->${overridden}`);
+    await eventually(() => serve(flag, ["linked-0"]), { "linked-0": overridden });
   });
 
   test("starts as stale while no node answers, and serves an evaluation that does not wait for the start", async (t) => {
