@@ -75,3 +75,4 @@ class Tail(unittest.TestCase):
         self.assertEqual([record for record in self.whole_log() if record not in shown], [])
         self.assertEqual(len({record["hash"] for record in shown}), len(shown))
         self.assertIn(f"to {lost}; their numbers are used again", self.errors.read_text())
+        self.assertEqual([numbers[1] for numbers in cluster.read(f"audit verify {self.output}")["undone"]], [lost])

@@ -20,11 +20,10 @@ from copy import copy
 
 import grpc
 from deployment import BINARY, ROOT, Deployment
-from local_cluster import spawn, wait_for
+from local_cluster import IS_LONG, spawn, wait_for
 from nginx import start_nginx
 from node_process import free_address, free_port
 
-IS_LONG = bool(os.environ.get("FEATUREOPS_LONG"))
 # These checks fail on a busy test machine, and say nothing about the faults that are played here.
 CHECKS_OF_LOAD = {"disk sync", "publication", "heartbeats", "members' clocks"}
 # EvaluateRequest with the environment and the flag.

@@ -15,6 +15,8 @@ from typing import Any
 
 from node_process import free_addresses, start_node
 
+# Read first, because the variables of the product are removed below.
+IS_LONG = bool(os.environ.get("FEATUREOPS_LONG"))
 for variable in [name for name in os.environ if name.startswith(("FEATUREOPS_", "OTEL_"))]:
     del os.environ[variable]
 os.environ["no_proxy"] = os.environ["NO_PROXY"] = "127.0.0.1"

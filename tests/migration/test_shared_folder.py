@@ -104,6 +104,29 @@ class SharedFolder(MovingTest):
             self.node.ok(f"export --into {folder}")
             self.assert_in_sync(folder, environments, seed)
 
+    def test_a_copy_of_drift_never_undoes_a_later_change_but_a_later_edit_of_the_file_applies(self):
+        self.ok("flag create pay --here")
+        self.ok("flag on pay")
+        self.ok("flag off pay")
+        folder = self.folder / "flags"
+        self.ok(f"export --into {folder}")
+        self.ok(f"apply {folder}")
+
+        self.ok("flag on pay")
+        self.ok(f"export --into {folder}")
+        self.ok("flag off pay")
+        for _ in range(2):
+            self.assertEqual(len(self.json(f"apply {folder}")["drift"]), 1)
+            self.assertIs(self.values({})["pay"], False)
+
+        self.ok(f"export --into {folder}")
+        self.ok(f"apply {folder}")
+        switched_off = (folder / "flags.yaml").read_text()
+        for text, value in [(switched_off.replace("disabled: true", "disabled: false"), True), (switched_off, False)]:
+            (folder / "flags.yaml").write_text(text)
+            self.ok(f"apply {folder}")
+            self.assertIs(self.values({})["pay"], value)
+
     def workflow(self, name):
         """Runs a step of the supplied workflow's job `apply`."""
         (step,) = [step for step in WORKFLOW["jobs"]["apply"]["steps"] if step.get("name") == name]

@@ -120,7 +120,7 @@ pub fn assess_facts(model: &Model, facts: &FlagFacts, today: i64) -> Result<Asse
         (category, objection.map(String::from))
     };
 
-    let is_rule_decisive = evidence.fixed_category(facts).is_some();
+    let is_rule_decisive = category == Category::Review && evidence.fixed_category(facts).is_some();
     let category = if evidence.meets_plain_rule() && category != Category::SafeToRemove {
         Category::Review
     } else {

@@ -17,7 +17,9 @@ const UNKNOWN: u64 = 0;
 /// The only part of an entry that is no flag.
 const WHOLE: &str = "definition";
 /// The digest of the targeting as the node stores it, where that differs from the file's.
-const SETTLED: &str = "settled";
+pub const SETTLED: &str = "settled";
+/// No digest, but the time of the latest `export --into` that was applied, in Unix milliseconds.
+pub const EXPORTED: &str = "exported";
 
 /// Which side wins where both have changed.
 #[derive(Debug, Clone, Copy, Default)]
@@ -142,6 +144,12 @@ impl<'a> Drift<'a> {
                 _ => digests(flag),
             };
 
+            let applied_export = self
+                .base
+                .get(&path)
+                .and_then(|entry| entry.parts.get(EXPORTED).copied());
+            let export = applied_export.max(self.source.copy_time_ms(key, self.environment));
+            parts.extend(export.map(|time_ms| (EXPORTED.to_owned(), time_ms)));
             parts.retain(|part, digest| part == TARGETING || empty.get(part) != Some(digest));
             self.note(
                 path,

@@ -197,7 +197,7 @@ impl Entry {
     fn set(&mut self, name: &str, values: &[(&str, Option<Json>)]) {
         let shared = self.shared_value(name, values);
         for (environment, value) in values {
-            let own = match (value, &shared) {
+            let overriding = match (value, &shared) {
                 (None, Some(_)) => Some(Json::Array(Vec::new())),
                 _ if *value == shared && self.override_of(environment, name) != value.as_ref() => {
                     None
@@ -211,7 +211,7 @@ impl Entry {
                 .entry(*environment)
                 .or_insert_with(|| Fields::new().into());
             if let Json::Object(fields) = fields {
-                put(fields, name, own);
+                put(fields, name, overriding);
             }
         }
         put(&mut self.shared, name, shared);

@@ -199,7 +199,7 @@ impl Comparison {
         session: &Session,
         source: &Source,
         live: &Definitions,
-        applied: v1::AppliedFile,
+        mut applied: v1::AppliedFile,
     ) -> Result<(), Failure> {
         // What the files once had was taken out on purpose, and what named files never had may belong to others.
         let is_shared = source
@@ -222,8 +222,9 @@ impl Comparison {
             keep: true,
             overwrite: None,
         };
-        let mut drift = Drift::new(source, &session.settings.environment, choice, applied);
         let mut merged = source.read_for(&self.environment)?;
+        super::copies::count_as_applied(session, source, &merged, live, &mut applied).await?;
+        let mut drift = Drift::new(source, &session.settings.environment, choice, applied);
         drift.merge_flags(&mut merged, live);
         self.wanted = entries(&merged)?;
 

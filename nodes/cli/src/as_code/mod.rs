@@ -1,5 +1,6 @@
 //! `export`, `plan` and `apply`: an environment's definitions as files.
 
+mod copies;
 mod drift;
 mod entry;
 mod file;

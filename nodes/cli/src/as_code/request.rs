@@ -14,7 +14,7 @@ use serde_json::{Value as Json, json};
 use super::drift::{Choice, Drift};
 use super::plan::Plan;
 use super::source::Source;
-use super::{FileArgs, change_of, preview};
+use super::{FileArgs, change_of, copies, preview};
 use crate::change;
 use crate::listing::{MAX_LISTED, read_pages};
 
@@ -85,6 +85,7 @@ async fn make_plan<'a>(
         return Err(Failure::new(Exit::Refused, message));
     }
 
+    let mut live = super::fetch(session).await?;
     let mut drift = None;
     if source.keeps_drift {
         let request = v1::GetAppliedFileRequest {
@@ -97,7 +98,9 @@ async fn make_plan<'a>(
             overwrite: args.overwrite.as_deref(),
         };
 
-        drift = Some(Drift::new(source, id, choice, session.read(request).await?));
+        let mut applied = session.read(request).await?;
+        copies::count_as_applied(session, source, &file, &live, &mut applied).await?;
+        drift = Some(Drift::new(source, id, choice, applied));
     }
 
     if drift
@@ -114,7 +117,6 @@ async fn make_plan<'a>(
     }
 
     let segments = file.segments.clone();
-    let mut live = super::fetch(session).await?;
     for (key, flag) in live.flags.iter_mut().filter(|_| args.tripped) {
         let safe = |flag: &v1::Flag| {
             (

@@ -65,6 +65,13 @@ impl File {
         }
     }
 
+    fn export_time(&self, environment: &str) -> Option<Timestamp> {
+        stamps(&self.root).into_iter().find_map(|stamp| {
+            let (name, time) = stamp.split_once(" at ")?;
+            time.parse().ok().filter(|_| name == environment)
+        })
+    }
+
     /// The file, line and entry.
     fn place(&self, keys: &[&str]) -> String {
         let line = line_of(&self.text, keys)
@@ -260,19 +267,22 @@ impl Source {
         environment: &str,
         updated: Option<Timestamp>,
     ) -> bool {
-        let file = self.file_of(section, key);
-        let time = file
-            .into_iter()
-            .flat_map(|file| stamps(&file.root))
-            .find_map(|stamp| {
-                let (name, time) = stamp.split_once(" at ")?;
-                time.parse::<Timestamp>()
-                    .ok()
-                    .filter(|_| name == environment)
-            });
+        let time = self
+            .file_of(section, key)
+            .and_then(|file| file.export_time(environment));
         time.zip(updated).is_some_and(|(time, update_time)| {
             (update_time.seconds, update_time.nanos) <= (time.seconds, time.nanos)
         })
+    }
+
+    /// When `export --into` last copied an environment into a flag's file, in Unix milliseconds. Only it writes a list of times.
+    pub fn copy_time_ms(&self, key: &str, environment: &str) -> Option<u64> {
+        let file = self.file_of("flags", key)?;
+        let time = file.export_time(environment)?;
+        file.root
+            .get("exported")?
+            .is_array()
+            .then(|| featureops_proto::unix_ms(&time).unsigned_abs())
     }
 
     /// The entries of a section with their differences for this environment. `read` may name the field of its error.

@@ -3,6 +3,7 @@
 //! does not, so the head is printed, to be kept elsewhere and compared.
 
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -76,6 +77,10 @@ struct Chain {
     head: Vec<u8>,
     /// Hash of the record before the first.
     begins_behind: Vec<u8>,
+    /// The hash of each record from `first` on, because a restore continues from an earlier one.
+    hashes: Vec<Vec<u8>>,
+    /// The numbers of the records that restores undid.
+    undone: Vec<RangeInclusive<u64>>,
 }
 
 impl Chain {
@@ -85,6 +90,14 @@ impl Chain {
             return Err(format!(
                 "record {number} does not match its hash: it was changed"
             ));
+        }
+
+        if record.hash == self.head {
+            // `audit tail` repeats its last record after a crash.
+            return Ok(());
+        }
+        if record.action == super::tail::RESTORE && number <= self.last {
+            self.go_back_before(number);
         }
 
         if self.first == 0 {
@@ -102,7 +115,20 @@ impl Chain {
 
         self.last = number;
         self.head.clone_from(&record.hash);
+        self.hashes.push(record.hash.clone());
         Ok(())
+    }
+
+    /// A file that `audit tail` wrote still has the records that a restore undid.
+    fn go_back_before(&mut self, number: u64) {
+        self.undone.push(number.max(self.first)..=self.last);
+        self.hashes
+            .truncate(number.saturating_sub(self.first) as usize);
+        self.last = number.saturating_sub(1);
+        match self.hashes.last() {
+            Some(hash) => self.head.clone_from(hash),
+            None => self.first = 0,
+        }
     }
 }
 
@@ -343,6 +369,7 @@ pub fn verify(session: &Session, path: &Path, head: Option<&str>) -> Result<(), 
         "last": chain.last,
         "head": found,
         "previousHash": hex(&chain.begins_behind),
+        "undone": Vec::from_iter(chain.undone.iter().map(|numbers| [numbers.start(), numbers.end()])),
     });
 
     if let Some(head) = head
@@ -359,6 +386,15 @@ pub fn verify(session: &Session, path: &Path, head: Option<&str>) -> Result<(), 
         let last = count_text(chain.last);
         page.line(Tone::Good, format!("intact: records {first} to {last}"));
         page.facts([("head", found.clone())]);
+        for numbers in &chain.undone {
+            let line = format!(
+                "a restore undid the earlier records {} to {}, which the file also has",
+                numbers.start(),
+                numbers.end()
+            );
+            page.line(Tone::Plain, line);
+        }
+
         if !is_whole {
             page.line(
                 Tone::Plain,

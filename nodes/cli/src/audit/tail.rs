@@ -19,7 +19,7 @@ use super::{caller_text, records_from, told};
 use crate::listing::{MAX_LISTED, read_pages};
 use crate::replace_file::replace_file;
 
-const RESTORE: &str = "cluster.restore";
+pub(super) const RESTORE: &str = "cluster.restore";
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]

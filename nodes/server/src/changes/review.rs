@@ -389,7 +389,7 @@ fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
             .collect();
 
         warnings.push(format!(
-            "{key} is off, and this removes {} that it kept: {}. To keep the rules, turn the flag on first.",
+            "{key} is off, and this removes {} that it kept: {}. To keep the rules, turn the flag on first, with 'flag on {key} --restore'.",
             plural(dropped.len() as u64, "rule"),
             named.join("; ")
         ));
