@@ -92,10 +92,6 @@ impl Chain {
             ));
         }
 
-        if record.hash == self.head {
-            // `audit tail` repeats its last record after a crash.
-            return Ok(());
-        }
         if record.action == super::tail::RESTORE && number <= self.last {
             self.go_back_before(number);
         }
