@@ -48,6 +48,7 @@ pub(crate) fn task(experiment: u32, epoch: u64, notices: &Arc<Notices>, ports: &
     .deadline(STEP_DEADLINE)
 }
 
+/// Waits for a new view or for the answer to a proposal, lets the decision logic react, and submits what it decides.
 async fn run(experiment: u32, epoch: u64, notices: Arc<Notices>, ports: Ports) {
     let mut logic = ports.minds.mind(experiment);
 
@@ -112,6 +113,7 @@ async fn run(experiment: u32, epoch: u64, notices: Arc<Notices>, ports: Ports) {
     }
 }
 
+/// Runs one step of the decision logic on a compute thread. A panic in it crashes this task, which its supervisor restarts.
 async fn step(
     ports: &Ports,
     mut logic: Box<dyn Mind>,
@@ -131,6 +133,7 @@ async fn step(
     result.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
+/// Waits for the log's answer to a proposal. Without one in time, the outcome counts as unknown.
 async fn answer(sequence: u64, submission: Submission) -> Event {
     match tokio::time::timeout(ANSWER_TIMEOUT, submission)
         .await

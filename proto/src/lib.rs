@@ -43,7 +43,7 @@ pub use featureops::v1;
 
 /// The encoded `FileDescriptorSet` of all files, for reflection and for rendering messages as JSON.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
-/// The same without comments and source locations, which take most of the time to decode.
+/// The encoded `FileDescriptorSet` without comments and source locations, which take most of the time to decode.
 pub const COMPACT_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/compact_descriptors.bin"));
 

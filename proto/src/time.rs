@@ -13,7 +13,7 @@ pub fn timestamp(unix_ms: i64) -> Timestamp {
     }
 }
 
-/// The same; absent for zero, which is no time.
+/// Unix milliseconds as the API's timestamp. It is absent for zero, which is no time.
 #[must_use]
 pub fn timestamp_if_set(unix_ms: i64) -> Option<Timestamp> {
     (unix_ms != 0).then(|| timestamp(unix_ms))

@@ -148,7 +148,7 @@ impl fmt::Display for Brim {
 const KINDS_MIN: usize = 6;
 /// Milliseconds per tick. Ticks account for much of a run's cost.
 const TICK_MS: u64 = 4;
-/// The same with several nodes, each of which is run at every tick.
+/// Milliseconds per tick with several nodes, each of which is run at every tick.
 const CLUSTER_TICK_MS: u64 = 8;
 /// Percentage of runs with a one-millisecond tick.
 const FINE_PERCENT: u64 = 5;

@@ -132,7 +132,7 @@ impl Authority<'_> {
         self.sign_for(name, LOCAL, days)
     }
 
-    /// The same for other hosts, such as `DNS:node-2,IP:10.0.0.2`.
+    /// Issues a certificate and key for other hosts, such as `DNS:node-2,IP:10.0.0.2`.
     ///
     /// # Panics
     /// `openssl` failed.

@@ -351,7 +351,7 @@ impl Noise {
         }
     }
 
-    /// The same batch through the other path.
+    /// Sends the batch through the streaming call.
     async fn stream(&self, batch: &FactBatch) -> Result<(), Status> {
         let answer = self
             .client

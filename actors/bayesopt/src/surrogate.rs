@@ -76,7 +76,7 @@ impl Surrogate {
         Ok(best)
     }
 
-    /// The same hyperparameters on other observations.
+    /// Fits other observations with this model's hyperparameters.
     pub fn refit(self, observations: &[Observation]) -> Result<Self, String> {
         Self::with(observations, self.hyperparameters)
     }

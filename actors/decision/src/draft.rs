@@ -167,7 +167,7 @@ pub fn units_to_plan(draft: Draft<'_>) -> Option<u64> {
     units_to_plan_for_power(draft, POWER)
 }
 
-/// The same for another power than the usual one.
+/// Like [`units_to_plan`], for another power than the usual one.
 #[doc(hidden)]
 #[must_use]
 pub fn units_to_plan_for_power(mut draft: Draft<'_>, power: f64) -> Option<u64> {

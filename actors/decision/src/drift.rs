@@ -25,7 +25,7 @@ const LEADER_KEEPS: f64 = 0.7;
 const REFUTING_USERS: f64 = 150.0;
 /// The leader's probability of being best in those cohorts that refutes it, after a change in the gap between the arms.
 const REFUTED_AFTER_REVERSAL: f64 = 0.05;
-/// The same after a decline in its own rate. Every night is such a decline, so it takes more.
+/// The leader's probability of being best that refutes it after a decline in its own rate. Every night is such a decline, so it takes stronger evidence.
 const REFUTED_AFTER_DECLINE: f64 = 0.001;
 
 /// Each arm's probability of being best over all cohorts and over the recent ones, and those cohorts.

@@ -181,7 +181,7 @@ impl Owner {
         }
     }
 
-    /// The same with a trainer, which contextual bandits and parameter searches need.
+    /// Gives the owner a trainer, which contextual bandits and parameter searches need.
     #[must_use]
     pub fn with_trainer(self, trainer: Arc<dyn Trainer>) -> Self {
         Self {
@@ -649,7 +649,7 @@ impl Owner {
         Ok(status)
     }
 
-    /// The same action, still waiting or recorded a moment ago, and not materially different.
+    /// Whether a nearly equal action is still waiting, or was recorded a moment ago.
     fn is_repeated(&self, view: &FrozenView, decision: &v1::Decision, statuses: &[Status]) -> bool {
         view.recent.iter().any(|recent| {
             recent.action == decision.action()

@@ -534,7 +534,7 @@ impl Judgement {
         )
     }
 
-    /// The same among the users who have had time to convert, if the variants convert at different speeds.
+    /// The primary metric among the users who have had time to convert, if the variants convert at different speeds.
     pub(crate) fn unbiased(&self) -> Option<Row> {
         let Scorecard {
             variants,

@@ -89,7 +89,7 @@ pub struct Response {
 }
 
 impl Visit {
-    /// The same visit and behavior always give the same response.
+    /// What the visitor does. Equal visits and behaviors always give equal responses.
     #[must_use]
     pub fn respond(&self, behavior: &Behavior) -> Response {
         let mut rng = Chance::from_seed(self.seed);

@@ -29,7 +29,7 @@ pub enum Scenario {
     FewNoisyMetrics,
     /// One to five metrics get worse at once.
     Step,
-    /// The same from the first minute.
+    /// One to five metrics are worse from the first minute.
     Immediate,
     /// The fault reaches its size after 20 minutes and keeps growing.
     Gradual,

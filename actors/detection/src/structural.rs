@@ -15,7 +15,7 @@ const CORRELATIONS: [f64; 8] = [-0.3, 0.0, 0.2, 0.4, 0.6, 0.75, 0.85, 0.95];
 const DRIFTS: [f64; 9] = [0.0, 1e-4, 1e-3, 4e-3, 0.015, 0.06, 0.25, 1.0, 10.0];
 /// Prior precisions of the controls' standardized coefficients, relative to the noise.
 const CONTROL_PRECISIONS: [f64; 5] = [1e-7, 1e-4, 1e-2, 1.0, 100.0];
-/// The same for the trend and the season. The last one turns the component off.
+/// Prior precisions of the trend and the season, relative to the noise. The last one turns the component off.
 const OPTIONAL_PRECISIONS: [f64; 3] = [1e-4, 0.3, 1e12];
 
 /// Regressors over the whole series.

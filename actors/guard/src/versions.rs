@@ -79,7 +79,7 @@ pub struct Policy {
 
     /// As [`Self::min_events_to_step_on_forecast`], for a trend that has reached its limit.
     pub min_events_to_step_on_crossed_trend: f64,
-    /// The same for a hold.
+    /// The events that a forecast needs before it pauses traffic increases.
     pub min_events_to_hold_on_forecast: f64,
     /// A query's values must outlast its own window, unless they keep rising.
     pub waits_out_query_windows: bool,

@@ -1,4 +1,6 @@
 //! Cancellable L2-regularized logistic regression on linfa.
+//!
+//! A classifier calls `fit` for its logistic challenger. The fit ends with an error once the learner cancels the run.
 
 use linfa::Dataset;
 use linfa::traits::Fit;

@@ -1,4 +1,6 @@
 //! A model and its stored form: magic bytes, format version, SHA-256 of the body, JSON body.
+//!
+//! A learner stores these bytes through the log, and every node loads them. Damaged bytes are refused, and never serve.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

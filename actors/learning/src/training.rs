@@ -75,7 +75,7 @@ pub(crate) fn compete(
 pub(crate) type Veto<'a> =
     &'a dyn Fn(&Classifier, &mut Classifier, [&[Example]; 2]) -> Option<String>;
 
-/// The same among the challengers that are not vetoed.
+/// Lets the champion compete with the challengers that are not vetoed.
 pub(crate) fn compete_unless(
     veto: Veto,
     task: &Task,

@@ -642,7 +642,7 @@ pub fn design(
     design_with_funnel(request, memory, environment, &Vec::new)
 }
 
-/// The same with the steps that users really took, and the share who reach each. `steps` is asked after the metric was observed.
+/// Like [`design`], with the steps that users really took, and the share who reach each. `steps` is asked after the metric was observed.
 ///
 /// # Errors
 /// As for [`design`].
@@ -655,7 +655,7 @@ pub fn design_with_funnel(
     design_with_ideas(request, memory, environment, steps, &[])
 }
 
-/// The same with changes that a language model proposed. They come after what the data suggests.
+/// Like [`design_with_funnel`], with changes that a language model proposed. They come after what the data suggests.
 ///
 /// # Errors
 /// As for [`design`].

@@ -9,7 +9,7 @@ use crate::{Column, Values, mean};
 
 /// A feature gives away who converted if it explains this share of that variance. Attributes of users explain far less.
 const MAX_EXPLAINED_CONVERSION: f64 = 0.75;
-/// The same for the amount. It is higher, because last month's spending can predict this month's well.
+/// A feature gives away the amount if it explains this share of its variance. The share is high, because last month's spending can predict this month's well.
 const MAX_EXPLAINED_AMOUNT: f64 = 0.98;
 /// Rarer values form one group, because a value that only one user has, such as an id, explains anything.
 const MIN_GROUP_USERS: usize = 10;

@@ -112,7 +112,7 @@ pub struct MemberHealth {
     pub matched: Option<u64>,
     /// Milliseconds since it was last heard: only the leader knows.
     pub heard_ms_ago: Option<u64>,
-    /// The same as a time of this node's monotonic clock, in milliseconds.
+    /// When the member was last heard, in milliseconds of this node's monotonic clock.
     pub heard_at_ms: Option<u64>,
     /// Its last reported boot id; 0 if it reported none.
     pub boot: u64,

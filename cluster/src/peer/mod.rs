@@ -329,7 +329,7 @@ impl Peers {
         self.call(target, within, client.hello(request)).await
     }
 
-    /// The same for an address that may not be a peer's, over a temporary link and without recording errors.
+    /// Asks an address that may not be a peer's who it is, over a temporary link and without recording errors.
     /// `None` on timeout.
     pub(crate) async fn hello_stranger(
         &self,

@@ -81,7 +81,7 @@ impl<F: Fold> Service<F> {
         self.proposer.options().secured
     }
 
-    /// The same for one connection.
+    /// A copy of this service for one connection.
     pub(super) fn over(&self, near: bool) -> Self {
         Self {
             near,

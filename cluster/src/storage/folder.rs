@@ -200,7 +200,7 @@ impl Folder {
         }
     }
 
-    /// The same for the restore that is under way in it.
+    /// The folder at `path`, for the restore that is under way in it.
     #[must_use]
     pub fn restoring(path: impl Into<PathBuf>) -> Self {
         Self {

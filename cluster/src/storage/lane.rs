@@ -348,7 +348,7 @@ impl LogLane {
         Self::over(log, marks, None)
     }
 
-    /// The same, and how long its commits take.
+    /// Like [`Self::open`], and also measures how long the lane's commits take.
     #[must_use]
     pub fn open_timed(
         log: Arc<dyn Log>,

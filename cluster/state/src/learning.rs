@@ -19,7 +19,7 @@ pub const USAGE: AggregateKind = AggregateKind {
     max_points: 1_000_000,
 };
 
-/// The same by environment and unknown key. Clients choose these keys, so they have their own limit.
+/// Evaluations of unknown keys, by environment and key. Clients choose these keys, so they have their own limit.
 pub const UNKNOWN_KEYS: AggregateKind = AggregateKind {
     name: "unknown-keys",
     periods: 30,
@@ -41,7 +41,7 @@ pub const FREQUENT_KEYS: AggregateKind = AggregateKind {
 /// The feature level from which an import can say where a flag came from.
 pub const ORIGIN_LEVEL: u32 = 5;
 
-/// The same by environment and flag, for evaluations that had no key to split by.
+/// Evaluations that had no key to split by, by environment and flag.
 pub const KEYLESS: AggregateKind = AggregateKind {
     name: "keyless",
     level: 5,
@@ -51,7 +51,7 @@ pub const KEYLESS: AggregateKind = AggregateKind {
     ..USAGE
 };
 
-/// The same per hour, by environment and kind of client.
+/// Evaluations per hour, by environment and kind of client.
 pub const TRAFFIC: AggregateKind = AggregateKind {
     name: "traffic",
     period_ms: HOUR_MS,

@@ -17,7 +17,7 @@ use crate::InputError;
 
 /// Units at which a sequence is tightest when no horizon is named.
 const PLANNED: f64 = 5_000.0;
-/// The same for tiny samples.
+/// Units at which a sequence for tiny samples is tightest when no horizon is named.
 const PLANNED_EXACT: f64 = 200.0;
 
 /// Degrees of freedom below which a normal approximation is corrected.
@@ -52,7 +52,7 @@ impl Scaled {
         i8::from(lower > 0.0) - i8::from(upper < 0.0)
     }
 
-    /// The same under this metric: of some less is better.
+    /// This answer as judged by the metric's direction, since less is better for some metrics.
     #[must_use]
     pub fn judged(self, metric: &Metric) -> Self {
         let belief = self.belief.map(|belief| {
@@ -142,7 +142,7 @@ impl Tester {
         self.answer(on(Scale::Relative), on(Scale::Absolute))
     }
 
-    /// The same of effects that are estimated already.
+    /// Tests effects that are estimated already.
     ///
     /// # Errors
     /// Looks that no error can be spent on.

@@ -44,7 +44,7 @@ pub(crate) const ABOUT_LOADS: [&str; 4] = [
 enum Need {
     /// Only if something has changed.
     Status,
-    /// The same, whatever it costs.
+    /// Only if something has changed, whatever the analysis costs.
     Routine,
     /// The files are read again, and segments are searched.
     Analysis,
@@ -258,7 +258,7 @@ pub async fn refresh_for_analysis(
     })
 }
 
-/// The same, unless the stored sums have them already.
+/// Makes an experiment's result include every applied event, unless the stored sums have them already.
 pub(crate) async fn refresh_for_query(automation: &Arc<Automation>, environment: &str, id: &str) {
     refresh_experiment(automation, environment, id, Need::Routine).await;
 }

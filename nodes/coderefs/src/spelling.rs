@@ -48,7 +48,7 @@ fn is_separator(byte: u8) -> bool {
     matches!(byte, b'_' | b'-' | b'.' | b':' | b'/')
 }
 
-/// The same for all spellings of a key.
+/// A form of a key that is equal for all of its spellings.
 pub fn normalized(text: &str) -> String {
     let kept = text
         .chars()

@@ -51,7 +51,7 @@ impl Sent {
         }
     }
 
-    /// The same, told apart by what its secrets were turned into.
+    /// This value, told apart by what the request's secrets were turned into.
     #[must_use]
     pub fn with(self, turned: &impl Message) -> Self {
         Self {

@@ -43,7 +43,7 @@ pub fn read_within(source: impl Read, bytes_max: u64, hint: &str) -> Result<Vec<
     Ok(bytes)
 }
 
-/// The same as text.
+/// Like [`read_within`], as text.
 ///
 /// # Errors
 /// As [`read_within`], or it is no UTF-8.

@@ -307,7 +307,7 @@ impl<'a> Row<'a> {
             .transpose()
     }
 
-    /// The same for the time of an event, which may also be a spreadsheet's serial date.
+    /// The time of an event, which may also be a spreadsheet's serial date. Without a time zone it is UTC.
     pub fn event_time(&self, column: usize) -> Result<Option<Timestamp>, String> {
         let parse = |text| values::event_time(text).map_err(|reason| self.invalid(column, reason));
         self.text(column).map(parse).transpose()

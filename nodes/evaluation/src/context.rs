@@ -54,7 +54,7 @@ impl<'c> Context<'c> {
         }
     }
 
-    /// The same with another unit than `targetingKey` names. A receipt of the former unit is dropped.
+    /// This context with another unit than `targetingKey` names. A receipt of the former unit is dropped.
     #[must_use]
     pub fn with_targeting_key(self, targeting_key: &'c str) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl<'c> Context<'c> {
         }
     }
 
-    /// The same with the server's own keys, which win over the caller's. They may name another unit, so a receipt is
+    /// This context with the server's own keys, which win over the caller's. They may name another unit, so a receipt is
     /// dropped.
     #[must_use]
     pub fn with_overlay(self, overlay: &'c Struct) -> Self {
@@ -77,7 +77,7 @@ impl<'c> Context<'c> {
         }
     }
 
-    /// The same with the key by which units are hashed. Without it the unit is on no segment's list.
+    /// This context with the key by which units are hashed. Without it the unit is on no segment's list.
     #[must_use]
     pub fn with_unit_key(self, unit_key: &'c UnitKey) -> Self {
         Self {
@@ -87,7 +87,7 @@ impl<'c> Context<'c> {
         }
     }
 
-    /// The same with sticky assignment, which also needs the unit key.
+    /// This context with sticky assignment, which also needs the unit key.
     #[must_use]
     pub fn with_sticky_arms(self, sticky: &'c dyn StickyArms) -> Self {
         Self {
@@ -96,7 +96,7 @@ impl<'c> Context<'c> {
         }
     }
 
-    /// The same for a unit that is on the lists of these segments, and on no other.
+    /// This context for a unit that is on the lists of these segments, and on no other.
     pub(crate) fn on_lists<'v>(&self, segments: &'v [&'v str]) -> Context<'v>
     where
         'c: 'v,
@@ -113,7 +113,7 @@ impl<'c> Context<'c> {
         sticky.arm(experiment, self.unit_hash()?.1, bucket)
     }
 
-    /// The same with an attribute's value as the unit. Without a value there is no unit.
+    /// This context with an attribute's value as the unit. Without a value there is no unit.
     pub(crate) fn of_attribute<'v>(&self, attribute: &str, value: &'v str) -> Context<'v>
     where
         'c: 'v,
@@ -157,7 +157,7 @@ impl<'c> Context<'c> {
             })
     }
 
-    /// The same for the targeting key, or an id that it is linked to.
+    /// Whether the targeting key, or an id that it is linked to, is enrolled in another experiment of this one's layer.
     pub(crate) fn user_is_in_neighbor(&self, experiment: u32) -> bool {
         let known = self.sticky.zip(self.unit_hash());
         known.is_some_and(|(sticky, (_, hash))| sticky.is_in_neighbor(experiment, hash, true))

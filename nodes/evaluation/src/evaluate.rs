@@ -1,4 +1,6 @@
-//! The evaluation: one pass from the flag to an answer.
+//! Evaluates one flag for one user, in a single pass from the flag's state to a variant.
+//!
+//! Nodes and relays call it with a compiled snapshot. It reads no clock and draws no random number, so equal inputs give equal answers.
 //!
 //! ```text
 //!   unknown, archived -> FLAG_NOT_FOUND        (does not compile -> GENERAL)
@@ -92,7 +94,7 @@ pub fn evaluate<'s>(
     }
 }
 
-/// The same for a flag of the snapshot that is at hand.
+/// Like [`evaluate`], for a flag of the snapshot that the caller has already looked up.
 #[must_use]
 pub fn evaluate_flag<'s>(
     snapshot: &'s Snapshot,
@@ -224,7 +226,7 @@ pub fn evaluate_all<'s>(
 }
 
 impl Evaluation<'_> {
-    /// The same answer, or TYPE_MISMATCH when it has a value of another type. `Unspecified` expects nothing.
+    /// This answer, or TYPE_MISMATCH when it has a value of another type. `Unspecified` expects nothing.
     ///
     /// A mismatch serves nothing, so it carries no assignment: it is no exposure.
     #[must_use]
@@ -279,7 +281,7 @@ pub(crate) fn type_of(value: &Value) -> ValueType {
     }
 }
 
-/// The present: all flags, the caller's clock, and the age of the state by it.
+/// What an evaluation knows beside its flag: the other flags, the caller's time, and how old the snapshot is at that time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now<'s> {
     pub(crate) snapshot: &'s Snapshot,
@@ -297,6 +299,7 @@ impl<'s> Now<'s> {
     }
 }
 
+/// Takes a flag through all steps of an evaluation. `trace` hears each step, which is how `flag explain` works.
 pub(crate) fn walk<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
@@ -318,7 +321,7 @@ pub(crate) fn walk<'s>(
     }
 }
 
-/// What stands over prerequisites: the flag's state, the state's age, and forced units.
+/// The answer if something takes precedence over the prerequisites: the flag's state, rules that are too old, or a user's override.
 pub(crate) fn before_prerequisites<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
@@ -381,7 +384,7 @@ pub(crate) fn before_prerequisites<'s>(
     Some(serve(flag, Some(variant), Reason::TargetingMatch, trace))
 }
 
-/// Rules or targeting, the allocation, the default.
+/// Serves the first rule that matches. Without one, the flag's targeting decides, then its experiment, and then its default.
 pub(crate) fn after_prerequisites<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,

@@ -120,7 +120,7 @@ pub(crate) struct Builder {
     /// The size of the flags' rules so far, as JSON in both forms, and its limit.
     rule_bytes: usize,
     max_rule_bytes: usize,
-    /// The same for flags that are too large as JsonLogic. They are skipped beyond the limit, so that the others are imported.
+    /// The size so far of the flags that are too large as JsonLogic. They are skipped beyond the limit, so that the others are imported.
     oversized_bytes: usize,
     /// Notes about the flag being converted.
     pending: BTreeSet<Remark>,

@@ -101,7 +101,7 @@ impl Audience {
         })
     }
 
-    /// The same audience, less the users who did not have an event after their exposure.
+    /// This audience, less the users who did not have an event after their exposure.
     #[doc(hidden)]
     #[must_use]
     pub fn activated_by(self, event: &str) -> Self {
@@ -111,7 +111,7 @@ impl Audience {
         }
     }
 
-    /// The same audience, less the users and events outside these dates.
+    /// This audience, less the users and events outside these dates.
     #[doc(hidden)]
     #[must_use]
     pub fn within(self, dates: Dates) -> Self {

@@ -13,7 +13,7 @@ use crate::{Result, json};
 
 /// Beyond this many people, half of the hash space leaves the sample.
 const MAX_PEOPLE: usize = 200_000;
-/// The same for the devices that are linked to them.
+/// The most devices that are kept for the sampled people.
 const MAX_DEVICES: usize = 1_500_000;
 pub const MAX_EVENTS: usize = 16;
 /// An event is a step toward the goal if this share of those who reach the goal had it before.

@@ -37,7 +37,7 @@ pub(crate) fn load_of_tag(tag: &str) -> Option<u32> {
     }
 }
 
-/// The same for an exposure of an experiment that another system assigned.
+/// The load that sent an exposure of an experiment that another system assigned.
 fn load_of_exposure(row: &Row) -> Option<u32> {
     let replacing = u32::try_from(row.kind)
         .ok()

@@ -47,7 +47,7 @@ pub struct Hit {
     pub subject: u32,
     /// Whole days since the exposure.
     pub day: i32,
-    /// The same in minutes, as the ledger counts them.
+    /// Minutes since the exposure, as the ledger counts them.
     pub age: u32,
     /// Identifies the event among those that were read together.
     pub row: u16,

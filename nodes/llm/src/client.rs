@@ -93,7 +93,7 @@ impl Llm {
         })
     }
 
-    /// The same, but an error is a message that includes the provider's own reason.
+    /// Like [`Self::chat`], but an error is a message that includes the provider's own reason.
     pub fn chat_or_explain(
         &self,
         prompt: Prompt,
@@ -101,7 +101,7 @@ impl Llm {
         self.chat_after(Vec::new(), prompt)
     }
 
-    /// The same, after examples that stand as earlier turns of the conversation.
+    /// Like [`Self::chat_or_explain`], after examples that stand as earlier turns of the conversation.
     #[doc(hidden)]
     pub fn chat_after(
         &self,

@@ -65,7 +65,7 @@ impl Caller {
         }
     }
 
-    /// The same caller in another environment, if they may call the method there.
+    /// This caller in another environment, if they may call the method there.
     pub(crate) fn moved_to(&self, environment: &str, method: &str) -> Result<Self, Status> {
         featureops_proto::check_id(environment).map_err(refusal::bad_name("environment"))?;
         grant::check(self.grant(), environment, "")?;

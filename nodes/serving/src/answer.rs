@@ -1,4 +1,6 @@
 //! One flag's answer and what it reports, for every protocol, on a node and in a relay.
+//!
+//! The handlers of gRPC, OFREP and flagd call it. They therefore agree on each user's variant, and on what counts as an exposure.
 
 use featureops_core::publish::view::View;
 use featureops_evaluation::{CompiledFlag, Context, Evaluation, Snapshot, evaluate_flag};
@@ -54,7 +56,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// The same for a flag of a bulk evaluation.
+    /// Like [`Self::report`], for a flag of a bulk evaluation.
     #[inline]
     pub fn report_in_bulk(&self, flag: &CompiledFlag, answer: &Answer<'_>) {
         match self.host.connectors.relay() {

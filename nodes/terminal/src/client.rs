@@ -89,7 +89,7 @@ impl Client {
         }
     }
 
-    /// The same client, for a request that may take longer.
+    /// This client, for a request that may take longer.
     #[doc(hidden)]
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {

@@ -104,7 +104,7 @@ impl Session {
         })
     }
 
-    /// The same session, which records writes and prints no results.
+    /// A copy of this session that records writes and prints no results.
     #[must_use]
     pub fn recording_into(&self, recording: &crate::recording::Recording) -> Self {
         let mut session = self.clone();

@@ -720,7 +720,7 @@ pub fn describe_rule(rule: &v1::Rule) -> String {
     describe_with(rule, |basis_points| basis_points.to_string())
 }
 
-/// The same with a split's weights in percent, for people.
+/// A rule as text for people, with a split's weights in percent.
 #[must_use]
 pub fn describe_rule_in_percent(rule: &v1::Rule) -> String {
     describe_with(rule, crate::format::share_text)

@@ -53,7 +53,7 @@ pub fn days_to_verdict(
     }
 }
 
-/// The same for an estimate with its interval.
+/// Like [`days_to_verdict`], for an estimate with its interval.
 #[must_use]
 pub fn with_wait(
     enrollment: DaysLeft,

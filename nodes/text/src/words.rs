@@ -356,7 +356,7 @@ pub fn flag(flag: &Flag) -> String {
     lines.0
 }
 
-/// The same for a segment.
+/// A segment's definition, one line per setting.
 #[must_use]
 pub fn segment(segment: &Segment) -> String {
     let mut lines = Lines::default();

@@ -35,7 +35,7 @@ pub struct OfPolicy {
     pub reallocations: u64,
     /// Sum over units of the best arm's lift minus the served arm's.
     pub regret: f64,
-    /// The same under an even split.
+    /// The regret that an even split would have had.
     pub regret_of_even: f64,
     /// Promotions that were proposed.
     pub promotions: u64,

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 const STRIDE: Duration = Duration::from_secs(3_600);
 /// After a jump, every overdue timer fires at once. This is long enough for the work that they start.
 const AFTER_STRIDE: Duration = Duration::from_millis(100);
-/// The same after a short jump, which starts less work.
+/// The time for the work of overdue timers after a short jump, which starts less work than a stride.
 const AFTER_JUMP: Duration = Duration::from_millis(40);
 /// The end of a skip passes at the node's own pace, so that each task sees what the others have done.
 const SETTLING: Duration = Duration::from_secs(5);

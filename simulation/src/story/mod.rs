@@ -73,7 +73,7 @@ impl Story {
         })
     }
 
-    /// The same on a node with other settings, which keeps no event history.
+    /// Plays a story on a node with other settings, which keeps no event history.
     pub fn play_on<T: Send>(
         config: NodeConfig,
         seed: u64,

@@ -46,7 +46,7 @@ impl<'a> Person<'a> {
         }
     }
 
-    /// The same person, whose commands go to another environment.
+    /// This person, whose commands go to another environment.
     pub fn working_in(&self, environment: &str) -> Self {
         Self {
             environment: Some(environment.to_owned()),

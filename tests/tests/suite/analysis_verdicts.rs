@@ -17,7 +17,7 @@ fn arms(arms: &[(&str, u32, u32)]) -> String {
     text
 }
 
-/// The same rows, but of 300 units of b that did not win, nothing is known: what is left seems to win more often.
+/// These rows, except that nothing is known of 300 units of b that did not win. What is left seems to win more often.
 fn with_holes(rows: &str) -> String {
     rows.replacen("b,0\n", "b,\n", 300)
 }

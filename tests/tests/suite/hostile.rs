@@ -47,7 +47,7 @@ impl Victim {
         }
     }
 
-    /// The same process still serves, and holds what it held.
+    /// Checks that the original process still serves, and holds what it held.
     async fn unharmed(&mut self, after: &str) {
         assert!(
             self.node.runs(),

@@ -39,7 +39,7 @@ async fn expose(
         .map(tonic::Response::into_inner)
 }
 
-/// The same until there is an answer.
+/// Sends a batch of exposures until there is an answer.
 async fn exposed(client: &Client, batch: &ReportExposuresRequest) -> ReportFactsResponse {
     answered(TIMEOUT, || {
         let mut service = client.facts.clone();

@@ -210,6 +210,24 @@ fn no_rust_code_packs_bindings_or_names_a_value_own() {
 }
 
 #[test]
+fn no_doc_comment_depends_on_the_one_above_it() {
+    let mut problems = Vec::new();
+    for path in tracked().iter().filter(|path| is(path, "rs")) {
+        let text = std::fs::read_to_string(root().join(path)).unwrap();
+        for (index, line) in text.lines().enumerate() {
+            if line.trim_start().starts_with("/// The same") {
+                problems.push(format!("{}:{}", path.display(), index + 1));
+            }
+        }
+    }
+
+    assert!(
+        problems.is_empty(),
+        "a search shows a comment without its neighbor, so name the subject: {problems:?}"
+    );
+}
+
+#[test]
 fn the_largest_crates_group_their_modules_by_subject() {
     for folder in ["cluster/state/src", "actors/guard/src", "simulation/src"] {
         let entries = root().join(folder).read_dir().unwrap();

@@ -110,7 +110,7 @@ pub fn wait(users: f64, daily: &[f64], alpha: f64) -> Option<Wait> {
     })
 }
 
-/// The same for a new test, whose arrivals start like those in `daily`, because every user is new to it.
+/// Like [`wait`], for a new test. Its arrivals start like those in `daily`, because every user is new to it.
 #[must_use]
 pub fn wait_from_start(users: f64, daily: &[f64], alpha: f64) -> Option<Wait> {
     let arrived: f64 = daily.iter().sum();

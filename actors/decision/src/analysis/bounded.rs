@@ -267,7 +267,7 @@ pub fn betting(values: &[f64], alpha: f64, breaks: u32) -> (f64, f64) {
     })
 }
 
-/// The same interval without a grid. The capital of upward bets decreases with the hypothesized mean and that
+/// The interval of [`betting`], without a grid. The capital of upward bets decreases with the hypothesized mean and that
 /// of downward bets increases, so bisection finds each bound.
 #[must_use]
 pub fn betting_interval(values: &[f64], alpha: f64) -> (f64, f64) {

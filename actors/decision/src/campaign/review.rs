@@ -33,7 +33,7 @@ const FULL_ERROR: f64 = 0.05;
 const LONGEST_ROUND: f64 = 26.0;
 /// The standard error that a variant needs before it is screened out.
 const SCREENING_ERROR: f64 = 0.15;
-/// The same for futility, which is tested at every look from the first complete users on.
+/// The standard error that a variant needs before it is dropped as futile. Futility is tested at every look from the first complete users on.
 const FUTILITY_ERROR: f64 = 0.1;
 /// With this lead in standard errors, a round is expected to reach a verdict.
 const CLEAR_LEAD: f64 = 3.0;

@@ -11,7 +11,7 @@ use super::time::{age, end_ms};
 
 /// The lead in standard errors that earns an undecided variant a runoff.
 const PROMISING_LEAD: f64 = 1.0;
-/// The same for a variant that has already had a round to itself.
+/// The lead in standard errors that earns a runoff for a variant that has already had a round to itself.
 const REPEAT_LEAD: f64 = 2.0;
 /// A retired variant may be tried again after this many minimum durations, because users change.
 const RETIREMENT: f64 = 12.0;

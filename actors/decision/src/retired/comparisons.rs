@@ -42,7 +42,7 @@ pub fn comparisons(
     )
 }
 
-/// The same from a metric's cells, and those after covariates.
+/// Compares every arm with control, from a metric's cells and those after covariates.
 ///
 /// Where the allocation is `steady` all units inform alike. Where it learns, an arm that starves holds the information back, and a
 /// sequence may only count what informs.

@@ -56,7 +56,7 @@ pub(crate) fn story(inputs: &v1::DecisionInputs) -> Option<v1::Sentence> {
     sentence(inputs, metric)
 }
 
-/// The same for any metric.
+/// The decision record's sentence about one metric's covariates.
 pub(crate) fn sentence(
     inputs: &v1::DecisionInputs,
     metric: &v1::MetricInput,

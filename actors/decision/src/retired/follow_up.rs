@@ -235,7 +235,7 @@ impl<'a> Reading<'a> {
         matches!(self.basis, Basis::Early | Basis::CutShort)
     }
 
-    /// The same for one arm, which a bandit may have given few of the first users.
+    /// Whether too few users of one arm have had time to convert. A bandit may have given that arm few of the first users.
     #[must_use]
     pub fn is_early_for(&self, arm: usize) -> bool {
         let arm_users = users_of(&self.inputs.strata, arm);

@@ -354,7 +354,7 @@ fn harmless_arms_neither_trip_nor_win_in_three_fast_days() {
     }
 }
 
-/// The same after the sums are compacted into clusters.
+/// Harmless arms stay harmless after the sums are compacted into clusters.
 #[test]
 fn harmless_arms_neither_trip_nor_win_after_compaction() {
     for thompson in [true, false] {

@@ -111,7 +111,7 @@ pub fn run(arms: Vec<GuardArm>, metrics: &[Measured], periods: i64, window: i64)
     )
 }
 
-/// The same for any kind of release. The flag changed in period 0, and earlier periods are its past.
+/// Like [`run`], for any kind of release. The flag changed in period 0, and earlier periods are its past.
 pub(crate) fn play(
     mut situation: Situation,
     metrics: &[Observed],

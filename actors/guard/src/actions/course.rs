@@ -161,7 +161,7 @@ pub(crate) fn ask(inputs: &GuardInputs) -> Option<GuardDecision> {
     (!course.has_asked).then(|| decision(GuardTurn::Ask))
 }
 
-/// The same for a watch that has taken three times as long as planned.
+/// The decision to ask a person about a watch that has taken three times as long as planned.
 pub(crate) fn long_watch(inputs: &GuardInputs) -> Option<GuardDecision> {
     let (stage, _) = of(inputs)?;
     ask(inputs).filter(|_| (1..=inputs.log_time_ms).contains(&stage.long_watch_ms))
@@ -262,7 +262,7 @@ fn is_lasting_hold(inputs: &GuardInputs, stage: &GuardStage, harm: Option<&Guard
             .any(|progress| long_ago.contains(&progress.held_ms))
 }
 
-/// The same for its totals, which also show harm that reaches control.
+/// A service-wide reading that has been raised for long. Such readings also show harm that reaches control.
 fn lasting_total<'a>(inputs: &'a GuardInputs, stage: &GuardStage) -> Option<&'a GuardReading> {
     let long_ago_ms = inputs.log_time_ms - LASTING_BREACH_PERIODS * inputs.period_ms;
     if !Policy::of(inputs).reports_lasting_holds || stage.due_ms > long_ago_ms {

@@ -1,5 +1,7 @@
 //! Turns verdicts and missing data into holds, releases, step-downs, removals and rollbacks.
 //!
+//! The flag's owner calls `assess` for the findings, and then `decide` for the decisions. Both are pure functions of their inputs.
+//!
 //! It also advances rollouts, and follows their [`crate::actions::course`]. [`crate::versions`] says what earlier policies lack.
 //!
 //! A hold lasts at least five periods, and a variant is stepped down at most once in 15. Unless a failure rate is gross, a
@@ -41,6 +43,7 @@ pub struct Assessment {
     pub verdicts: Vec<(String, Verdict)>,
 }
 
+/// The harm in a metric that left its seasonal baseline soon after the flag changed, and has stayed away from it.
 fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Harm> {
     let reading = seasonal::against_baseline(baseline, inputs.period_ms)?;
     let onset_ms = unix_ms(reading.onset_time.as_ref()?);
@@ -108,14 +111,15 @@ fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
 pub fn assess(inputs: &GuardInputs) -> Assessment {
     let variants = inputs.arms.iter().skip(1).map(|arm| {
         let mut verdict = judge(inputs, &arm.variant);
-        let counted = inputs
+        let harmed_users = inputs
             .harmed_users
             .iter()
             .filter(|counts| counts.variant == arm.variant);
 
-        verdict
-            .harms
-            .splice(..0, counted.flat_map(crate::checks::harmed_users::harms));
+        verdict.harms.splice(
+            ..0,
+            harmed_users.flat_map(crate::checks::harmed_users::harms),
+        );
         let per_user = inputs
             .user_checks
             .iter()
@@ -124,14 +128,14 @@ pub fn assess(inputs: &GuardInputs) -> Assessment {
             .harms
             .extend(per_user.filter_map(crate::gate::users::harm));
 
-        let shown = inputs
+        let harmful_checks = inputs
             .gate
             .iter()
             .filter(|check| check.harmful && check.variant == arm.variant);
 
         verdict
             .harms
-            .extend(shown.map(|check| of_gate(inputs, check)));
+            .extend(harmful_checks.map(|check| of_gate(inputs, check)));
         (arm.variant.clone(), verdict)
     });
 

@@ -138,7 +138,7 @@ pub fn sequential(
     }))
 }
 
-/// The same against an absolute limit on the failure rate, by the binomial likelihood ratio. Control's counts are not read.
+/// Like [`sequential`], against an absolute limit on the failure rate, by the binomial likelihood ratio. Control's counts are not read.
 pub fn against_limit(
     periods: &[Counts],
     limit: f64,

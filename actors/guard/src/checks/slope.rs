@@ -24,7 +24,7 @@ const MIN_PERIODS: usize = 6;
 const AHEAD_PERIODS: f64 = 10.0;
 /// The standard errors from which a slope reduces traffic.
 const ACTION_Z: f64 = 4.5;
-/// The same for latency within routes, once the line has risen by the whole limit and is beyond it.
+/// The standard errors from which a slope of latency within routes reduces traffic, once the line has risen by the whole limit and is beyond it.
 const CROSSED_ACTION_Z: f64 = 3.5;
 const MIN_REQUESTS_FOR_CROSSED: f64 = 500.0;
 /// The standard errors from which a slope pauses increases. An increase would restart the windows.

@@ -164,7 +164,7 @@ impl Cell {
         0.0
     }
 
-    /// The same events with the value 1 above the threshold (below it if `below`), and otherwise 0.
+    /// This cell's events with the value 1 above the threshold (below it if `below`), and otherwise 0.
     pub(crate) fn beyond(&self, threshold: f64, below: bool) -> Self {
         let mut cell = Self {
             events: self.events,

@@ -231,7 +231,7 @@ impl Traffic {
             .any(|series| series.range(first..).next().is_some())
     }
 
-    /// The same events with the histograms inside the cells.
+    /// Converts these events to the form that has the histograms inside the cells.
     #[must_use]
     pub fn into_measured(self, rule: &GuardRule) -> Measured {
         let mut measured = Measured {

@@ -112,74 +112,51 @@ impl Gate {
     /// The checks of these guardrails and their routes. Those that are furthest from passing come first.
     #[must_use]
     pub fn checks(&self, rules: &[GuardRule], situation: &Situation) -> Vec<GateCheck> {
-        let mut checks: Vec<GateCheck> = Vec::new();
-        let whole = |pair: &Pair| {
-            Some(GuardRule {
-                service: String::new(),
-                route: String::new(),
-                ..pair.rule.clone()?
-            })
-        };
-
         let pairs: Vec<(GuardRule, &Pair)> = self
             .all
             .series
             .values()
-            .filter_map(|pair| Some((whole(pair)?, pair)))
+            .filter_map(|pair| Some((guardrail_of(pair)?, pair)))
             .collect();
 
+        let mut checks: Vec<GateCheck> = Vec::new();
         for variant in &situation.randomized {
             let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
             for rule in rules {
-                let together = self
-                    .failures_together
-                    .iter()
-                    .find(|(known, _)| known == rule);
-
                 let terms = Terms {
                     policy: situation.policy(),
                     periods: self.all.periods.into(),
                     share,
                     checks: pairs.len(),
                     splits_accounts: !situation.unit_attribute.is_empty(),
-                    failures_together: together.map_or(1.0, |(_, together)| *together),
+                    failures_together: self.failures_together_under(rule),
                 };
 
-                let of_rule = pairs
+                let guardrail_pairs: Vec<&Pair> = pairs
                     .iter()
-                    .filter(|(whole, pair)| pair.variant == *variant && whole == rule);
-                let of_rule: Vec<&Pair> = of_rule.map(|(_, pair)| *pair).collect();
-                let pooled = of_rule.iter().find(|pair| pair.rule.as_ref() == Some(rule));
-                checks.extend(of_rule.iter().filter_map(|pair| {
-                    check::check(
-                        pair,
-                        pooled.and_then(|pooled| pooled.control.as_ref()),
-                        terms,
-                    )
-                    .or_else(|| {
-                        check::vanished(
-                            pair,
-                            pooled.filter(|_| terms.policy.gate_shows_harm)?,
-                            of_rule.iter().copied(),
-                        )
-                    })
-                }));
+                    .filter(|(guardrail, pair)| pair.variant == *variant && guardrail == rule)
+                    .map(|(_, pair)| *pair)
+                    .collect();
+
+                checks.extend(check_guardrail(rule, &guardrail_pairs, terms));
             }
         }
 
-        let key = |check: &GateCheck| {
-            (
-                check.passed,
-                !check.harmful,
-                !check.probable_harm,
-                !check.few_users,
-                check.passed && is_route(check),
-            )
-        };
-
-        let wait = |check: &GateCheck| check.periods_needed.unwrap_or(f64::MAX);
-        checks.sort_by(|a, b| key(a).cmp(&key(b)).then(wait(b).total_cmp(&wait(a))));
+        checks.sort_by(|first, second| {
+            let longest_wait_first = periods_to_pass(second).total_cmp(&periods_to_pass(first));
+            Urgency::of(first)
+                .cmp(&Urgency::of(second))
+                .then(longest_wait_first)
+        });
         checks
+    }
+
+    /// How many of control's failures tend to come together, as with retries. It is 1 if they are independent.
+    fn failures_together_under(&self, rule: &GuardRule) -> f64 {
+        self.failures_together
+            .iter()
+            .find(|(guardrail, _)| guardrail == rule)
+            .map_or(1.0, |(_, failures)| *failures)
     }
 
     /// Makes a stage that is due wait for a guardrail whose events all came during a possible cold start, so that it has no check.
@@ -206,6 +183,61 @@ impl Gate {
             });
         }
     }
+}
+
+/// The guardrail that a pair of sums belongs to, without the service and route that the pair may be limited to.
+fn guardrail_of(pair: &Pair) -> Option<GuardRule> {
+    Some(GuardRule {
+        service: String::new(),
+        route: String::new(),
+        ..pair.rule.clone()?
+    })
+}
+
+/// Checks one variant under one guardrail. `pairs` has the sums over all requests, and those of each route.
+///
+/// A route that cannot be compared may still get a check, if its requests have vanished under the variant.
+fn check_guardrail(rule: &GuardRule, pairs: &[&Pair], terms: Terms<'_>) -> Vec<GateCheck> {
+    let all_requests = pairs.iter().find(|pair| pair.rule.as_ref() == Some(rule));
+    let all_of_control = all_requests.and_then(|pair| pair.control.as_ref());
+    pairs
+        .iter()
+        .filter_map(|pair| {
+            check::check(pair, all_of_control, terms).or_else(|| {
+                let all_requests = all_requests.filter(|_| terms.policy.gate_shows_harm)?;
+                check::vanished(pair, all_requests, pairs.iter().copied())
+            })
+        })
+        .collect()
+}
+
+/// Orders checks so that the one that a person should see first is the smallest.
+///
+/// The fields are compared from top to bottom, and `false` comes before `true`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Urgency {
+    has_passed: bool,
+    lacks_proof_of_harm: bool,
+    lacks_probable_harm: bool,
+    has_enough_users: bool,
+    is_passed_route: bool,
+}
+
+impl Urgency {
+    fn of(check: &GateCheck) -> Self {
+        Self {
+            has_passed: check.passed,
+            lacks_proof_of_harm: !check.harmful,
+            lacks_probable_harm: !check.probable_harm,
+            has_enough_users: !check.few_users,
+            is_passed_route: check.passed && is_route(check),
+        }
+    }
+}
+
+/// The periods until a check is expected to pass. A check without an estimate counts as the longest wait.
+fn periods_to_pass(check: &GateCheck) -> f64 {
+    check.periods_needed.unwrap_or(f64::MAX)
 }
 
 fn is_route(check: &GateCheck) -> bool {

@@ -255,7 +255,7 @@ pub fn command_line(environment: &str, words: &str) -> String {
     }
 }
 
-/// The same for the environment of a resource, such as `environments/staging/rollouts/checkout`.
+/// A command to copy, for the environment of a resource such as `environments/staging/rollouts/checkout`.
 #[must_use]
 pub fn command_about(resource: &str, words: &str) -> String {
     command_line(resource.split('/').nth(1).unwrap_or_default(), words)

@@ -75,7 +75,7 @@ fn add(cell: &mut Cell, user: u64, weight: f64, value: f64) {
     cell.events += 1.0;
 }
 
-/// The same 1,000 users visit every minute. User 0 is always treated. Returns the decisions with their minutes.
+/// Lets the same 1,000 users visit every minute. User 0 is always treated. Returns the decisions with their minutes.
 fn run(
     seed: u64,
     minutes: i64,

@@ -14,7 +14,7 @@ use crate::{Parser, SEGMENT, USER};
 
 /// The most names of each kind. Together they stay far below OpenAI's 1,000 values in a schema.
 const MAX_NAMES: usize = 50;
-/// The same in bytes, so that long names leave room in the prompt.
+/// The most bytes of names of each kind, so that long names leave room in the prompt.
 const MAX_BYTES: usize = 1_000;
 const MAX_ATTRIBUTE_BYTES: usize = 40;
 

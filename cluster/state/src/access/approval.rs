@@ -33,7 +33,7 @@ impl State {
         self.requires_approval(environment) && self.can_raise_exposure(command, environment, id)
     }
 
-    /// The same for one caller. Ending a rollout's guardrails early takes the right to remove guardrails, or an approval.
+    /// Whether this caller's command needs approval. Ending a rollout's guardrails early takes the right to remove guardrails, or an approval.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_approval_for(&self, who: &Principal, command: &C) -> bool {

@@ -245,7 +245,7 @@ impl State {
         self.concerns(command).flags
     }
 
-    /// The same, after trying an import on a copy.
+    /// What a command affects. An import is first tried on a copy of the state.
     pub(crate) fn concerns_with_imports(&self, ctx: &Context, command: &C) -> Concerns {
         let mut concerns = self.concerns(command);
         let mut effects = Vec::new();

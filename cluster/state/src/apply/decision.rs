@@ -1,5 +1,8 @@
 //! Applies an owner's decisions, with fencing and bounds.
 //!
+//! Every node runs this when a decision reaches it through the log. Fencing refuses a decision from an owner that was replaced,
+//! or about a flag that has changed since. A slow or faulty owner therefore cannot overwrite a newer change.
+//!
 //! ```text
 //!   submit ─ fence ─ same flag version ─ same frozen moments ─ autonomy ─┬─ APPLIED   within bounds, growth not on hold
 //!                                                                        ├─ PROPOSED  a person decides

@@ -1,4 +1,7 @@
 //! Decisions of a guarded flag's owner. They are fenced like an experiment's, and can only move users to control.
+//!
+//! Every node runs this when a guardrail's decision reaches it through the log.
+//! The flag's autonomy level says whether the decision applies, waits for a person, or is only recorded.
 
 use featureops_proto::log::{OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};

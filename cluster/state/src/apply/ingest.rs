@@ -1,4 +1,7 @@
-//! Ingestion: every event gets its verdict, every batch counts once.
+//! Applies the batches of exposures and outcomes in one log entry to the experiments' ledgers.
+//!
+//! Every node runs this for each committed entry, and reaches the same counts.
+//! A verdict says whether an event counted, and if not, why. A batch that is sent again is not counted again.
 //!
 //! ```text
 //!   exposures of all batches, then outcomes: what came in one entry is not held against its order

@@ -23,7 +23,7 @@ use crate::state::Key;
 
 /// The rollouts that count users at the same time. Further ones compare their metrics per event, and say so.
 const MAX_MEASUREMENTS: usize = 256;
-/// The same for the metrics of one rollout. A ledger has 16 sums, and a ratio takes two.
+/// The metrics per user of one rollout. A ledger has 16 sums, and a ratio takes two.
 const MAX_METRICS: usize = 8;
 /// The sequential tests are most sensitive at this many users in both variants together.
 const PLANNED_USERS: u64 = 10_000;
@@ -378,7 +378,7 @@ impl State {
 pub struct MeasuredGuardrail {
     pub metric: String,
     pub kind: Kind,
-    /// The same guardrail as the flag's plan has it, for comparing events.
+    /// This guardrail as the flag's plan has it, for comparing events.
     pub on_events: GuardRule,
 }
 

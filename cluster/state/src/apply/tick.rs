@@ -1,5 +1,7 @@
-//! Time moves: waiting outcomes expire, idle producers leave, and the moments of changed experiments are frozen, so that
-//! a decision has a fixed place to rest on.
+//! Applies the leader's clock tick, which moves log time forward.
+//!
+//! Outcomes that waited too long for their exposure expire, and idle producers are forgotten.
+//! The sums of each changed experiment are frozen, so that a decision can name the exact data that it used.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -56,7 +56,7 @@ pub const TOTALS: AggregateKind = AggregateKind {
     max_series: 10_000,
     max_points: 500_000,
 };
-/// The same with further labels of the form `attribute=value`.
+/// The sums of [`TOTALS`], with further labels of the form `attribute=value`.
 pub const SEGMENTS: AggregateKind = AggregateKind {
     name: "telemetry-segments",
     periods: 3 * 3_600,

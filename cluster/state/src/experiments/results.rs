@@ -557,7 +557,7 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// The same for all experiments whose results or guardrails may still change.
+    /// The phases that began while the history was on, of all experiments whose results or guardrails may still change.
     #[must_use]
     pub fn open_judged_phases(&self) -> Vec<JudgedPhase> {
         // The longest window, the longest late limit, and a day to notice.

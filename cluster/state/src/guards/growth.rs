@@ -76,7 +76,7 @@ impl State {
         })
     }
 
-    /// The same for the variant of the flag's rollout, in the rollout's own rule. Empty without a rollout.
+    /// The shares of the rollout's variant in the middle of each period, in the rollout's own rule. Empty without a rollout.
     #[doc(hidden)]
     #[must_use]
     pub fn rollout_share_history(

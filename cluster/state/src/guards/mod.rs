@@ -63,12 +63,12 @@ pub const OUTCOMES: AggregateKind = AggregateKind {
     max_series: 5_000,
     max_points: 100_000,
 };
-/// The same with a histogram bucket as the last label, for quantiles.
+/// The sums of [`OUTCOMES`] with a histogram bucket as the last label, for quantiles.
 pub const BUCKETS: AggregateKind = AggregateKind {
     name: "guard-buckets",
     ..OUTCOMES
 };
-/// The same for flags that do not guard the metric, so that an incident can name them.
+/// Outcomes by the variants of flags that do not guard the metric, so that an incident can name those flags.
 pub const OTHER_FLAGS: AggregateKind = AggregateKind {
     name: "guard-other-flags",
     periods: 2 * 3_600,

@@ -16,7 +16,7 @@ pub const RECENT_ENROLLMENTS: usize = 1 << 14;
 enum Kind {
     /// A user who counts for the target.
     User,
-    /// The same, but the user also has an identity in another arm.
+    /// A user who counts for the target, and also has an identity in another arm.
     Ambiguous,
     /// A device that is not enrolled, and counts for the target.
     Device,

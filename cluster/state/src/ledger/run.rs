@@ -28,7 +28,7 @@ use super::table::{Ledger, key_of, shard_of};
 const PART: usize = 32;
 /// Up to this magnitude of a run's total and of a cluster's sum, no order of events overflows.
 const CALM_SUM: u64 = 1 << 61;
-/// The same for moments and products: a run adds at most 2^62 * 2 * 2^61 + 2^122 to one.
+/// Up to this magnitude, no order of events overflows a moment or a product: a run adds at most 2^62 * 2 * 2^61 + 2^122 to one.
 const CALM_MOMENT: u128 = 1 << 125;
 
 /// An outcome of a run.

@@ -1,4 +1,7 @@
 //! The ledger: exposures, crossings between arms, outcomes, and the moments that they update.
+//!
+//! Ingestion calls it for each event. The moments are the sums that statistics need, such as a metric's total and its squares.
+//! They are integers, so every node holds exactly the same values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -155,7 +155,7 @@ impl State {
         self.flags_that_force_any(&|_, key| key == unit, most)
     }
 
-    /// The same for every key that `is_meant` accepts, with its environment.
+    /// The flags that have an override for a key that `is_meant` accepts, each with its environment.
     #[doc(hidden)]
     pub fn flags_that_force_any(
         &self,

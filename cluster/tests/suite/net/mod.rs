@@ -346,7 +346,7 @@ impl Machine {
         }
     }
 
-    /// The same machine with an empty disk.
+    /// This machine with an empty disk.
     pub fn emptied(&self) -> Self {
         let key = KeyFile::default();
         Self {
@@ -357,7 +357,7 @@ impl Machine {
         }
     }
 
-    /// The same machine with a copy of its disk, as it is now.
+    /// This machine with a copy of its disk, as it is now.
     pub fn copied(&self) -> Self {
         Self {
             disk: self.disk.copy(),
@@ -383,7 +383,7 @@ impl Machine {
         self.options_at(self.node, join).await
     }
 
-    /// The same at another node's address.
+    /// This machine's options at another node's address.
     pub async fn options_at(&self, place: u64, join: &[u64]) -> Options {
         let address = address_of(place);
         let listener = self.environment().transport.listen(address).await.unwrap();
@@ -466,7 +466,7 @@ pub async fn voters<F: Fold + Default>(net: &Net, count: u64) -> (Vec<Machine>, 
     (machines, clusters)
 }
 
-/// The same on machines that are there, numbered from 1.
+/// A cluster of voters on existing machines, which are numbered from 1.
 pub async fn voters_on<F: Fold + Default>(machines: &[Machine]) -> Vec<Cluster<F>> {
     let mut clusters: Vec<Cluster<F>> = vec![machines[0].start(&[]).await];
     clusters[0].ready(5_000).await.unwrap();

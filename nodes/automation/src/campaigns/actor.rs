@@ -120,7 +120,7 @@ pub async fn generate(
     )
 }
 
-/// The same, with what the generator said about them.
+/// Like [`generate`], with what the generator said about the variants.
 #[doc(hidden)]
 pub async fn generate_with_notes(
     automation: &Arc<Automation>,

@@ -1,4 +1,7 @@
 //! Gathers everything that a guard decision is computed from.
+//!
+//! The flag's owner calls it for each judgement, and so does the flag's status.
+//! The policy reads nothing but the resulting `GuardInputs`, which is why a recorded decision can be replayed.
 
 use std::ops::RangeInclusive;
 
@@ -322,7 +325,7 @@ pub struct Assessed {
     pub assessment: Assessment,
     /// What the gate's record should hold, if it is to be written.
     pub gate: Option<GateSums>,
-    /// The same for a rollout's baseline.
+    /// What the record of a rollout's baseline should hold, if it is to be written.
     pub baseline: Option<RolloutBaseline>,
 }
 

@@ -177,7 +177,7 @@ impl GuardQueue {
         self.select_from(core, batch, EventSource::Api)
     }
 
-    /// The same for events of any source. An event becomes one outcome for each watched metric that reads it.
+    /// Like [`Self::select`], for events of any source. An event becomes one outcome for each watched metric that reads it.
     #[must_use]
     pub fn select_from(
         &self,

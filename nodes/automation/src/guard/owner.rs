@@ -1,4 +1,7 @@
 //! What the owner of a guarded flag does: claim the flag, judge it when it has new data, and submit fenced decisions.
+//!
+//! The flag's guardrail task in `featureops_actors::guard` calls it in a loop. Each decision carries the owner's epoch and
+//! the flag's version, so the state machine refuses it if either has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,6 +61,7 @@ pub struct Owners {
 #[derive(Default)]
 pub struct Seen {
     plan: Option<Arc<GuardPlan>>,
+    /// Where the complete periods ended at the last judgement.
     complete: i64,
     /// The events of the current period.
     events: f64,
@@ -207,6 +211,7 @@ fn scan(
     shifted
 }
 
+/// Assesses one flag, and picks the first decision that is allowed and does not repeat a recorded one.
 fn judge(
     core: &Core,
     plan: &GuardPlan,

@@ -247,7 +247,7 @@ impl<'a> Window<'a> {
         measured
     }
 
-    /// The same for comparing variants. Counts of occurrences are only comparable while the shares are known.
+    /// A guardrail's events, for comparing variants. Counts of occurrences are only comparable while the shares are known.
     pub fn measure_variants(&self, plan: &GuardPlan, change_ms: i64, rule: &GuardRule) -> Measured {
         let stepped_ms = plan
             .progress

@@ -509,7 +509,7 @@ impl Window<'_> {
         self.read_routes(flag, rule, true)
     }
 
-    /// The same without groups of users, which only a comparison of variants needs.
+    /// The events of each service and route without groups of users, which only a comparison of variants needs.
     pub fn observe_route_totals(&self, flag: &str, rule: &GuardRule) -> Vec<Observed> {
         self.read_routes(flag, rule, false)
     }

@@ -132,7 +132,7 @@ impl History {
             .collect())
     }
 
-    /// The same with the fingerprint of each row that it has.
+    /// For each keyed event id, the fingerprint of the row that the history has.
     ///
     /// # Errors
     /// A file cannot be read.

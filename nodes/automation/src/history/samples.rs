@@ -81,7 +81,7 @@ impl History {
         self.read_behavior(state, environment, goal, steps).ok()
     }
 
-    /// The same, with the cause if the history cannot tell.
+    /// What users did on their way to a goal, or the cause if the history cannot tell.
     pub(crate) fn read_behavior(
         &self,
         state: &State,

@@ -140,7 +140,7 @@ pub(super) fn notable(search: &SegmentSearch) -> Vec<NotableSegment> {
         .collect()
 }
 
-/// The same among the attributes that the history keeps. `None` if the ledger has a sample, or the history lacks the experiment.
+/// Searches for segments among the attributes that the history keeps. `None` if the ledger has a sample, or the history lacks the experiment.
 pub fn search_history(
     automation: &Automation,
     state: &State,

@@ -1,4 +1,6 @@
 //! Stored models: which version serves, and which node trains the next.
+//!
+//! Reports and learners call it to load a model. An unreadable version gives way to an earlier one, so there is always a model.
 
 use featureops_core::replication::replica::Replica;
 use featureops_learning::{Kind, Model, stale};

@@ -100,29 +100,35 @@ struct Trainer {
     collected_ms: AtomicI64,
 }
 
+/// The right to record one run's result.
 struct Claim {
     record: v1::Model,
+    /// Saving the result fails if the record no longer has this etag.
     etag: String,
+    /// The version that served when the run began.
     champion: u32,
 }
 
 /// Scheduled training runs daily, and sooner when there are new examples.
 fn is_scheduled(record: &v1::Model, examples: u64, now_ms: i64) -> bool {
-    let is_outdated = |run: &TrainingRun| {
-        now_ms - millis(run.start_time)
-            >= if run.available_examples == examples {
-                DAY_MS
-            } else {
-                INTERVAL_MS
-            }
+    let needed_examples = if record.name.ends_with(Kind::Stale.as_str()) {
+        featureops_learning::MIN_CLEANUP_EXAMPLES
+    } else {
+        MIN_EXAMPLES
     };
+
+    let is_outdated = |run: &TrainingRun| {
+        let has_new_examples = run.available_examples != examples;
+        let pause_ms = if has_new_examples {
+            INTERVAL_MS
+        } else {
+            DAY_MS
+        };
+        now_ms - millis(run.start_time) >= pause_ms
+    };
+
     !record.schedule_paused
-        && examples
-            >= if record.name.ends_with(Kind::Stale.as_str()) {
-                featureops_learning::MIN_CLEANUP_EXAMPLES
-            } else {
-                MIN_EXAMPLES
-            } as u64
+        && examples >= needed_examples as u64
         && record.last_run.as_ref().is_none_or(is_outdated)
 }
 
@@ -138,6 +144,7 @@ impl Trainer {
             .etag)
     }
 
+    /// Stores the examples that have arisen since the last collection.
     async fn collect(&self) -> Result<(), Status> {
         let kind = self.kind;
         let now_ms = self.now_ms();
@@ -156,6 +163,7 @@ impl Trainer {
         Ok(())
     }
 
+    /// Marks a run as started, if this node trains the model and a run is due. Returns the claim and the work to do.
     async fn try_claim(&self) -> Result<Option<(Claim, Fit<Finished>)>, Status> {
         let replica = &self.core.replica;
         let kind = self.kind;
@@ -226,6 +234,7 @@ impl Trainer {
         )))
     }
 
+    /// Records how a run ended. If a challenger won, it becomes the serving version.
     async fn try_finish(
         &self,
         claim: Claim,

@@ -48,7 +48,7 @@ pub const TYPES: [&str; 22] = [
 ];
 /// Further types, from feature level 5 on.
 pub const GUARDRAIL_TYPES: &[&str] = &["guardrail.no_data", "guardrail.sample_mismatch"];
-/// The same for change requests.
+/// The types of events about change requests.
 pub const CHANGE_TYPES: &[&str] = &[
     "change.requested",
     "change.applied",

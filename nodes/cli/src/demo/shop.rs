@@ -75,7 +75,7 @@ pub fn regret(visitors: &[u64]) -> f64 {
         .sum()
 }
 
-/// The same if all arms had been shown equally often.
+/// Sales lost against always showing the best button, if all variants had been shown equally often.
 pub fn regret_of_equal_split(visitors: &[u64]) -> f64 {
     let each = visitors.iter().sum::<u64>() / BUTTONS.len() as u64;
     regret(&[each; BUTTONS.len()])

@@ -162,7 +162,7 @@ impl Identity {
         self.email.as_ref().unwrap_or(&self.subject)
     }
 
-    /// The same at every sign-in, so that nobody can approve their own change from a second session.
+    /// An id that is equal at every sign-in, so that nobody can approve their own change from a second session.
     pub fn token_id(&self) -> String {
         let allowed =
             |character: &char| character.is_ascii_alphanumeric() || "._-@".contains(*character);

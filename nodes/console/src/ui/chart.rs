@@ -186,7 +186,7 @@ pub fn split(variants: &[String], weights: &[u32]) -> Markup {
     coloured_split(&parts.collect::<Vec<_>>())
 }
 
-/// The same from each part's colour, name and weight.
+/// A stacked bar with a legend, from each part's colour, name and weight.
 pub fn coloured_split(parts: &[(usize, &str, u32)]) -> Markup {
     let start = |index: usize| {
         parts

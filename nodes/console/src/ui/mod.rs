@@ -124,7 +124,7 @@ pub fn folded(summary: &str, content: Markup) -> Markup {
     html! { details { summary { (summary) } div.stack { (content) } } }
 }
 
-/// The same for how a result was reached. Only here may a page name estimators, scores and command-line options.
+/// Folded details of how a result was reached. Only here may a page name estimators, scores and command-line options.
 pub fn method(summary: &str, content: Markup) -> Markup {
     html! { @if !content.0.is_empty() { details.method { summary { (summary) } div.stack { (content) } } } }
 }

@@ -309,7 +309,7 @@ impl Exposures {
         });
     }
 
-    /// The same once for each `other`, a hash of the further ids. Generation 0 marks what is no exposure.
+    /// Like [`Self::imply`], once for each `other`, a hash of the further ids. Generation 0 marks what is no exposure.
     pub(crate) fn imply_with(
         &self,
         environment: &str,

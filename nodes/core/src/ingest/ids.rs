@@ -18,7 +18,7 @@ pub fn event_id(event: &Outcome) -> u64 {
     named_id(&event.metric, xxh3_64(event.id.as_bytes()))
 }
 
-/// The same as the log and the history hold it. An id may contain a user's.
+/// An event's id as the log and the history hold it. It is keyed, because an id may contain a user's.
 #[must_use]
 pub fn keyed_id(key: &UnitKey, id: u64) -> u64 {
     key.hash(&id.to_le_bytes())
@@ -56,7 +56,7 @@ pub fn content(event: &Outcome) -> u32 {
     (xxh3_64_with_seed(event.unit.as_bytes(), seed) as u32).max(1)
 }
 
-/// The same as the log and the history hold it, where it must not reveal the row.
+/// A row's fingerprint as the log and the history hold it, where it must not reveal the row.
 #[must_use]
 pub fn keyed_content(key: &UnitKey, id: u64, content: u32) -> u32 {
     (key.hash(&(id ^ u64::from(content).rotate_left(17)).to_le_bytes()) as u32).max(1)

@@ -1,5 +1,7 @@
 //! One request's view: what is published, and now. Every protocol's evaluation looks through it, so that a receipt and an
 //! exposure are the same thing in all of them.
+//!
+//! A handler creates one view for each request. The view holds one snapshot and one time, so that the parts of an answer agree.
 
 use featureops_evaluation::internal::{
     met_after_ship, rollout_exposure, shipped_experiments, slots_to_remember,
@@ -60,7 +62,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same view of another environment.
+    /// This view, moved to another environment.
     #[must_use]
     pub const fn of(&self, environment: &'a str) -> Self {
         Self {
@@ -154,7 +156,7 @@ impl<'a> View<'a> {
         let assignment = evaluation.assignment?;
         let unit = context.unit()?;
         let key = self.published.receipt_keys.first()?;
-        // One that was honoured goes back as it came: its minute is that of the first exposure.
+        // A receipt that decided the arm is returned unchanged, so that it keeps the minute of the first exposure.
         let receipt = match context.receipt() {
             Some(held) if assignment.from_receipt => *held.fields(),
             _ => Receipt {
@@ -376,7 +378,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same for a flag of a bulk evaluation, whose experiment must ask for that.
+    /// Like [`Self::report`], for a flag of a bulk evaluation, whose experiment must ask for that.
     pub fn report_in_bulk(
         &self,
         flag: &CompiledFlag,

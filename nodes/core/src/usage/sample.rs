@@ -342,7 +342,7 @@ pub struct Replayable {
     pub audience: Audience,
     /// The keyed hash of each context's user.
     pub units: Vec<u64>,
-    /// The same for the environment's sampled users, whichever flags they request.
+    /// The keyed hashes of the environment's sampled users, whichever flags they request.
     pub all_units: Vec<u64>,
     /// Different contexts that asked for the flag without a targeting key.
     pub keyless: Vec<Struct>,
@@ -545,7 +545,7 @@ impl Samples {
             .audience
     }
 
-    /// The same as the flag's callers sent them, of the users for whom the named rule attributes are known too.
+    /// A flag's sampled contexts as its callers sent them, of the users for whom the named rule attributes are known too.
     pub fn replayable(
         &self,
         replica: &Replica,

@@ -21,9 +21,9 @@ use super::rules;
 /// What an entry is to a flag's own export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Again {
-    /// The same.
+    /// Nothing differs.
     Same,
-    /// The same but for the weights of the experiment that holds the flag.
+    /// Only the weights of the experiment that holds the flag differ.
     OtherWeights,
 }
 

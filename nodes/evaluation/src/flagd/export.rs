@@ -44,7 +44,7 @@ pub fn export(flags: &[v1::Flag], environment: &v1::Environment) -> Json {
     export_with_segments(flags, environment, &[])
 }
 
-/// The same of flags that may ask about these segments.
+/// Like [`export`], for flags that may ask about these segments.
 #[must_use]
 pub fn export_with_segments(
     flags: &[v1::Flag],

@@ -73,7 +73,7 @@ pub fn audiences(before: &Flag, after: &Flag) -> Vec<Audience> {
     all
 }
 
-/// The same for a reader, who takes each audience literally: a list of values that changes is cut where another audience's list overlaps it.
+/// Like [`audiences`], for a reader who takes each audience literally: a list of values that changes is cut where another audience's list overlaps it.
 #[doc(hidden)]
 #[must_use]
 pub fn literal_audiences(before: &Flag, after: &Flag) -> Vec<Audience> {

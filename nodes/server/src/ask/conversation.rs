@@ -61,7 +61,7 @@ struct Conversation<'a> {
     /// The parser read the request as a question. What is looked up holds other people's text, which must not make it a change.
     is_question: bool,
     found: Vec<String>,
-    /// The same without the arguments, which the model wrote.
+    /// What the tools returned, without their arguments, which the model wrote.
     evidence: Vec<String>,
     /// The lookups as the person sees them below an answer.
     sources: Vec<String>,

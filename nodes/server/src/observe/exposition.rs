@@ -33,7 +33,7 @@ pub fn exposition(host: &Host) -> String {
     with_checks(host, &doctor::examine(host))
 }
 
-/// The same with the checks that ask the other members. A scrape does not wait long for those.
+/// The node in Prometheus text, with the checks that ask the other members. A scrape does not wait long for those.
 pub(crate) async fn with_peers(host: &Host) -> String {
     let surveyed = tokio::time::timeout(SURVEY_TIMEOUT, doctor::look_around(host)).await;
     surveyed.map_or_else(|_| exposition(host), |checked| with_checks(host, &checked))

@@ -85,7 +85,7 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
     }
 }
 
-/// The same for a flagd request, whose targeting key may come from a header.
+/// Like [`enrich`], for a flagd request, whose targeting key may come from a header.
 pub async fn enrich_flagd(
     host: &Host,
     headers: &HeaderMap,
@@ -113,7 +113,7 @@ impl Enricher for Host {
     }
 }
 
-/// The same for outcomes, whose flags the guardrails evaluate again.
+/// Completes the contexts of outcomes, whose flags the guardrails evaluate again.
 async fn enrich_guarded(host: &Host, batches: &mut [Guarded]) {
     let Some(store) = &host.connectors.features else {
         return;

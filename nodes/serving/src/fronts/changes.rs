@@ -101,7 +101,7 @@ pub struct Follower {
     revisions: watch::Receiver<u64>,
     /// The server's [`staleness`] when the client last heard of it.
     pub(super) staleness: Option<usize>,
-    /// The same for its [`refetches`].
+    /// The server's [`refetches`] when the client last heard of them.
     refetches: u64,
     /// The publication that the client last heard of.
     told: Arc<Published>,
@@ -172,7 +172,7 @@ impl Follower {
     /// Waits for all changes since the last call, at least a second after it. Cancel-safe.
     ///
     /// When the server turns stale or current, all flags change, because their metadata says which it is.
-    /// The same happens when a flag passes its limit of staleness, and soon after a current relay got no answer from a node.
+    /// All flags also change when a flag passes its limit of staleness, and soon after a current relay got no answer from a node.
     pub async fn next(&mut self) -> BTreeMap<String, Change> {
         if let Some(told_at) = self.told_at {
             tokio::time::sleep_until(told_at + PACE).await;

@@ -206,7 +206,7 @@ fn resolve_of_flag<T>(
     })
 }
 
-/// The same for a gRPC request, from its parts.
+/// Resolves a flag for a gRPC request, from the request's parts.
 ///
 /// # Errors
 /// As the outcome table says.

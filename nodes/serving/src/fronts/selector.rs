@@ -393,7 +393,7 @@ impl Selection<'_> {
             .collect()
     }
 
-    /// The same as a list. One environment's flags are sorted already.
+    /// All selected flags as a list, sorted by key. One environment's flags are sorted already.
     pub(super) fn sorted(&self) -> Vec<&CompiledFlag> {
         match self.environments.as_ref() {
             [only] => self

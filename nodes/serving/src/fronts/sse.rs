@@ -131,7 +131,7 @@ pub fn uri(scope: &Scope) -> String {
     )
 }
 
-/// The same with the ticket of the caller's token, if it has one.
+/// The stream's relative URI, with the ticket of the caller's token if it has one.
 pub(super) fn uri_with_ticket(scope: &Scope, extensions: &Extensions) -> String {
     let uri = uri(scope);
     match granted(extensions)

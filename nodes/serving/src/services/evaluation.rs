@@ -39,11 +39,11 @@ use crate::transport::slice::Walk;
 /// Longest key of a flag, in bytes.
 const KEY_BYTES_MAX: usize = 128;
 
-/// The service.
+/// The gRPC service that evaluates flags.
 #[derive(Clone)]
 pub struct Evaluations(pub Arc<Host>);
 
-/// The answer as a message.
+/// Converts an evaluation to its gRPC response.
 pub(super) fn response(
     host: &Host,
     view: &View<'_>,
@@ -67,7 +67,7 @@ pub(super) fn response(
     }
 }
 
-/// The same with what a relay has from a node.
+/// The answer as a message, including what a relay has from a node.
 fn response_to(question: &Question<'_>, flag: &str, answer: &Answer<'_>) -> EvaluateResponse {
     let mut response = response(
         question.host,

@@ -1,4 +1,7 @@
 //! The event service: exposures and outcomes, by batch or by stream.
+//!
+//! Services and SDKs call it over gRPC. It validates a batch and passes it to the Raft log.
+//! The reply says for each event whether it counted. A caller that gets no reply may send the batch again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,7 +66,7 @@ impl Facts {
         self.take_events(batch, &Envelope::default(), None).await
     }
 
-    /// The same with what else is known of the batch, and of its sender.
+    /// Ingests a batch, with what else is known of it and of its sender.
     pub(super) async fn take_events(
         &self,
         mut batch: FactBatch,

@@ -1,4 +1,7 @@
 //! Incoming telemetry: the receivers, and the task that moves their sums into the log.
+//!
+//! The receivers add each measurement to this node's sums. A background task writes those to the log twelve times a period.
+//! Only bounded sums are replicated, and never the spans themselves.
 
 pub mod receivers;
 mod relay;

@@ -37,7 +37,7 @@ pub const fn reading_text(reading: Reading) -> &'static str {
     }
 }
 
-/// The same as a heading.
+/// A reading as a heading.
 #[must_use]
 pub fn reading_title(reading: Reading) -> String {
     let mut title = reading_text(reading).to_owned();

@@ -155,7 +155,7 @@ impl MetricArgs {
         Ok(())
     }
 
-    /// The same options, with every metric as a whole definition and every guardrail by its name.
+    /// These options, with every metric as a whole definition and every guardrail by its name.
     fn as_definitions(&self) -> Result<Self, Failure> {
         let mut whole = Self {
             metric: Vec::new(),

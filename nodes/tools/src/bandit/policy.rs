@@ -17,7 +17,7 @@ pub enum Policy {
     TopTwo,
     /// Serves the highest upper confidence bound.
     Ucb1,
-    /// The same with tighter bounds for conversion rates.
+    /// Serves the highest upper confidence bound, with tighter bounds for conversion rates.
     KlUcb,
     /// Serves the best arm so far, except to a random --exploration share.
     EpsilonGreedy,

@@ -68,7 +68,7 @@ impl Figure {
         }
     }
 
-    /// The same with a limit that was measured once.
+    /// Adds a limit that was measured once.
     pub fn limit(mut self, name: &'static str, limit: f64) -> Self {
         self.ratio = (limit > 0.0).then(|| self.measured / limit);
         self.limit = Some((name, limit));

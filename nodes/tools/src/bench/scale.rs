@@ -112,7 +112,7 @@ impl Process {
         Self::start_with(data, &[]).await
     }
 
-    /// The same with further arguments.
+    /// Starts a node on `data` with further arguments; the time runs until it is ready.
     pub(super) async fn start_with(
         data: &Path,
         more: &[String],

@@ -23,7 +23,7 @@ pub struct RcaArgs {
     /// A healthy period, with one column per metric.
     #[arg(long, value_name = "FILE")]
     normal: PathBuf,
-    /// The same metrics during the incident.
+    /// The period of the incident, with the same metrics.
     #[arg(long, value_name = "FILE")]
     anomalous: PathBuf,
     /// The call graph: the columns caller,callee, or an adjacency matrix. Metric names start with their service.

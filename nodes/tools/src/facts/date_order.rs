@@ -11,7 +11,7 @@ pub(super) enum DateOrder {
 }
 
 impl DateOrder {
-    /// The same time with its date as `2026-03-12`. `None` if the date does not end in its year.
+    /// The time in `text`, with its date written as `2026-03-12`. `None` if the date does not end in its year.
     pub fn with_year_first(self, text: &str) -> Option<String> {
         let text = text.trim();
         let (date, clock) = text.split_at(text.find([' ', 'T']).unwrap_or(text.len()));

@@ -221,7 +221,7 @@ pub async fn send(
     send_judged(session, waiting, total, summary, is_fine).await
 }
 
-/// The same, listing the events whose verdict `is_fine` rejects.
+/// Like [`send`], and lists the events whose verdict `is_fine` rejects.
 pub(super) async fn send_judged(
     session: &Session,
     mut waiting: impl Iterator<Item = Result<Batch, Failure>>,

@@ -321,7 +321,7 @@ async fn send(
     })
 }
 
-/// The same replay has the same identity, and so the same batch names: repeated, it counts nothing.
+/// Identifies a replay by its input. A repeated replay gets the same batch names, and so counts nothing twice.
 fn identity(table: &Table, args: &ReplayArgs, experiment: &v1::Experiment) -> u128 {
     let text = format!(
         "{:032x}|{}|{}|{}|{:?}|{:?}|{:?}|{:?}|{:?}|{}",

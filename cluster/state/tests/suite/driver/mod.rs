@@ -95,7 +95,7 @@ impl Driver {
         self.state.experiment("production", id).unwrap().number
     }
 
-    /// The same, started at A4.
+    /// Creates a test as `draft` does, and starts it at A4.
     pub fn run(&mut self, id: &str, change: impl FnOnce(&mut v1::Experiment)) -> u32 {
         let number = self.draft(id, change);
         self.start(id, v1::AutonomyLevel::A4Bounded);

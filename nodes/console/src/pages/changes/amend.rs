@@ -69,7 +69,7 @@ fn field_text(time: Option<Timestamp>) -> String {
         .unwrap_or_default()
 }
 
-/// The same author's requests for the same flags that apply later, the last one first.
+/// The requests of this request's author for the same flags that apply later, the last one first.
 async fn later_steps(cx: &Context, change: &v1::ChangeRequest) -> Result<Vec<v1::ChangeRequest>> {
     let Some(flag) = change.flags.first().filter(|_| change.apply_time.is_some()) else {
         return Ok(Vec::new());

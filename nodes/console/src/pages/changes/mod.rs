@@ -82,7 +82,7 @@ pub async fn pending(cx: &Context, flag: &str) -> Result<Vec<v1::ChangeRequest>>
     Ok(cx.read_or_empty(request).await?.changes)
 }
 
-/// The same for pending schedules, earliest first.
+/// The pending schedules of one flag, or of all if the key is empty. The earliest comes first.
 pub async fn schedules(cx: &Context, flag: &str) -> Result<Vec<v1::Schedule>> {
     let request = v1::ListSchedulesRequest {
         flag: flag.to_owned(),

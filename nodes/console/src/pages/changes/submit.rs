@@ -206,7 +206,7 @@ pub fn panel(
     confirmation(cx, preview, (title, "Save changes"), can_schedule, more)
 }
 
-/// The same with another title and another label for the button.
+/// Like [`panel`], with another title and another label for the button.
 pub fn confirmation(
     cx: &Context,
     preview: &v1::ChangeRequest,

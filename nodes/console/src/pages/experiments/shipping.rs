@@ -24,7 +24,7 @@ pub async fn limit(cx: &Context, experiment: &str, variant: &str) -> Result<Opti
     Ok(ship_point(&check(cx, experiment).await?, variant).cloned())
 }
 
-/// The same for a promotion that is proposed or in force.
+/// Why not everyone gets the variant of a promotion that is proposed or in force; `None` if everyone does.
 pub async fn promotion_limit(cx: &Context, decision: &v1::Decision) -> Result<Option<Point>> {
     use v1::decision::{Action, Status};
     match (decision.action(), decision.status()) {

@@ -78,7 +78,7 @@ impl Stream {
         self.sends.send_data(bytes.into(), false).unwrap();
     }
 
-    /// The same as one message, and the last.
+    /// Sends the bytes as one message, which is the last.
     pub fn send_last(&mut self, message: &[u8]) {
         self.sends.send_data(framed(message).into(), true).unwrap();
     }

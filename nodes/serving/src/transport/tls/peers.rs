@@ -42,7 +42,7 @@ const ALPN: &[u8] = b"featureops-peer/1";
 const TAKEN: u8 = 1;
 /// The handshake timeout.
 const GREETING_MAX: Duration = Duration::from_secs(5);
-/// The same error from the same address is logged once in this many milliseconds.
+/// An error that one address repeats is logged once in this many milliseconds.
 const SAY_AGAIN_MS: u64 = 30_000;
 /// Addresses and reasons that are remembered.
 const SAID_MAX: usize = 256;

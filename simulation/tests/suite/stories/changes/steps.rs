@@ -17,7 +17,7 @@ pub struct Timing {
 pub enum Action {
     /// A share, an exclusion or a switch-off: at once or later, for good or for a while.
     Edit(Wish, Timing),
-    /// The same as a request that waits for approval.
+    /// An edit as a request that waits for approval.
     Request(Wish, Timing),
     Approve,
     Reject,
