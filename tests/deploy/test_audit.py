@@ -46,7 +46,8 @@ class Tail(unittest.TestCase):
         second.wait_until_ready()
         third.kill()
         self.create("after-a-crash")
-        self.assertEqual(self.records(), self.whole_log()[: len(self.records())])
+        shown = self.records()
+        self.assertEqual(shown, self.whole_log()[: len(shown)])
 
     def test_a_cursor_finds_the_restore_although_its_number_is_in_use_again(self):
         cluster = self.cluster
@@ -71,8 +72,11 @@ class Tail(unittest.TestCase):
 
         self.tail([node], "--from", "1", "--cursor", "cursor")
         self.create("latest")
+        # The restored node also records its own membership, which may come after the latest flag.
+        whole_log = self.whole_log()
+        wait_for("the log's last record", lambda: whole_log[-1] in self.records())
         shown = self.records()
-        self.assertEqual([record for record in self.whole_log() if record not in shown], [])
+        self.assertEqual([record for record in whole_log if record not in shown], [])
         self.assertEqual(len({record["hash"] for record in shown}), len(shown))
         self.assertIn(f"to {lost}; their numbers are used again", self.errors.read_text())
         self.assertEqual([numbers[1] for numbers in cluster.read(f"audit verify {self.output}")["undone"]], [lost])
