@@ -6,11 +6,10 @@ import sys
 import tomllib
 from collections.abc import Iterator
 
-import listing
-import sources
-from items import COMPLETE
-from listing import Listing
-from paths import Binding, Path, public_paths
+from api import listing, sources
+from api.items import COMPLETE
+from api.listing import Listing
+from api.paths import Binding, Path, public_paths
 
 RELEASES = ("b501f66", "1b123f3", "ae71a2dc", "c9d1ddde", "6cd031c4", "fa8dffda")
 OPEN_CRATES = {"featureops_client", "featureops_evaluation", "featureops_api", "featureops_proto"}

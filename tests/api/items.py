@@ -8,9 +8,9 @@ from pathlib import PurePosixPath
 import tree_sitter_rust
 from tree_sitter import Language, Node, Parser
 
-import signatures
-from signatures import normalized, signature, text
-from sources import Reader
+from api import signatures
+from api.signatures import normalized, signature, text
+from api.sources import Reader
 
 PARSER = Parser(Language(tree_sitter_rust.language()))
 # The member of an exhaustive type or of a trait that names what other crates must match, construct or implement.

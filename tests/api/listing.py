@@ -7,7 +7,7 @@ A line holds a name, its signature and its traits, separated by tabs. Members ar
 from collections import defaultdict
 from collections.abc import Iterable
 
-from paths import Binding, Path
+from api.paths import Binding, Path
 
 Listing = dict[Path, str]
 

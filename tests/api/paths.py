@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from tree_sitter import Node
 
-from items import NAMED, Item, declarations, declare, load
-from signatures import field, text
-from sources import Reader, libraries
+from api.items import NAMED, Item, declarations, declare, load
+from api.signatures import field, text
+from api.sources import Reader, libraries
 
 Path = tuple[str, ...]
 

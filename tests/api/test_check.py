@@ -2,9 +2,9 @@
 
 import unittest
 
-import listing
-from check import RELEASED, problems
-from paths import Binding, Path, public_paths
+from api import listing
+from api.check import RELEASED, problems
+from api.paths import Binding, Path, public_paths
 
 SOURCE = """
 pub struct Point { pub x: u32 }

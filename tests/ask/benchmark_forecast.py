@@ -1,6 +1,8 @@
-"""Imports the first 70% of past tests by date, and scores the chance of a significant win that `memory similar` gives the rest.
+"""Imports the first 70% of past tests by date, and scores `memory similar` on the rest.
 
-FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/ask/benchmark_forecast.py FILE [--model FOLDER]
+It scores the chance of a significant win that the command gives each test.
+
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests python3 -m ask.benchmark_forecast FILE [--model FOLDER]
 """
 
 import argparse
@@ -10,12 +12,15 @@ import tempfile
 from collections import Counter
 from typing import Any
 
-from node import PARENT, Node, serve, wait_for
+from ask.calls import PARENT, answer_to, serve
+from harness import Node, wait_for
 
 
 def forecast(node: Node, row: dict[str, str], with_control: bool = True) -> Any:
     query = f"{row['control_value']} -> {row['value']}" if with_control else row["value"]
-    return node.call("MemoryService/FindSimilarExperiments", parent=PARENT, query=query, metric=row["metric"], limit=1)
+    return answer_to(
+        node, "MemoryService/FindSimilarExperiments", parent=PARENT, query=query, metric=row["metric"], limit=1
+    )
 
 
 def report(rows: list[dict[str, str]], forecasts: list[Any]) -> str:
@@ -38,12 +43,15 @@ def main() -> None:
     cut = rows[len(rows) * 7 // 10]["date"]
     past, future = [row for row in rows if row["date"] < cut], [row for row in rows if row["date"] >= cut]
     settings = [f"llm.embedding_model=folder:{arguments.model}"] if arguments.model else []
-    with serve(*settings) as node, tempfile.NamedTemporaryFile("w", encoding="utf-8", suffix=".csv", newline="") as sheet:
+    with (
+        serve(*settings) as node,
+        tempfile.NamedTemporaryFile("w", encoding="utf-8", suffix=".csv", newline="") as sheet,
+    ):
         writer = csv.DictWriter(sheet, list(rows[0]))
         writer.writeheader()
         writer.writerows(past)
         sheet.flush()
-        node.run(f"memory import {sheet.name} --source past")
+        node.read(f"memory import {sheet.name} --source past")
         if arguments.model:
             wait_for("the embeddings", lambda: "being embedded" not in str(forecast(node, past[0])), seconds=3_600)
         for name, with_control in [("with the control's text", True), ("without it", False)]:

@@ -1,6 +1,8 @@
-"""Times `memory similar` over 10,000 experiments with and without the built-in model, and measures the model's memory on Linux.
+"""Times `memory similar` over 10,000 experiments with and without the built-in model, and measures its memory.
 
-FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/ask/benchmark_search.py FOLDER
+It needs Linux.
+
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests python3 -m ask.benchmark_search FOLDER
 """
 
 import argparse
@@ -13,7 +15,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from node import PARENT, Node, serve, wait_for
+from ask.calls import PARENT, answer_to, serve
+from harness import Node, wait_for
 
 VERBS = ["shorten", "hide", "enlarge", "move", "recolor", "prefill", "animate", "reorder", "rename", "simplify"]
 PARTS = ["form", "banner", "button", "menu", "price", "photo", "review", "badge", "filter", "footer"]
@@ -23,7 +26,7 @@ QUERIES = 100
 
 
 def search(node: Node, query: str) -> Any:
-    reply = node.call("MemoryService/FindSimilarExperiments", parent=PARENT, query=query, metric="conversion")
+    reply = answer_to(node, "MemoryService/FindSimilarExperiments", parent=PARENT, query=query, metric="conversion")
     assert "code" not in reply, reply
     return reply
 
@@ -39,9 +42,12 @@ def measure(*settings: str) -> tuple[float, float]:
     with serve(*settings) as node, tempfile.NamedTemporaryFile("w", suffix=".csv") as sheet:
         sheet.write("experiment,description,metric,effect,se\n")
         for number, (verb, part, page, users) in enumerate(itertools.product(VERBS, PARTS, PAGES, USERS)):
-            sheet.write(f"e{number},{verb} the {part} of the {page} page for {users},conversion,{number % 7 / 100 - 0.03},0.02\n")
+            sheet.write(
+                f"e{number},{verb} the {part} of the {page} page for {users},"
+                f"conversion,{number % 7 / 100 - 0.03},0.02\n"
+            )
         sheet.flush()
-        node.run(f"memory import {sheet.name} --source past")
+        node.read(f"memory import {sheet.name} --source past")
         wait_for("the embeddings", lambda: "being embedded" not in str(search(node, "a shorter form")), seconds=3_600)
         times = []
         for number in range(QUERIES):

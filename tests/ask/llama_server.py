@@ -1,14 +1,14 @@
-"""Checks the chat and embedding protocols against a real llama-server: llama_server.py MODEL.gguf
+"""Checks the chat and embedding protocols against a real llama-server: python -m ask.llama_server MODEL.gguf
 
-The model is too small to answer well, so this asserts that replies match the schema and are validated, not that they are right.
+The model is too small to answer well, so this asserts that replies match the schema and are validated,
+not that they are right.
 """
 
-import os
 import subprocess
 import sys
 
-from node import PARENT, is_up, running, serve, wait_for
-from node_process import free_port
+from ask.calls import PARENT, answer_to, ask, is_up, list_flags, running, serve
+from harness import RUN_VARIABLES, free_port, wait_for
 
 
 def main(model: str) -> None:
@@ -23,32 +23,32 @@ def main(model: str) -> None:
     settings = [f"llm.endpoint={url}", "llm.timeout_seconds=280", "limits.request_timeout_seconds=300"]
 
     with running(*llama):
-        wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
-        variables = {**os.environ, "MODEL_URL": url, "PYTHONPATH": "tests/ask:tests/e2e"}
-        subprocess.run([sys.executable, "-B", "-m", "unittest", "test_prompts"], check=True, env=variables)
+        wait_for("llama-server", lambda: is_up(f"{url}/health"), seconds=300, ignoring=(OSError,))
+        variables = RUN_VARIABLES | {"MODEL_URL": url}
+        subprocess.run([sys.executable, "-B", "-m", "unittest", "ask.test_prompts"], check=True, env=variables)
 
     with running(*llama), serve(*settings, "llm.model=test") as node:
-        wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
-        node.ask("create a flag called dark-mode")
-        before = node.flags()
+        wait_for("llama-server", lambda: is_up(f"{url}/health"), seconds=300, ignoring=(OSError,))
+        ask(node, "create a flag called dark-mode")
+        before = list_flags(node)
         for text in ["bestow dark mode on 10% of users", "nuke dark mode from orbit", "should we kill dark mode?"]:
-            response = node.call("AskService/Ask", parent=PARENT, text=text)
+            response = answer_to(node, "AskService/Ask", parent=PARENT, text=text)
             print(text, "=>", response["intent"], response["notes"])
             note = response["notes"][0]
             assert response["source"] == "model" or ("was rejected" in note and "schema" not in note), response
             assert not (text.endswith("?") and "plan" in response), response
-        assert node.flags() == before
+        assert list_flags(node) == before
 
     with running(*llama, "--embeddings", "--pooling", "mean"), serve(*settings, "llm.embedding_model=test") as node:
-        wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
+        wait_for("llama-server", lambda: is_up(f"{url}/health"), seconds=300, ignoring=(OSError,))
         effects = [{"metric": "purchase", "variant": "b", "lift": 0.02, "standardError": 0.01}]
         entries = [
             {"id": topic, "description": f"A simpler {topic} page", "effects": effects}
             for topic in ("checkout", "search")
         ]
-        imported = node.call("MemoryService/ImportMemory", name=f"{PARENT}/memory-imports/old", entries=entries)
+        imported = answer_to(node, "MemoryService/ImportMemory", name=f"{PARENT}/memory-imports/old", entries=entries)
         assert imported.get("experiments") == 2, imported
-        found = node.call("MemoryService/SearchMemory", parent=PARENT, query="checkout")
+        found = answer_to(node, "MemoryService/SearchMemory", parent=PARENT, query="checkout")
         assert found["usedEmbeddings"] and found["matches"], found
 
 

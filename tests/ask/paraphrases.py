@@ -1,6 +1,6 @@
 """Turns on search by meaning in a cluster, and checks each node's searches and forecasts. The pairs are model-labelled.
 
-PYTHONPATH=tests/e2e python3 tests/ask/paraphrases.py
+PYTHONPATH=tests python3 -m ask.paraphrases
 """
 
 import csv
@@ -9,10 +9,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from node import BINARY, PARENT, Node, wait_for
-
-# It clears the variables that name the binary, so it comes second.
-from local_cluster import LocalCluster  # isort: skip
+from ask.calls import PARENT, REQUEST_SECONDS, answer_to
+from harness import Cluster, Node, wait_for
 
 TOP = 3
 
@@ -23,7 +21,7 @@ def read_pairs(name: str) -> list[dict[str, str]]:
 
 
 def similar(node: Node, query: str) -> Any:
-    return node.call("MemoryService/FindSimilarExperiments", parent=PARENT, query=query, limit=TOP)
+    return answer_to(node, "MemoryService/FindSimilarExperiments", parent=PARENT, query=query, limit=TOP)
 
 
 def evidence(found: Any) -> list[str]:
@@ -35,7 +33,7 @@ def import_pairs(node: Node, pairs: list[dict[str, str]]) -> None:
         rows = [[f"e{at}", pair["description"], "conversion", 0.1 - at / 150, 0.02] for at, pair in enumerate(pairs)]
         csv.writer(sheet).writerows([["experiment", "description", "metric", "effect", "se"], *rows])
         sheet.flush()
-        node.run(f"memory import {sheet.name} --source past")
+        node.read(f"memory import {sheet.name} --source past")
 
 
 def wait_for_embeddings(node: Node) -> None:
@@ -64,7 +62,7 @@ def check_reversals(node: Node, pairs: list[dict[str, str]]) -> None:
 
 def check_headlines(node: Node) -> None:
     def chance_better(old: str, new: str) -> float:
-        found = node.run(f"memory similar --headline '{old} -> {new}'")
+        found = node.read(f"memory similar --headline '{old} -> {new}'")
         assert found["forecast"]["basis"] == "headlines" and "Upworthy" in str(found["notes"]), found
         return float(found["forecast"]["probabilityBetter"])
 
@@ -76,12 +74,13 @@ def check_headlines(node: Node) -> None:
 
 def main() -> None:
     with ExitStack() as stack:
-        cluster = LocalCluster(BINARY, stack, size=3)
-        first, *others = [Node(f"http://{address}") for address, _ in cluster.nodes.values()]
+        cluster = Cluster(stack, size=0)
+        cluster.request_seconds = REQUEST_SECONDS
+        first, *others = [cluster.add() for _ in range(3)]
 
         paraphrases = read_pairs("paraphrases.csv")
         import_pairs(first, paraphrases)
-        assert first.run("memory search-by-meaning on")["state"] == "READY"
+        assert first.read("memory search-by-meaning on")["state"] == "READY"
         for node in [first, *others]:
             wait_for_embeddings(node)
         check_paraphrases(others[-1], paraphrases)

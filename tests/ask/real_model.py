@@ -1,4 +1,6 @@
-"""Scores the labelled sentences with a real model, which Ollama serves: real_model.py MODEL.gguf CACHE_FOLDER
+"""Scores the labelled sentences with a real model, which Ollama serves.
+
+Usage: python -m ask.real_model MODEL.gguf CACHE_FOLDER
 
 Replies are kept in the cache folder by their prompt, so a second run asks the model only what has changed.
 """
@@ -18,9 +20,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import sentences
-from node import http_server, is_up, running, serve, wait_for
-from node_process import free_port
+from ask import sentences
+from ask.calls import http_server, is_up, running, serve
+from harness import free_port, wait_for
 
 MIN_RIGHT = 22 / 30
 TIMES = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]+Z")
@@ -52,7 +54,7 @@ def ollama(model: Path, threads: int) -> Iterator[str]:
         Path(home, "Modelfile").write_text("\n".join(lines))
 
         with running(*command, "serve"):
-            wait_for("Ollama", lambda: is_up(url))
+            wait_for("Ollama", lambda: is_up(url), ignoring=(OSError,))
             subprocess.run([*command, "create", "test", "-f", Path(home, "Modelfile")], check=True)
             try:
                 yield url
@@ -98,12 +100,18 @@ def main() -> None:
 
     with ollama(arguments.model.resolve(), arguments.threads) as url:
         recorder = Recorder(url, arguments.cache)
-        settings = ["llm.provider=ollama", "llm.model=test", "llm.timeout_seconds=600", "limits.request_timeout_seconds=600"]
+        settings = [
+            "llm.provider=ollama",
+            "llm.model=test",
+            "llm.timeout_seconds=600",
+            "limits.request_timeout_seconds=600",
+        ]
 
         with http_server(recorder.respond) as endpoint, serve(f"llm.endpoint={endpoint}", *settings) as node:
             sentences.open_shop(node)
 
-            # On a slow machine, the first request can outlast the longest timeout. The server then has the prompt's start cached.
+            # On a slow machine, the first request can outlast the longest timeout.
+            # The server then has the prompt's start cached.
             sentences.ask(node, labelled[0]["text"])
 
             for sentence in labelled:
@@ -123,7 +131,10 @@ def main() -> None:
     if arguments.record:
         arguments.record.write_text(json.dumps(recording, ensure_ascii=False, indent=1) + "\n", encoding="utf-8")
 
-    print(f"{dict(verdicts)}; a median of {statistics.median(seconds):.0f} s a sentence, and {seconds[0]:.0f} s for the first")
+    print(
+        f"{dict(verdicts)}; a median of {statistics.median(seconds):.0f} s a sentence, "
+        f"and {seconds[0]:.0f} s for the first"
+    )
     assert verdicts["right"] >= MIN_RIGHT * len(labelled) and not verdicts["wrong change"]
 
 

@@ -2,15 +2,22 @@
 
 import json
 import shlex
-import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from node import BINARY, ENVIRONMENT, Node
+from harness import Node
 
 FOLDER = Path(__file__).parent
-BOOLEAN_FLAGS = ["dark-mode", "search-v2", "wishlist", "promo-banner", "express-checkout", "bulk-export", "video-player"]
+BOOLEAN_FLAGS = [
+    "dark-mode",
+    "search-v2",
+    "wishlist",
+    "promo-banner",
+    "express-checkout",
+    "bulk-export",
+    "video-player",
+]
 SHOP = [
     "environment set staging",
     *(f"flag create {key}" for key in [*BOOLEAN_FLAGS, "onboarding-tour"]),
@@ -34,13 +41,12 @@ def read(path: Path) -> list[Any]:
 
 def open_shop(node: Node) -> None:
     for line in SHOP:
-        node.run(line)
+        node.read(line)
 
 
 def ask(node: Node, text: str) -> Any:
     """Runs the real command, which exits with 2 when it asks back."""
-    line = f"--server {node.url} -o json --request-timeout 30m ask --plan-only"
-    ended = subprocess.run([BINARY, *shlex.split(line), text], capture_output=True, text=True, env=ENVIRONMENT, check=False)
+    ended = node.attempt(f"-o json --request-timeout 30m ask --plan-only {shlex.quote(text)}")
     assert ended.returncode in (0, 2), ended.stderr
     return json.loads(ended.stdout)
 

@@ -12,8 +12,10 @@ from unittest.mock import ANY
 import httpx2
 from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
-from node import BINARY, Node, running, serve, wait_for
-from node_process import free_port
+
+import harness
+from ask.calls import answer_to, ask, list_flags, running, serve, with_token
+from harness import BINARY, free_port, wait_for
 
 # JSON of this kind has more than 3.5 characters to a token, so this is below 4,000 tokens.
 MAX_LIST_CHARACTERS = 14_000
@@ -41,7 +43,7 @@ def output(folder: Path, *command: str, given: str = "") -> str:
 class Mcp(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
         self.node = self.enterContext(serve())
-        self.node.ask("create a checkout flag for premium users")
+        ask(self.node, "create a checkout flag for premium users")
         self.arguments = ["--server", self.node.url, "mcp"]
 
     async def call(self, client: Client, tool: str, **arguments: Any) -> Any:
@@ -50,8 +52,8 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
         return result.structured_content
 
     async def test_stdio_is_read_only_by_default(self) -> None:
-        self.node.run("metric set refunds --kind proportion")
-        before = self.node.flags()
+        self.node.read("metric set refunds --kind proportion")
+        before = list_flags(self.node)
         calls: list[tuple[str, dict[str, Any], str]] = [
             ("find_flags", {"query": "about checkout"}, "['checkout']"),
             ("get_flag", {"flag": "checkout"}, "premium"),
@@ -86,15 +88,15 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
                 self.assertTrue((await client.call_tool("get_flag", {"flag": flag})).is_error)
             with self.assertRaises(MCPError):
                 await client.call_tool("raise_alarm", {"flag": "checkout", "reason": "errors"})
-        self.assertEqual(self.node.flags(), before)
+        self.assertEqual(list_flags(self.node), before)
 
     async def test_writes_are_made_as_an_agent(self) -> None:
-        self.node.run("metric set purchase --kind proportion")
+        self.node.read("metric set purchase --kind proportion")
         async with Client(StdioServerParameters(command=BINARY, args=[*self.arguments, "--allow-writes"])) as client:
             await self.call(client, "create_flag", flag="gift-cards")
             queued = await self.call(client, "queue_change", text="turn on gift-cards", reason="The code is deployed")
             self.assertIn("The code is deployed", str(await self.call(client, "list_changes", flag="gift-cards")))
-            self.node.run(f"change comment {queued['pendingChange'].rsplit('/', 1)[1]} Wait")
+            self.node.read(f"change comment {queued['pendingChange'].rsplit('/', 1)[1]} Wait")
             changes = (await self.call(client, "list_changes", flag="gift-cards"))["changes"]
             (comment,) = (comment for own in changes for comment in own.get("untrustedComments", []))
             self.assertEqual(comment["text"], "Wait")
@@ -102,22 +104,22 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             self.assertEqual(
                 (await self.call(client, "draft_experiment", experiment="trial", **design))["state"], "DRAFT"
             )
-            self.node.run("experiment start trial")
+            self.node.read("experiment start trial")
             result = (await self.call(client, "analyze_experiment", experiment="trial"))["result"]
             self.assertEqual((result["reading"], result["segments"]), ("EARLY", []))
             answer = await self.call(client, "ask", text="is trial significant yet?")
             self.assertIn(result["headline"], answer["text"])
             alarm = await self.call(client, "raise_alarm", flag="checkout", reason="errors")
         self.assertEqual(
-            self.node.call("DecisionService/GetDecision", name=alarm["decision"])["principal"]["kind"], "AGENT"
+            answer_to(self.node, "DecisionService/GetDecision", name=alarm["decision"])["principal"]["kind"], "AGENT"
         )
 
     async def test_an_agent_does_five_jobs_with_typed_operations(self) -> None:
-        admin = self.node.with_token("root", "ADMIN")
-        agent = admin.with_token("coder", "AGENT")
-        admin.run("--environment staging metric set purchase --kind proportion")
-        admin.run("history set --on")
-        arguments, variables = [*self.arguments, "--allow-writes"], {"FEATUREOPS_TOKEN": agent.token}
+        admin = with_token(self.node, "root", "ADMIN")
+        agent = with_token(admin, "coder", "AGENT")
+        admin.read("--environment staging metric set purchase --kind proportion")
+        admin.read("history set --on")
+        arguments, variables = [*self.arguments, "--allow-writes"], {"FEATUREOPS_TOKEN": agent.secret()}
         async with Client(StdioServerParameters(command=BINARY, args=arguments, env=variables)) as client:
             tools = [tool.model_dump(by_alias=True, exclude_none=True) for tool in (await client.list_tools()).tools]
             self.assertLess(len(json.dumps(tools, separators=(",", ":"))), MAX_LIST_CHARACTERS)
@@ -131,7 +133,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
                 operations = [{"operation": operation, **fields}]
                 self.assertIn("summary", await call("propose_change", operations=operations))
                 queued = await call("queue_change", operations=operations, reason="The code is deployed")
-                admin.run(f"--environment staging change approve {queued['pendingChange'].rsplit('/', 1)[1]}")
+                admin.read(f"--environment staging change approve {queued['pendingChange'].rsplit('/', 1)[1]}")
 
             async def value(flag: str, **context: str) -> Any:
                 explained = await call("explain_flag", flag=flag, context={"targetingKey": "u", **context})
@@ -153,7 +155,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             await call("draft_experiment", experiment="pink", variants=["#123ABC", "#FF00AA"], **design)
             await change("start_experiment", name="pink")
             self.send_users(admin)
-            admin.run("history flush")
+            admin.read("history flush")
             rows = (await call("analyze_experiment", experiment="pink", by="platform"))["rows"]
             lifts = {row["segment"]: row["lift"] > 0 for row in rows if row.get("lift")}
             self.assertEqual((lifts["ios"], lifts["web"]), (True, False))
@@ -167,13 +169,13 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             self.assertIn("totals", await call("find_stale_flags"))
             await change("archive_flag", name="page-size")
             self.assertNotIn("page-size", (await call("find_flags"))["flags"])
-        self.assertEqual(len(admin.flags()), 1)
+        self.assertEqual(len(list_flags(admin)), 1)
 
     async def test_an_agent_works_alone_where_a_person_may(self) -> None:
-        admin = self.node.with_token("root", "ADMIN")
-        variables = {"FEATUREOPS_TOKEN": admin.with_token("coder", "AGENT").token}
-        admin.run("--environment staging metric set purchase --kind proportion")
-        admin.run("--environment staging flag create base --here")
+        admin = with_token(self.node, "root", "ADMIN")
+        variables = {"FEATUREOPS_TOKEN": with_token(admin, "coder", "AGENT").secret()}
+        admin.read("--environment staging metric set purchase --kind proportion")
+        admin.read("--environment staging flag create base --here")
         arguments = [*self.arguments, "--allow-writes", "--apply-in", "staging"]
         async with Client(StdioServerParameters(command=BINARY, args=arguments, env=variables)) as client:
 
@@ -207,7 +209,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             await call("draft_experiment", experiment="short", even_split=True, **design)
             start = {"operation": "start_experiment", "name": "short"}
             self.assertIn("human", await refused("apply_change", operations=[start]))
-            admin.run("--environment staging experiment start short")
+            admin.read("--environment staging experiment start short")
             self.assertEqual((await call("get_flag", flag="rows"))["allocation"]["weightsBasisPoints"], [5_000, 5_000])
 
             guard = {"operation": "set_guard", "guard": {"name": "base", "rules": [{"metric": "purchase"}]}}
@@ -218,20 +220,20 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             self.assertIn(
                 "only in staging", await refused("apply_change", operations=[write], environment="production")
             )
-            admin.run("--environment staging change policy --require-approval")
+            admin.read("--environment staging change policy --require-approval")
             self.assertIn("requires approval", await refused("apply_change", text="tag base with web"))
 
             queued = await call("queue_change", text="turn off base")
             self.assertEqual((await call("withdraw_change", change=queued["pendingChange"]))["state"], "CANCELLED")
-            admin.run("--environment staging change submit --id theirs --reason test -- flag off base")
+            admin.read("--environment staging change submit --id theirs --reason test -- flag off base")
             self.assertIn("someone else's", await refused("withdraw_change", change="theirs"))
 
     async def test_an_agent_removes_a_flag_by_the_task_alone(self) -> None:
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         for name, text in SAMPLE.items():
             (folder / name).write_text(text)
-        self.node.run("flag create quick-pay")
-        self.node.run("flag on quick-pay")
+        self.node.read("flag create quick-pay")
+        self.node.read("flag on quick-pay")
         async with Client(StdioServerParameters(command=BINARY, args=self.arguments, cwd=folder)) as client:
 
             async def check() -> Any:
@@ -257,7 +259,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             self.assertEqual((task["valueToKeep"], task["patch"]), (None, ""))
             self.assertTrue((await client.call_tool("check_removal", {"flag": "a", "path": ".."})).is_error)
 
-    def send_users(self, node: Node) -> None:
+    def send_users(self, node: harness.Client) -> None:
         """The second variant helps on iOS, and harms on the web."""
         exposures, outcomes = [], []
         for number in range(4_000):
@@ -266,26 +268,26 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             exposures.append(shown | {"attributes": {"platform": "ios" if is_ios else "web"}})
             if number // 10 % 10 < (6 if is_ios == is_pink else 2):
                 outcomes.append({"metric": "purchase", "unit": unit, "value": 1})
-        node.call("FactService/ReportExposures", environment="staging", exposures=exposures)
-        node.call("FactService/ReportOutcomes", environment="staging", outcomes=outcomes)
+        answer_to(node, "FactService/ReportExposures", environment="staging", exposures=exposures)
+        answer_to(node, "FactService/ReportOutcomes", environment="staging", outcomes=outcomes)
 
     async def test_http_uses_the_clients_token(self) -> None:
-        admin = self.node.with_token("root", "ADMIN")
-        viewer = admin.with_token("viewer", "VIEW")
+        admin = with_token(self.node, "root", "ADMIN")
+        viewer = with_token(admin, "viewer", "VIEW")
         port = free_port()
         url = f"http://127.0.0.1:{port}/mcp"
         self.enterContext(
-            running("env", f"FEATUREOPS_TOKEN={admin.token}", BINARY, *self.arguments, "--http", f"127.0.0.1:{port}")
+            running("env", f"FEATUREOPS_TOKEN={admin.secret()}", BINARY, *self.arguments, "--http", f"127.0.0.1:{port}")
         )
 
         def is_listening() -> bool:
             with socket.create_connection(("127.0.0.1", port)):
                 return True
 
-        wait_for("the MCP server", is_listening)
+        wait_for("the MCP server", is_listening, ignoring=(OSError,))
         async with Client(url) as client:
             self.assertIn("Unauthenticated", str((await client.call_tool("get_flag", {"flag": "checkout"})).content))
-        async with httpx2.AsyncClient(headers={"authorization": f"Bearer {viewer.token}"}) as http:
+        async with httpx2.AsyncClient(headers={"authorization": f"Bearer {viewer.secret()}"}) as http:
             async with Client(streamable_http_client(url, http_client=http)) as client:
                 self.assertEqual((await self.call(client, "find_flags"))["flags"], ["checkout"])
             self.assertEqual(

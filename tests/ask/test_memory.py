@@ -7,7 +7,8 @@ import unittest
 from pathlib import Path
 from typing import Any
 
-from node import PARENT, Node, http_server, serve
+from ask.calls import PARENT, answer_to, http_server, serve
+from harness import Node
 
 # Model-labelled.
 with Path(__file__).with_name("reversed.csv").open(encoding="utf-8", newline="") as file:
@@ -19,11 +20,11 @@ def import_wins(node: Node) -> None:
         rows = [[f"e{at}", pair["description"], "purchase", 0.05 + at / 100, 0.02] for at, pair in enumerate(PAIRS)]
         csv.writer(sheet).writerows([["experiment", "description", "metric", "effect", "se"], *rows])
         sheet.flush()
-        node.run(f"memory import {sheet.name} --source past")
+        node.read(f"memory import {sheet.name} --source past")
 
 
 def similar(node: Node, query: str) -> Any:
-    return node.call("MemoryService/FindSimilarExperiments", parent=PARENT, query=query)
+    return answer_to(node, "MemoryService/FindSimilarExperiments", parent=PARENT, query=query)
 
 
 class Memory(unittest.TestCase):
@@ -39,11 +40,11 @@ class Memory(unittest.TestCase):
 
     def test_evidence_is_on_the_goals_metric_and_an_amount_gets_a_mean(self) -> None:
         node = self.enterContext(serve())
-        node.run("metric set purchase --kind proportion")
+        node.read("metric set purchase --kind proportion")
         import_wins(node)
 
         def design(goal: str) -> Any:
-            return node.call("MemoryService/DesignExperiment", parent=PARENT, goal=goal)
+            return answer_to(node, "MemoryService/DesignExperiment", parent=PARENT, goal=goal)
 
         self.assertIn("won on purchase", design("more purchases")["hypotheses"][0]["evidence"])
         for hypothesis in design("cut payment timeouts")["hypotheses"]:
@@ -67,7 +68,7 @@ class Memory(unittest.TestCase):
             with serve(f"llm.endpoint={url}", f"llm.embedding_model={model}", data=folder) as node:
                 import_wins(node)
                 embedded.clear()
-                self.assertTrue(node.run("memory search photos")["usedEmbeddings"])
+                self.assertTrue(node.read("memory search photos")["usedEmbeddings"])
                 return len(embedded)
 
         self.assertEqual([count("first"), count("first"), count("second")], [31, 1, 31])

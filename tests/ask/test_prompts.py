@@ -1,4 +1,7 @@
-"""The guide to prompts as variants, with its example. MODEL_URL names a real model's server; otherwise a scripted one answers."""
+"""The guide to prompts as variants, with its example.
+
+MODEL_URL names a real model's server; otherwise a scripted one answers.
+"""
 
 import json
 import os
@@ -7,7 +10,8 @@ import subprocess
 import unittest
 from pathlib import Path
 
-from node import http_server, serve, wait_for
+from ask.calls import http_server, serve
+from harness import wait_for
 
 USERS = 30
 # It has the dependencies of the provider.
@@ -24,8 +28,8 @@ class Prompts(unittest.TestCase):
         node, url = self.enterContext(serve()), os.environ.get("MODEL_URL") or self.enterContext(http_server(reply))
         script = "".join(re.findall(r"```sh\n(.*?)```", Path("docs/guides/prompts.md").read_text(), re.DOTALL))
         for line in script.replace("\\\n", "").splitlines():
-            node.run(line.removeprefix("featureops "))
-        self.assertEqual(set(node.run("flag get assistant")["variants"]), {"plain", "brief", "careful"})
+            node.read(line.removeprefix("featureops "))
+        self.assertEqual(set(node.read("flag get assistant")["variants"]), {"plain", "brief", "careful"})
         example = [SDK_PYTHON, "-B", "nodes/sdk/examples/prompts.py", "--model-url", url, "--server", node.url]
         subprocess.run(
             [*example, "--users", str(USERS)], check=True, env={**os.environ, "PYTHONPATH": "nodes/sdk/python"}
@@ -34,12 +38,10 @@ class Prompts(unittest.TestCase):
         def rows() -> dict[str, list[dict[str, float]]]:
             return {
                 own["metric"]["metric"]: own["cells"]
-                for own in node.run("experiment status assistant-test")["result"].get("metrics", [])
+                for own in node.read("experiment status assistant-test")["result"].get("metrics", [])
             }
 
         wait_for("the users", lambda: sum(int(own.get("users", 0)) for own in rows().get("cost", [])) == USERS)
         for metric in ("helpful", "cost", "latency"):
             self.assertGreater(sum(own.get("mean", 0) for own in rows()[metric]), 0, metric)
-        edit = [os.environ["FEATUREOPS_BIN"], "--server", node.url, "flag", "set", "assistant", "--update"]
-        ended = subprocess.run([*edit, "--put-variant", "brief={}"], capture_output=True, check=False, env={})
-        self.assertIn(b"experiment", ended.stderr)
+        self.assertIn("experiment", node.attempt("flag set assistant --update --put-variant 'brief={}'").stderr)

@@ -7,8 +7,8 @@ import json
 import unittest
 from collections import Counter
 
-import sentences
-from node import PARENT, http_server, serve
+from ask import sentences
+from ask.calls import PARENT, answer_to, http_server, serve
 
 FLAGS = 9_999
 KEYWORDS = {"$defs", "type", "properties", "required", "additionalProperties", "items", "minItems", "enum", "anyOf"}
@@ -30,7 +30,7 @@ class Recorded(unittest.TestCase):
         verdicts = Counter()
         for sentence in sentences.read(sentences.FOLDER / labelled):
             self.replies = list(recording[sentence["text"]])
-            response = self.node.call("AskService/Ask", parent=PARENT, text=sentence["text"])
+            response = answer_to(self.node, "AskService/Ask", parent=PARENT, text=sentence["text"])
             verdicts[sentences.judge(sentence, response)] += 1
         return verdicts
 
@@ -57,11 +57,18 @@ class Recorded(unittest.TestCase):
             for number in range(FLAGS)
         ]
         for start in range(0, FLAGS, 2_500):
-            self.assertNotIn("code", self.node.call("EnvironmentService/ImportFlags", parent=PARENT, flags=flags[start : start + 2_500]))
-        self.node.run("flag create zebra-stripes")
+            self.assertNotIn(
+                "code",
+                answer_to(
+                    self.node, "EnvironmentService/ImportFlags", parent=PARENT, flags=flags[start : start + 2_500]
+                ),
+            )
+        self.node.read("flag create zebra-stripes")
 
         self.replies = [json.dumps({"english": "", "reply": {"action": "kill", "flags": ["zebra-stripes"]}})]
-        self.assertEqual(self.node.call("AskService/Ask", parent=PARENT, text="würg zebra stripes ab")["kind"], "PLAN")
+        self.assertEqual(
+            answer_to(self.node, "AskService/Ask", parent=PARENT, text="würg zebra stripes ab")["kind"], "PLAN"
+        )
 
         request = self.requests[0]
         schema = request["response_format"]["json_schema"]["schema"]

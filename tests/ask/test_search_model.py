@@ -1,14 +1,13 @@
-"""One command makes every node fetch the model for search by meaning. `.ci/long embeddings` does it with the real hub."""
+"""One command makes every node fetch the model for search by meaning. `.ci/long embeddings` uses the real hub."""
 
 import threading
 import unittest
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from node import BINARY, PARENT, Node, wait_for
-
 # It clears the variables that name the binary, so it comes second.
-from local_cluster import LocalCluster  # isort: skip
+from ask.calls import PARENT, answer_to
+from harness import Cluster, wait_for
 
 
 class SearchModel(unittest.TestCase):
@@ -26,22 +25,22 @@ class SearchModel(unittest.TestCase):
         threading.Thread(target=hub.serve_forever, daemon=True).start()
         self.addCleanup(hub.shutdown)
 
-        cluster = LocalCluster(BINARY, self.enterContext(ExitStack()), size=2)
-        nodes = [Node(f"http://{address}") for address, _ in cluster.nodes.values()]
+        cluster = Cluster(self.enterContext(ExitStack()), size=2)
+        nodes = list(cluster.nodes.values())
         entries = [{"id": "a", "description": "Larger photos", "effects": [{"lift": 0.1, "standardError": 0.02}]}]
-        nodes[0].call("MemoryService/ImportMemory", name=f"{PARENT}/memory-imports/old", entries=entries)
+        answer_to(nodes[0], "MemoryService/ImportMemory", name=f"{PARENT}/memory-imports/old", entries=entries)
 
         def notes(node):
-            return str(node.call("MemoryService/SearchMemory", parent=PARENT, query="photos").get("notes"))
+            return str(answer_to(node, "MemoryService/SearchMemory", parent=PARENT, query="photos").get("notes"))
 
         self.assertIn("memory search-by-meaning on", notes(nodes[0]))
-        self.assertEqual(nodes[0].run("memory search-by-meaning")["state"], "OFF")
+        self.assertEqual(nodes[0].read("memory search-by-meaning")["state"], "OFF")
 
         turn_on = f"memory search-by-meaning on --hub http://127.0.0.1:{hub.server_port}"
-        self.assertIn("SHA-256", nodes[0].run(turn_on, code=1)["error"])
+        self.assertIn("SHA-256", nodes[0].read(turn_on, code=1)["error"])
         wait_for("the other node's download", lambda: "SHA-256" in notes(nodes[1]))
         self.assertEqual(asked, ["/sentence-transformers/all-MiniLM-L6-v2/resolve/main/vocab.txt"] * 2)
-        self.assertEqual(len(nodes[1].run("memory search photos")["matches"]), 1)
+        self.assertEqual(len(nodes[1].read("memory search photos")["matches"]), 1)
 
-        self.assertEqual(nodes[1].run("memory search-by-meaning off")["state"], "OFF")
-        nodes[0].run("memory search-by-meaning on --hub https://user:password@hub.example", code=8)
+        self.assertEqual(nodes[1].read("memory search-by-meaning off")["state"], "OFF")
+        nodes[0].read("memory search-by-meaning on --hub https://user:password@hub.example", code=8)

@@ -3,15 +3,15 @@
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from session import NodeTest
+from changes.session import NodeTest, add_people
 
 
 class KeptReviews(NodeTest):
     def test_a_busy_environment_does_not_evict_the_reviews_of_a_protected_one(self):
         node = self.node
-        node.add_people(anna="edit", ben="approve")
+        add_people(node, anna="edit", ben="approve")
         for line in ("environment set staging", "flag create pay", "change policy --require-approval"):
-            node.ok(line)
+            node.run(line)
 
         def submit(environment, number):
             step = {"editFlag": {"name": f"environments/{environment}/flags/pay", "turnOn": {}}}
@@ -24,5 +24,5 @@ class KeptReviews(NodeTest):
         reviewed = submit("production", 0)
         with ThreadPoolExecutor(8) as pool:
             names = [submit("staging", 0), *pool.map(partial(submit, "staging"), range(1, 2_010))]
-        statuses = [node.attempt("ChangeService/GetChange", {"name": own})[0] for own in (reviewed, names[0])]
+        statuses = [node.try_call("ChangeService/GetChange", {"name": own})[0] for own in (reviewed, names[0])]
         self.assertEqual(statuses, [200, 404])

@@ -1,13 +1,9 @@
-"""A node that several people use, through the API, the command line and the console's forms.
+"""What several people do on one node, through the API and the console's forms."""
 
-Run from the repository's root with PYTHONPATH=tests/changes:tests/e2e. TESTED_BINARY selects the binary.
-"""
-
+import functools
 import itertools
 import json
 import os
-import shlex
-import subprocess
 import unittest
 import urllib.error
 import urllib.parse
@@ -17,9 +13,8 @@ from datetime import UTC, datetime, timedelta
 from html.parser import HTMLParser
 from http.client import HTTPConnection
 
-from local_cluster import LocalCluster
+from harness import Node, free_address
 
-BINARY = os.environ.get("TESTED_BINARY", "target/debug/featureops")
 SEEDS = range(*map(int, os.environ.get("CHANGE_SEEDS", "0..2").split("..")))
 HERE = "environments/production"
 
@@ -65,81 +60,69 @@ class Forms(HTMLParser):
         return next((form for form in self.forms if any(own == name for own, _ in form)), None)
 
 
-class Node(LocalCluster):
-    def __init__(self, stack):
-        self.tokens, self.numbers = {}, itertools.count()
-        super().__init__(BINARY, stack)
-        self.browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+def start_node(stack):
+    return Node(stack, "--data", "1", "--node", "1", "--peer-listen", free_address()).start()
 
-    def command(self, line, who="root"):
-        token = {"FEATUREOPS_TOKEN": self.tokens[who]} if self.tokens else {}
-        words = [self.binary, "--server", self.address, *shlex.split(line)]
-        return subprocess.run(words, capture_output=True, text=True, check=False, env={**os.environ, **token})
 
-    def ok(self, line, who="root"):
-        ended = self.command(line, who)
-        assert ended.returncode == 0, f"{line}: {ended.stdout}{ended.stderr}"
-        return ended.stdout
+def add_people(node, **roles):
+    """Creates the admin `root`, and a token for each person. Spaces separate a person's roles."""
+    for name, own in {"root": "admin", **roles}.items():
+        node.create_token(name, f"--role {own.replace(' ', ' --role ')}")
 
-    def json(self, line, who="root"):
-        return json.loads(self.ok(f"-o json {line}", who))
 
-    def refused(self, line, who="root"):
-        ended = self.command(line, who)
-        assert ended.returncode != 0, f"{line}: {ended.stdout}"
-        return ended.stderr
+@functools.cache
+def change_numbers(_node):
+    return itertools.count()
 
-    def add_people(self, **roles):
-        for name, own in {"root": "admin", **roles}.items():
-            self.tokens[name] = self.json(f"token create {name} --role {own.replace(' ', ' --role ')}")["secret"]
 
-    def attempt(self, method, body, who="root"):
-        headers = {"authorization": f"Bearer {self.tokens[who]}"} if self.tokens else {}
-        return self.post(f"/featureops.v1.{method}", body, headers)
+def new_change(node, *operations, **fields):
+    """The request that submits these operations."""
+    return {"change": {"name": f"{HERE}/changes/c{next(change_numbers(node))}", "operations": operations, **fields}}
 
-    def call(self, method, body, who="root"):
-        status, answer = self.attempt(method, body, who)
-        assert status == 200, (method, answer)
-        return answer
 
-    def change(self, *operations, **fields):
-        """The request that submits these operations."""
-        return {"change": {"name": f"{HERE}/changes/c{next(self.numbers)}", "operations": operations, **fields}}
+def get_flag(node, key, environment="production"):
+    return node.call("FlagService/GetFlag", name=f"environments/{environment}/flags/{key}")
 
-    def flag(self, key, environment="production"):
-        return self.call("FlagService/GetFlag", {"name": f"environments/{environment}/flags/{key}"})
 
-    def variants(self, users):
-        """For each flag, the variant of each user. `None` is the default in the caller's code."""
-        connection, found = HTTPConnection(self.address), {}
-        for at, user in enumerate(users):
-            body = json.dumps({"context": user}).encode()
-            connection.request("POST", "/ofrep/v1/evaluate/flags", body, {"content-type": "application/json"})
-            for flag in json.load(connection.getresponse())["flags"]:
-                found.setdefault(flag["key"], [None] * len(users))[at] = flag.get("variant")
-        connection.close()
-        return found
+def served_variants(node, users):
+    """For each flag, the variant of each user. `None` is the default in the caller's code."""
+    connection, found = HTTPConnection(node.address), {}
+    for at, user in enumerate(users):
+        body = json.dumps({"context": user}).encode()
+        connection.request("POST", "/ofrep/v1/evaluate/flags", body, {"content-type": "application/json"})
+        for flag in json.load(connection.getresponse())["flags"]:
+            found.setdefault(flag["key"], [None] * len(users))[at] = flag.get("variant")
+    connection.close()
+    return found
 
-    def page(self, path, form=None, action=""):
-        fields = form and [(name, value or "") for name, value in form if name != "action"] + [("action", action)]
-        url = f"http://{self.address}/console/{path}{'&' if '?' in path else '?'}env=production"
-        try:
-            with self.browser.open(url, fields and urllib.parse.urlencode(fields).encode()) as response:
-                return response.read().decode()
-        except urllib.error.HTTPError as error:
-            return error.read().decode()
 
-    def review_form(self, path, **edits):
-        """Edits a flag's form and asks for the review. Returns the form that saves it, or `None` if nothing changed."""
-        form = [pair for pair in Forms(self.page(path)).having("base") if pair[0] not in edits]
-        for name, values in edits.items():
-            form += [[name, value] for value in (values if isinstance(values, list) else [values])]
-        page = self.page(path, form, "review")
-        reviewed = Forms(page).having("reviewed")
-        assert reviewed or "There are no changes to save" in page, page
-        return reviewed
+@functools.cache
+def browser(_node):
+    """Keeps the cookies of one node's console."""
+    return urllib.request.build_opener(urllib.request.HTTPCookieProcessor())
+
+
+def console_page(node, path, form=None, action=""):
+    fields = form and [(name, value or "") for name, value in form if name != "action"] + [("action", action)]
+    url = f"{node.url}/console/{path}{'&' if '?' in path else '?'}env=production"
+    try:
+        with browser(node).open(url, fields and urllib.parse.urlencode(fields).encode()) as response:
+            return response.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.read().decode()
+
+
+def review_form(node, path, **edits):
+    """Edits a flag's form and asks for the review. Returns the form that saves it, or `None` if nothing changed."""
+    form = [pair for pair in Forms(console_page(node, path)).having("base") if pair[0] not in edits]
+    for name, values in edits.items():
+        form += [[name, value] for value in (values if isinstance(values, list) else [values])]
+    page = console_page(node, path, form, "review")
+    reviewed = Forms(page).having("reviewed")
+    assert reviewed or "There are no changes to save" in page, page
+    return reviewed
 
 
 class NodeTest(unittest.TestCase):
     def setUp(self):
-        self.node = Node(self.enterContext(ExitStack()))
+        self.node = start_node(self.enterContext(ExitStack()))

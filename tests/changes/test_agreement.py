@@ -6,9 +6,19 @@ import re
 import shlex
 from collections import Counter
 
-from local_cluster import wait_for
-
-from session import HERE, SEEDS, Forms, NodeTest, soon
+from changes.session import (
+    HERE,
+    SEEDS,
+    Forms,
+    NodeTest,
+    console_page,
+    get_flag,
+    new_change,
+    review_form,
+    served_variants,
+    soon,
+)
+from harness import wait_for
 
 USERS = [
     {"targetingKey": f"{country}-{plan}-{n}", "account": f"{country}-{plan}-{n // 2}", "country": country, "plan": plan}
@@ -83,7 +93,7 @@ class Agreement(NodeTest):
         edit = rng.choice(
             [{"turnOn": share}, {"turnOn": share}, {"turnOff": {"conditions": conditions}}, {"restore": True}]
         )
-        request = self.node.change({"editFlag": {"name": f"{HERE}/flags/{key}", **edit}}, applyTime=time)
+        request = new_change(self.node, {"editFlag": {"name": f"{HERE}/flags/{key}", **edit}}, applyTime=time)
         review = self.node.call("ChangeService/SubmitChange", {**request, "validateOnly": True})["review"]
         return review, lambda: self.node.call("ChangeService/SubmitChange", request), True
 
@@ -98,14 +108,14 @@ class Agreement(NodeTest):
                 f"change submit --reason test {at} DRY -- flag set {key} --update {written}",
             ]
         )
-        review = self.node.json(line.replace("DRY", "--dry-run"))["review"]
-        return review, lambda: self.node.ok(line.replace("DRY", "")), line.startswith("flag")
+        review = self.node.read(line.replace("DRY", "--dry-run"))["review"]
+        return review, lambda: self.node.run(line.replace("DRY", "")), line.startswith("flag")
 
     def by_form(self, rng, key, time):
         path = f"flags/{key}"
-        self.assertIsNone(self.node.review_form(path), "a form that is saved unedited changes the flag")
-        self.assertIsNone(self.node.review_form(f"{path}/settings"))
-        form = Forms(self.node.page(path)).having("base")
+        self.assertIsNone(review_form(self.node, path), "a form that is saved unedited changes the flag")
+        self.assertIsNone(review_form(self.node, f"{path}/settings"))
+        form = Forms(console_page(self.node, path)).having("base")
         ids = [name.removesuffix(".id") for name, _ in form if name.startswith("rule.") and name.endswith(".id")]
         edits = [{"enabled": [] if any(name == "enabled" for name, _ in form) else "on"}]
         edits += [{f"{rule}.name": f"Name {rng.random()}"} for rule in ids]
@@ -113,18 +123,18 @@ class Agreement(NodeTest):
             share = rng.randint(1, 99)
             shares = {f"{rule}.variant": ["on", "off"], f"{rule}.share": [str(share), str(100 - share)]}
             edits.append({f"{rule}.serve": "split", f"{rule}.sticky": "on", **shares})
-        form = self.node.review_form(path, **rng.choice(edits))
+        form = review_form(self.node, path, **rng.choice(edits))
         timed = [pair for pair in form if pair[0] != "apply_time"] + [["apply_time", (time or "").removesuffix("Z")]]
-        return None, lambda: self.node.page(path, timed, "save"), True
+        return None, lambda: console_page(self.node, path, timed, "save"), True
 
     def changes(self, key):
         return self.node.call("ChangeService/ListChanges", {"parent": HERE, "flag": key})["changes"]
 
     def step(self, rng, key, entry, is_timed):
         node, known = self.node, {own["name"] for own in self.changes(key)}
-        before, etag = node.variants(USERS)[key], node.flag(key)["etag"]
+        before, etag = served_variants(node, USERS)[key], get_flag(node, key)["etag"]
         previewed, apply, is_small = entry(rng, key, soon(5) if is_timed else None)
-        self.assertEqual((node.flag(key)["etag"], len(self.changes(key))), (etag, len(known)), "a dry run wrote")
+        self.assertEqual((get_flag(node, key)["etag"], len(self.changes(key))), (etag, len(known)), "a dry run wrote")
         apply()
 
         def stored():
@@ -138,7 +148,7 @@ class Agreement(NodeTest):
             self.assertEqual(
                 (previewed.get("diff", ""), previewed.get("audiences", [])), (review["diff"], review["audiences"])
             )
-        after = node.variants(USERS)[key]
+        after = served_variants(node, USERS)[key]
         with self.subTest(diff=review["diff"]):
             self.assert_as_reviewed(review, before, after, is_small)
             shares = [(own["before"].get("on", 0), own["after"].get("on", 0)) for own in review["audiences"]]
@@ -150,8 +160,8 @@ class Agreement(NodeTest):
         for seed in SEEDS:
             rng, key = random.Random(seed), f"flag-{seed}"
             self.names = ["off", "on", "third"][: 2 + seed % 2]
-            self.node.ok(f"flag create {key} " + " ".join(f"--variant {name}" for name in self.names) * (seed % 2))
-            self.node.ok(f"flag set {key} --update --default off {rules(rng, self.names)}")
+            self.node.run(f"flag create {key} " + " ".join(f"--variant {name}" for name in self.names) * (seed % 2))
+            self.node.run(f"flag set {key} --update --default off {rules(rng, self.names)}")
             for step in range(STEPS):
                 self.step(rng, key, (self.by_api, self.by_command, self.by_form)[step % 3], step % 4 == 3)
-            self.node.ok(f"flag archive {key}")
+            self.node.run(f"flag archive {key}")

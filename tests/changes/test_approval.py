@@ -4,7 +4,7 @@ import random
 import re
 from pathlib import Path
 
-from session import HERE, SEEDS, NodeTest, soon
+from changes.session import HERE, SEEDS, NodeTest, add_people, new_change, served_variants, soon
 
 USERS = [{"targetingKey": f"user-{n}", "country": ("DE", "US")[n % 2]} for n in range(40)]
 FLAGS = ["share", "bare", "alarmed", "tested", "inverted", "listed", "ending", "needing", "rolling", "new"]
@@ -33,29 +33,29 @@ class Catalogue(NodeTest):
 
     def prepare(self, anna="edit approve operate"):
         node = self.node
-        node.add_people(anna=anna, bot="agent")
-        node.ok("metric set order --kind count")
-        node.ok("segment set blocked")
-        node.ok("segment add blocked --unit user-1 --unit user-2")
-        node.ok("holdout set quarter --share 40% --everywhere true")
+        add_people(node, anna=anna, bot="agent")
+        node.run("metric set order --kind count")
+        node.run("segment set blocked")
+        node.run("segment add blocked --unit user-1 --unit user-2")
+        node.run("holdout set quarter --share 40% --everywhere true")
         for key in set(FLAGS) - {"bare", "new"}:
-            node.ok(f"flag create {key}")
-        node.ok("flag set bare --type boolean --variant on=true --variant off=false --default off")
+            node.run(f"flag create {key}")
+        node.run("flag set bare --type boolean --variant on=true --variant off=false --default off")
         for line in ("share --share 30%", "bare --share 30%", "alarmed", "inverted", f"ending --until {soon(3_600)}"):
-            node.ok(f"flag on {line}")
-        node.ok("flag set listed --update --rule 'not in-segment(blocked) -> on'")
-        node.ok("flag set needing --update --prerequisite share=on --rule 'always -> on'")
-        node.ok("rollout start rolling --by-time --stages 30,100")
-        node.ok("alarm alarmed --source monitor --reason errors")
+            node.run(f"flag on {line}")
+        node.run("flag set listed --update --rule 'not in-segment(blocked) -> on'")
+        node.run("flag set needing --update --prerequisite share=on --rule 'always -> on'")
+        node.run("rollout start rolling --by-time --stages 30,100")
+        node.run("alarm alarmed --source monitor --reason errors")
         for key, flag in zip(EXPERIMENTS, ("tested", "inverted", "needing"), strict=True):
-            node.ok(
+            node.run(
                 f"experiment create {key} --flag {flag} --arm off --arm on --established on --policy fixed "
                 "--primary-metric order"
             )
         for key in EXPERIMENTS[:2]:
-            node.ok(f"experiment start {key}")
-        node.ok("--environment staging flag create share --here")
-        node.ok("--environment staging flag on share")
+            node.run(f"experiment start {key}")
+        node.run("--environment staging flag create share --here")
+        node.run("--environment staging flag on share")
 
     def names(self, method, field):
         found = self.node.call(method, {"parent": HERE})[field]
@@ -78,7 +78,7 @@ class Catalogue(NodeTest):
         guard, layer = {"name": f"{HERE}/guards/{rng.choice([key, 'bare'])}"}, {"name": f"{HERE}/layers/one"}
         decision = {"name": rng.choice(self.names("DecisionService/ListDecisions", "decisions"))}
         change = {"name": rng.choice(self.names("ChangeService/ListChanges", "changes"))}
-        change["etag"] = self.node.attempt("ChangeService/GetChange", change)[1].get("etag", "")
+        change["etag"] = self.node.try_call("ChangeService/GetChange", change)[1].get("etag", "")
         campaign = {"name": f"{HERE}/campaigns/one"}
         design = {**test, "flag": key, "arms": [{"variant": "off"}, {"variant": "on"}], "primaryMetric": "order"}
         document = (
@@ -159,7 +159,7 @@ class Catalogue(NodeTest):
         ):
             (body,) = (body for name, body in direct.items() if name.endswith(f"/{method}"))
             steps.append({method[0].lower() + method[1:]: body})
-        request = self.node.change(*rng.sample(steps, rng.randint(1, 2)), reason="x")
+        request = new_change(self.node, *rng.sample(steps, rng.randint(1, 2)), reason="x")
         return {
             **direct,
             "ChangeService/SubmitChange": request,
@@ -181,19 +181,19 @@ class Approval(Catalogue):
         for seed in SEEDS:
             self.setUp()
             self.prepare()
-            self.node.ok("change policy --require-approval")
+            self.node.run("change policy --require-approval")
             rng, node, accepted = random.Random(seed), self.node, set()
             self.assertEqual(set(self.requests(rng)), set(writes()), "each method that writes needs a request here")
-            before = node.variants(USERS)
+            before = served_variants(node, USERS)
             for _ in range(STEPS):
                 requests = self.requests(rng)
                 method = rng.choice([*requests, *["ChangeService/SubmitChange", "FlagService/SetFlag"] * 4])
                 # The agent never has a second person either.
                 who = ("anna", "bot")[seed % 2]
-                if node.attempt(method, requests[method], who)[0] != 200:
+                if node.try_call(method, requests[method], who)[0] != 200:
                     continue
                 accepted.add(method)
-                after = node.variants(USERS)
+                after = served_variants(node, USERS)
                 for key, variants in after.items():
                     gained = [
                         at for at, own in enumerate(variants) if own == "on" != before.get(key, [None] * len(USERS))[at]

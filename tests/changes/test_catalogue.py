@@ -4,10 +4,9 @@ import random
 import re
 from pathlib import Path
 
-from local_cluster import wait_for
-
-from session import HERE, SEEDS, soon
-from test_approval import USERS, Catalogue
+from changes.session import HERE, SEEDS, new_change, served_variants, soon
+from changes.test_approval import USERS, Catalogue
+from harness import wait_for
 
 STEPS = 14
 TIMED = {"setFlag", "archiveFlag", "editFlag"}
@@ -41,15 +40,15 @@ class Pairs(Catalogue):
 
     def is_accepted(self, *steps, **fields):
         return (
-            self.node.attempt(
-                "ChangeService/SubmitChange", {**self.node.change(*steps, **fields), "validateOnly": True}
+            self.node.try_call(
+                "ChangeService/SubmitChange", {**new_change(self.node, *steps, **fields), "validateOnly": True}
             )[0]
             == 200
         )
 
     def submit(self, steps, time):
         node, last = self.node, int(self.audit(pageSize=1)[0]["number"])
-        request, before, versions = node.change(*steps, applyTime=time), node.variants(USERS), self.flags()
+        request, before, versions = new_change(node, *steps, applyTime=time), served_variants(node, USERS), self.flags()
         preview = node.call("ChangeService/PreviewChange", request)
         self.assertEqual(self.flags(), versions, "a preview wrote")
         stored = node.call("ChangeService/SubmitChange", request)
@@ -57,7 +56,7 @@ class Pairs(Catalogue):
         wait_for(
             "the change", lambda: node.call("ChangeService/GetChange", {"name": stored["name"]})["state"] != "SCHEDULED"
         )
-        after, review = node.variants(USERS), stored["review"]
+        after, review = served_variants(node, USERS), stored["review"]
         told = {*stored["flags"], *review["dependentFlags"], *re.findall(r"[\w-]+", " ".join(review["warnings"]))}
         # A holdout and the environment's hashing reach every experiment, as the summary says.
         if not re.search("holdout|settings of", review["summary"]):

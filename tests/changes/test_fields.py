@@ -3,9 +3,8 @@
 import re
 from pathlib import Path
 
-from local_cluster import wait_for
-
-from session import HERE, NodeTest, soon
+from changes.session import HERE, NodeTest, get_flag, new_change, review_form, soon
+from harness import wait_for
 
 BASE = {"type": "VALUE_TYPE_STRING", "variants": {"a": "1", "b": "2"}, "defaultVariant": "a", "safeVariant": "a"}
 SPLIT = {
@@ -46,20 +45,20 @@ class Fields(NodeTest):
 
     def test_every_field_survives_every_path(self):
         node, staging = self.node, "environments/staging"
-        node.ok("--environment staging flag create other")
+        node.run("--environment staging flag create other")
 
         def write(key, fields, place=HERE, **more):
             return {"flag": {"name": f"{place}/flags/{key}", **BASE, **fields}, **more}
 
         def submit(key, edit, **fields):
-            request = node.change({"setFlag": write(key, edit)}, reason="test", **fields)
+            request = new_change(node, {"setFlag": write(key, edit)}, reason="test", **fields)
             change = node.call("ChangeService/SubmitChange", request)
             self.assertNotEqual(change["review"]["diff"], "", edit)
             return change
 
         def approved(key, edit):
             change = submit(key, edit, requestApproval=True)
-            node.ok(f"--principal human:ben change approve {change['name']}")
+            node.run(f"--principal human:ben change approve {change['name']}")
 
         def promoted(key, edit):
             node.call("FlagService/SetFlag", write(key, edit, staging))
@@ -68,12 +67,12 @@ class Fields(NodeTest):
         def reverted(key, edit):
             for fields in (edit, {}):
                 node.call("FlagService/SetFlag", write(key, fields))
-            node.ok(f"flag revert {key} --to 2")
+            node.run(f"flag revert {key} --to 2")
 
         def kept_by_forms(key, edit):
             node.call("FlagService/SetFlag", write(key, edit))
-            self.assertIsNone(node.review_form(f"flags/{key}"), edit)
-            self.assertIsNone(node.review_form(f"flags/{key}/settings"), edit)
+            self.assertIsNone(review_form(node, f"flags/{key}"), edit)
+            self.assertIsNone(review_form(node, f"flags/{key}/settings"), edit)
 
         paths = {
             "masked": lambda key, edit: node.call("FlagService/SetFlag", write(key, edit, updateMask=",".join(edit))),
@@ -91,5 +90,5 @@ class Fields(NodeTest):
             paths[path](f"{path}-{field}", EDITS[field])
         wait_for("the schedules", lambda: not node.call("ScheduleService/ListSchedules", {"parent": HERE})["schedules"])
         for path, field in cases:
-            flag = node.flag(f"{path}-{field}")
+            flag = get_flag(node, f"{path}-{field}")
             self.assertEqual({name: flag[name] for name in EDITS[field]}, EDITS[field], path)

@@ -6,7 +6,7 @@ import random
 import tempfile
 from pathlib import Path
 
-from session import SEEDS, NodeTest
+from changes.session import SEEDS, NodeTest, add_people, get_flag, served_variants
 
 ENVIRONMENTS = ("staging", "production")
 KEYS = ("cart", "pay", "search")
@@ -48,12 +48,12 @@ class FilesTest(NodeTest):
         return self.write("flags.json", {"drift": "keep", "flags": flags, **more})
 
     def apply(self, path, options="", who="root", code=0):
-        ended = self.node.command(f"-o json {options} {path}" if options else f"-o json apply {path}", who)
+        ended = self.node.attempt(f"-o json {options} {path}" if options else f"-o json apply {path}", who)
         self.assertEqual(ended.returncode, code, ended.stdout + ended.stderr)
         return json.loads(ended.stdout) if ended.stdout else ended.stderr
 
     def waiting(self, environment="production"):
-        return self.node.json(f"--environment {environment} change list --pending").get("changes", [])
+        return self.node.read(f"--environment {environment} change list --pending").get("changes", [])
 
 
 class Agreement(FilesTest):
@@ -63,11 +63,11 @@ class Agreement(FilesTest):
             self.write(f"teams/{key}.json", {"flags": {f"{key}-{self.name}": entry}})
 
     def live(self, environment):
-        return {key: self.node.flag(f"{key}-{self.name}", environment) for key in KEYS}
+        return {key: get_flag(self.node, f"{key}-{self.name}", environment) for key in KEYS}
 
     def approve(self, environment):
         for change in self.waiting(environment):
-            self.node.command(f"--environment {environment} change approve {change['name'].rsplit('/')[-1]}", "lead")
+            self.node.attempt(f"--environment {environment} change approve {change['name'].rsplit('/')[-1]}", "lead")
 
     def edit_file(self, rng):
         entry = self.file[rng.choice(KEYS)]
@@ -99,12 +99,12 @@ class Agreement(FilesTest):
             ]
         )
         for line in lines:
-            if self.node.command(f"--environment {environment} {line}", "dev").returncode != 0 or self.own(environment):
+            if self.node.attempt(f"--environment {environment} {line}", "dev").returncode != 0 or self.own(environment):
                 if not self.own(environment):
-                    self.node.command(f"--environment {environment} change submit --reason test -- {line}", "dev")
+                    self.node.attempt(f"--environment {environment} change submit --reason test -- {line}", "dev")
                 for change in self.own(environment):
                     name = change["name"].rsplit("/")[-1]
-                    self.node.ok(f"--environment {environment} change approve {name}", "lead")
+                    self.node.run(f"--environment {environment} change approve {name}", "lead")
 
     def own(self, environment):
         return [change for change in self.waiting(environment) if change["author"]["id"] == "dev"]
@@ -112,13 +112,13 @@ class Agreement(FilesTest):
     def check_apply(self, rng, environment):
         before, file = self.live(environment), {key: said(self.file[key], environment) for key in KEYS}
         command = f"-o json --environment {environment} apply {self.folder}"
-        ended = self.node.command(command, "ci")
+        ended = self.node.attempt(command, "ci")
         if ended.returncode == 5:
             self.assertEqual((self.live(environment), self.waiting(environment)), (before, []), "a conflict wrote")
             has_changed = self.deferred[environment] or file != self.applied[environment]
             self.assertTrue(has_changed, ("a false conflict", ended.stdout))
             self.seen.add("conflict")
-            ended = self.node.command(f"{command} --keep", "ci")
+            ended = self.node.attempt(f"{command} --keep", "ci")
         self.assertEqual(ended.returncode, 0, ended.stderr)
         report = json.loads(ended.stdout)
         self.seen |= {report["state"], *["drift"] * bool(report["drift"])}
@@ -149,16 +149,16 @@ class Agreement(FilesTest):
             self.applied[environment][key] = file[key]
 
     def test_apply_changes_nothing_that_the_file_left_alone(self):
-        self.node.add_people(ci="edit", dev="edit operate", lead="approve")
+        add_people(self.node, ci="edit", dev="edit operate", lead="approve")
         self.seen = set()
         for seed in SEEDS:
             rng, self.name = random.Random(seed), f"s{seed}"
             self.file = {key: copy.deepcopy(FLAG) for key in KEYS}
             self.save()
             for environment in ENVIRONMENTS:
-                self.node.ok(f"--environment {environment} apply {self.folder}", "ci")
+                self.node.run(f"--environment {environment} apply {self.folder}", "ci")
                 self.approve(environment)
-            self.node.ok("change policy --require-approval")
+            self.node.run("change policy --require-approval")
             self.applied = {own: {key: said(FLAG, own) for key in KEYS} for own in ENVIRONMENTS}
             self.agreed = {own: {key: parts(flag) for key, flag in self.live(own).items()} for own in ENVIRONMENTS}
             self.deferred = {own: set() for own in ENVIRONMENTS}
@@ -170,7 +170,7 @@ class Agreement(FilesTest):
                     self.edit_file(rng)
                 self.check_apply(rng, environment)
             for change in self.waiting():
-                self.node.ok(f"change cancel {change['name'].rsplit('/')[-1]}")
+                self.node.run(f"change cancel {change['name'].rsplit('/')[-1]}")
         self.assertLessEqual({"applied", "waiting", "drift", "conflict"}, self.seen)
 
     def test_a_split_keeps_its_users_wherever_the_file_moves_it(self):
@@ -186,7 +186,7 @@ class Agreement(FilesTest):
                 path = self.kept({key: FLAG | {"rules": rules}}, name=key)
                 self.apply(path)
                 self.assertEqual(self.apply(path)["state"], "unchanged", (seed, step))
-                holders = {at for at, own in enumerate(self.node.variants(users)[key]) if own == "on"}
+                holders = {at for at, own in enumerate(served_variants(self.node, users)[key]) if own == "on"}
                 self.assertLessEqual(before, holders, (seed, step, rules))
                 before = holders
 
@@ -194,95 +194,99 @@ class Agreement(FilesTest):
 class Files(FilesTest):
     def test_the_percentages_of_an_export_with_buckets_can_be_edited(self):
         users = [{"targetingKey": f"u{number}"} for number in range(100)]
-        self.node.ok("flag create tabs")
+        self.node.run("flag create tabs")
         for share in ("20%", "40%"):
-            self.node.ok(f"flag on tabs --share {share}")
-        before = self.node.variants(users)["tabs"]
-        text = self.node.ok("export --drift keep")
+            self.node.run(f"flag on tabs --share {share}")
+        before = served_variants(self.node, users)["tabs"]
+        text = self.node.run("export --drift keep")
         self.assertIn("buckets", text)
         self.apply(self.write("flags.yaml", text.replace("on=40%,off=60%", "on=70%,off=30%")))
-        moves = set(zip(before, self.node.variants(users)["tabs"], strict=True))
+        moves = set(zip(before, served_variants(self.node, users)["tabs"], strict=True))
         self.assertEqual(moves, {("on", "on"), ("off", "on"), ("off", "off")})
 
     def test_a_flag_that_moved_to_other_files_is_not_pruned(self):
         self.apply(self.kept({"shop": FLAG, "login": FLAG}, name="site"))
         self.apply(self.kept({"login": FLAG}, name="accounts"))
         self.apply(self.kept({"shop": FLAG}, name="site"), "apply --prune")
-        self.assertEqual(set(self.node.variants([{}])), {"shop", "login"})
+        self.assertEqual(set(served_variants(self.node, [{}])), {"shop", "login"})
         self.apply(self.kept({}, name="accounts"), "apply --prune")
-        self.assertEqual(set(self.node.variants([{}])), {"shop"})
+        self.assertEqual(set(served_variants(self.node, [{}])), {"shop"})
 
     def test_a_field_that_a_file_cannot_set_names_its_command(self):
         flags = {"bills": FLAG | {"team": "money"}}
         self.assertIn("team assign", self.apply(self.kept(flags), code=2))
-        plain = self.node.command(f"apply {self.write('plain.json', {'flags': flags})}")
+        plain = self.node.attempt(f"apply {self.write('plain.json', {'flags': flags})}")
         self.assertEqual((plain.returncode, "team assign" in plain.stderr), (0, True))
 
     def test_a_switch_off_outlasts_a_merge_until_the_file_changes_it(self):
         on = FLAG | {"defaultVariant": "on"}
         self.apply(self.kept({"wallet": on}))
-        self.node.ok("flag off wallet")
+        self.node.run("flag off wallet")
         report = self.apply(self.kept({"wallet": on | {"owner": "money"}}))
-        self.assertEqual((self.node.flag("wallet")["disabled"], self.node.flag("wallet")["owner"]), (True, "money"))
+        self.assertEqual(
+            (get_flag(self.node, "wallet")["disabled"], get_flag(self.node, "wallet")["owner"]), (True, "money")
+        )
         self.assertIn("flags.json:1: flags.wallet: its state stays", report["drift"][0])
         self.apply(self.kept({"wallet": on | {"disabled": True}}))
         self.apply(self.kept({"wallet": on}))
-        self.assertFalse(self.node.flag("wallet")["disabled"])
-        self.node.ok("flag off wallet")
-        plain = self.node.command(f"apply {self.write('plain.json', {'flags': {'wallet': on}})}")
+        self.assertFalse(get_flag(self.node, "wallet")["disabled"])
+        self.node.run("flag off wallet")
+        plain = self.node.attempt(f"apply {self.write('plain.json', {'flags': {'wallet': on}})}")
         self.assertEqual((plain.returncode, "turns wallet back on" in plain.stderr), (0, True))
 
     def test_one_file_of_a_folder_turns_no_flag_back_on(self):
         self.kept({"cart": FLAG})
         part = self.write("search.json", {"flags": {"search": FLAG}})
         self.apply(self.folder)
-        self.node.ok("flag off search")
+        self.node.run("flag off search")
         self.assertIn("apply the whole folder", self.apply(part, code=5))
-        self.assertTrue(self.node.flag("search")["disabled"])
+        self.assertTrue(get_flag(self.node, "search")["disabled"])
 
     def test_a_file_turns_a_tripped_flag_off(self):
         on = FLAG | {"defaultVariant": "on"}
         self.apply(self.kept({"coupons": on}))
-        self.node.ok("trip coupons --reason errors")
+        self.node.run("trip coupons --reason errors")
         self.assertEqual(self.apply(self.kept({"coupons": on | {"disabled": True}}))["state"], "applied")
-        self.node.ok("resume coupons --reason fixed")
-        self.assertNotEqual(self.node.variants([{}])["coupons"], ["on"])
+        self.node.run("resume coupons --reason fixed")
+        self.assertNotEqual(served_variants(self.node, [{}])["coupons"], ["on"])
         self.apply(self.kept({"coupons": on}))
-        self.assertEqual(self.node.variants([{}])["coupons"], ["on"])
+        self.assertEqual(served_variants(self.node, [{}])["coupons"], ["on"])
 
     def test_a_list_that_leaves_the_file_leaves_the_segment(self):
         self.write("early.txt", "ada\ngrace\n")
         flags, segment = {"labs": FLAG | {"rules": ["in-segment(early) -> on"]}}, {"clauses": ['plan = "pro"']}
         users = [{"targetingKey": "ada"}, {"targetingKey": "joan", "plan": "pro"}]
         self.apply(self.kept(flags, segments={"early": segment | {"list": "early.txt"}}))
-        self.assertEqual(self.node.variants(users)["labs"], ["on", "on"])
+        self.assertEqual(served_variants(self.node, users)["labs"], ["on", "on"])
         path = self.kept(flags, segments={"early": segment})
         self.apply(path)
-        self.assertEqual(self.node.variants(users)["labs"], ["off", "on"])
-        self.node.ok("segment add early --unit ada")
+        self.assertEqual(served_variants(self.node, users)["labs"], ["off", "on"])
+        self.node.run("segment add early --unit ada")
         self.assertIn("its list stays", self.apply(path)["drift"][0])
-        self.assertEqual(self.node.variants(users)["labs"], ["on", "on"])
+        self.assertEqual(served_variants(self.node, users)["labs"], ["on", "on"])
 
     def test_the_first_apply_of_an_export_knows_who_changed_what(self):
         for key in ("maps", "tours"):
-            self.node.ok(f"flag create {key}")
-            self.node.ok(f"flag on {key}")
-        text = self.node.ok("export --drift keep")
-        self.node.ok("flag off tours")
+            self.node.run(f"flag create {key}")
+            self.node.run(f"flag on {key}")
+        text = self.node.run("export --drift keep")
+        self.node.run("flag off tours")
         path = self.write("flags.yaml", text.replace("  maps:\n", "  maps:\n    owner: geo\n"))
         (conflict,) = self.apply(path, code=5)["conflicts"]
         self.assertIn("flags.tours", conflict)
         self.apply(path, "apply --keep")
-        self.assertEqual((self.node.flag("maps")["owner"], self.node.flag("tours")["disabled"]), ("geo", True))
+        self.assertEqual(
+            (get_flag(self.node, "maps")["owner"], get_flag(self.node, "tours")["disabled"]), ("geo", True)
+        )
         self.assertEqual(self.apply(path)["state"], "unchanged")
         self.apply(path, "apply --overwrite=tours")
-        self.assertFalse(self.node.flag("tours")["disabled"])
+        self.assertFalse(get_flag(self.node, "tours")["disabled"])
 
     def test_a_file_has_one_waiting_request_and_a_viewer_can_plan(self):
         more = {"metrics": {"late": LOWER}, "guardrails": {"chat": {"rules": [{"metric": "late"}]}}}
         self.apply(self.kept({"chat": FLAG}, **more))
-        self.node.add_people(ci="edit", pr="view")
-        self.node.ok("change policy --require-approval")
+        add_people(self.node, ci="edit", pr="view")
+        self.node.run("change policy --require-approval")
         self.assertEqual(self.apply(self.folder, "plan", "pr")["state"], "unchanged")
         path = self.kept({"chat": FLAG | {"defaultVariant": "on"}}, **more)
         planned = self.apply(path, "plan", "pr", code=4)
@@ -303,15 +307,15 @@ class Files(FilesTest):
 
         def excluded():
             users = ["ann", "bo", "cy", "di"]
-            variants = self.node.variants([{"targetingKey": own} for own in users])["ai"]
+            variants = served_variants(self.node, [{"targetingKey": own} for own in users])["ai"]
             return [own for own, variant in zip(users, variants, strict=True) if variant == "off"]
 
         self.apply(path)
         self.assertEqual((excluded(), self.apply(path)["state"]), (["ann", "bo"], "unchanged"))
         self.write("out.txt", "ann\ncy\n")
         self.apply(path)
-        self.node.ok("segment add out --unit di")
-        self.node.ok("guardrail remove ai")
+        self.node.run("segment add out --unit di")
+        self.node.run("guardrail remove ai")
         self.assertEqual((len(self.apply(path)["drift"]), excluded()), (2, ["ann", "cy", "di"]))
         self.write("out.txt", "ann\n")
         self.assertIn("its list", self.apply(path, code=5)["conflicts"][0])
@@ -320,12 +324,12 @@ class Files(FilesTest):
 
     def test_prune_removes_only_what_left_the_file_and_other_files_need_a_name(self):
         self.apply(self.kept({"one": FLAG, "two": FLAG}))
-        self.node.ok("flag create theirs")
+        self.node.run("flag create theirs")
         self.apply(self.kept({"one": FLAG}), "apply --prune")
-        self.assertEqual(set(self.node.variants([{}])), {"one", "theirs"})
+        self.assertEqual(set(served_variants(self.node, [{}])), {"one", "theirs"})
         self.assertIn("name", self.apply(self.kept({"other": FLAG}), "apply --prune", code=5))
         self.apply(self.kept({"other": FLAG}, name="growth"), "apply --prune")
-        self.assertEqual(set(self.node.variants([{}])), {"one", "other", "theirs"})
+        self.assertEqual(set(served_variants(self.node, [{}])), {"one", "other", "theirs"})
 
     def test_errors_name_the_file_line_and_flag_and_need_no_server(self):
         head = "flags:\n  limit:\n    variants: {low: 1, high: 9}\n"
@@ -356,7 +360,7 @@ class Files(FilesTest):
         for context, right in [({"tier": "gold"}, "on"), ({"targetingKey": "kim"}, "on"), ({}, "off")]:
             for variant in ("on", "off"):
                 cases = self.write("cases.txt", [{"flag": "tips", "context": context, "variant": variant}])
-                ended = self.node.command(f"flag test --file {cases} --definitions {path}")
+                ended = self.node.attempt(f"flag test --file {cases} --definitions {path}")
                 self.assertEqual(ended.returncode, variant != right, ended.stdout + ended.stderr)
         self.assertIn("featureops apply", self.node.refused(f"flag import {path}"))
         other = f"flag test --file {cases} --definitions {path} --select staging"
@@ -367,4 +371,4 @@ class Files(FilesTest):
     def test_a_dotted_column_is_a_nested_attribute(self):
         path = self.write("f.yaml", {"flags": {"tips": FLAG | {"rules": ["shop.size > 5 -> on"]}}})
         cases = self.write("cases.csv", "flag,shop.size,variant\ntips,9,on\ntips,2,off\n")
-        self.assertIn("2 passed", self.node.ok(f"flag test --file {cases} --definitions {path}"))
+        self.assertIn("2 passed", self.node.run(f"flag test --file {cases} --definitions {path}"))

@@ -5,9 +5,8 @@ import random
 import shlex
 from pathlib import Path
 
-from local_cluster import wait_for
-
-from session import HERE, SEEDS, NodeTest, soon
+from changes.session import HERE, SEEDS, NodeTest, add_people, get_flag, served_variants, soon
+from harness import wait_for
 
 USERS = [
     {"targetingKey": f"u{country}{plan}{n}", "country": country, "plan": plan}
@@ -44,9 +43,9 @@ def matches(rule, user):
 
 class Sentences(NodeTest):
     def create(self, key, *rules):
-        self.node.ok(f"flag create {key}")
+        self.node.run(f"flag create {key}")
         if rules:
-            self.node.ok(f"flag set {key} --update " + " ".join(f"--rule {shlex.quote(rule)}" for rule in rules))
+            self.node.run(f"flag set {key} --update " + " ".join(f"--rule {shlex.quote(rule)}" for rule in rules))
 
     def ask(self, text):
         return self.node.call("AskService/Ask", {"parent": HERE, "text": text})
@@ -58,7 +57,7 @@ class Sentences(NodeTest):
             self.node.call("AskService/ApplyPlan", {"parent": HERE, "plan": response["plan"]})
 
     def holders(self, key):
-        return {at for at, variant in enumerate(self.node.variants(USERS)[key]) if variant == "on"}
+        return {at for at, variant in enumerate(served_variants(self.node, USERS)[key]) if variant == "on"}
 
     def pending(self):
         return self.node.call("ScheduleService/ListSchedules", {"parent": HERE}).get("schedules", [])
@@ -82,7 +81,7 @@ class Sentences(NodeTest):
         response, named = self.ask(text), self.among(attribute, *values)
         if response["kind"] == "PLAN":
             self.node.call("AskService/ApplyPlan", {"parent": HERE, "plan": response["plan"]})
-        after, rules = self.holders(key), self.node.flag(key).get("rules", [])
+        after, rules = self.holders(key), get_flag(self.node, key).get("rules", [])
         said = (text, response, rules)
         self.assertEqual(after - named, before - named, said)
         if response["kind"] == "CLARIFICATION":
@@ -127,7 +126,7 @@ class Sentences(NodeTest):
                     users -= self.among("country", "FR")
                     self.assertEqual(self.holders(key), users)
             for flag in (key, "vocabulary" + "s" * seed):
-                self.node.ok(f"flag archive {flag} --yes")
+                self.node.run(f"flag archive {flag} --yes")
         self.assertGreater(sum(done), 0.8 * len(done))
 
     def test_back_on_means_as_before(self):
@@ -183,7 +182,7 @@ class Sentences(NodeTest):
                     self.say(f"turn {key} back on for {who}")
                     excluded.remove(who)
                     lost = set().union(*(self.among(*audiences[own]) for own in excluded))
-                    self.assertEqual(self.holders(key), before - lost, (rules, who, self.node.flag(key)["rules"]))
+                    self.assertEqual(self.holders(key), before - lost, (rules, who, get_flag(self.node, key)["rules"]))
                 who = rng.choice(list(audiences))
                 self.say(f"turn off {key} for {who} for 3 hours")
                 self.assertEqual(self.holders(key), before - self.among(*audiences[who]), (rules, who))
@@ -207,13 +206,13 @@ class Sentences(NodeTest):
         self.assertEqual(self.ask("which flags are on for everyone?")["flags"], ["everywhere"])
 
     def named(self, key):
-        return [rule for rule in self.node.flag(key)["rules"] if rule.get("conditions")]
+        return [rule for rule in get_flag(self.node, key)["rules"] if rule.get("conditions")]
 
     def test_an_exclusion_is_lifted_exactly_from_the_command_line_too(self):
         self.create("reels", 'plan = "pro" -> on')
         before = self.holders("reels")
-        self.node.ok("""flag off reels --for 'country in ["DE", "FR"]'""")
-        self.node.ok("""flag on reels --restore --for 'country = "FR"'""")
+        self.node.run("""flag off reels --for 'country in ["DE", "FR"]'""")
+        self.node.run("""flag on reels --restore --for 'country = "FR"'""")
         self.assertEqual(self.holders("reels"), before - self.among("country", "DE"))
         self.assertIn("excludes exactly", self.node.refused("""flag on reels --restore --for 'country = "US"'"""))
 
@@ -222,9 +221,9 @@ class Sentences(NodeTest):
         self.assertIn("Which attribute", self.ask("enable boards for 30% of tenants")["text"])
         self.create("other", 'tenant_id = "t0" -> on')
         self.say("enable boards for 30% of tenants")
-        variants = self.node.variants([{"targetingKey": f"u{n}", "tenant_id": f"t{n // 3}"} for n in range(150)])[
-            "boards"
-        ]
+        variants = served_variants(
+            self.node, [{"targetingKey": f"u{n}", "tenant_id": f"t{n // 3}"} for n in range(150)]
+        )["boards"]
         self.assertEqual((variants[::3], set(variants)), (variants[1::3], {"on", "off"}))
 
     def test_an_account_is_no_user_and_an_audiences_answer_has_its_exceptions(self):
@@ -232,38 +231,38 @@ class Sentences(NodeTest):
             "seats", 'country = "FR" and plan = "free" -> on', "r: always -> sticky on=0%,off=100% by account_id"
         )
         self.say("enable seats for account big-42")
-        self.assertEqual(self.node.variants([{"targetingKey": "u", "account_id": "big-42"}])["seats"], ["on"])
+        self.assertEqual(served_variants(self.node, [{"targetingKey": "u", "account_id": "big-42"}])["seats"], ["on"])
         answer = self.ask("do free users get seats?")["text"].splitlines()[0]
         self.assertRegex(answer, 'if also country is "FR".*: 100% on; .*otherwise 100% off$')
 
     def test_a_rollout_guesses_no_guardrail_and_says_what_it_waits_for(self):
         self.create("feeds")
-        self.node.ok("metric set sync-failures --kind count --direction lower")
+        self.node.run("metric set sync-failures --kind count --direction lower")
         self.assertIn("by time", self.ask("roll feeds out gradually with guardrails")["text"])
         for request in (
             "roll out feeds to our enterprise customers gradually",
             "gradually roll out feeds starting tomorrow",
         ):
-            self.assertIn("advances by time alone", " ".join(self.node.ok(f"ask '{request}' --plan-only").split()))
+            self.assertIn("advances by time alone", " ".join(self.node.run(f"ask '{request}' --plan-only").split()))
         self.say("roll feeds out gradually")
-        status = self.node.json("rollout status feeds")
+        status = self.node.read("rollout status feeds")
         self.assertNotIn("guardrails", status)
         self.assertIn(status["status"]["nextStep"][:20], self.ask("status of feeds")["text"])
 
     def test_an_answer_is_to_the_question_that_was_asked(self):
-        self.node.ok("--environment staging flag create notice --here")
-        self.node.ok("flag create notice --here")
-        self.node.ok("flag create theme --variant a --variant b --variant c --variant d --here")
+        self.node.run("--environment staging flag create notice --here")
+        self.node.run("flag create notice --here")
+        self.node.run("flag create theme --variant a --variant b --variant c --variant d --here")
         self.create("older", 'app_version = "1.0.0" -> on')
         self.say("turn on notice", "split theme equally between all four variants")
-        self.assertEqual(set(self.node.variants(USERS)["theme"]), set("abcd"))
+        self.assertEqual(set(served_variants(self.node, USERS)["theme"]), set("abcd"))
         compared = self.ask("how do production and staging differ?")
         self.assertIn("notice differs in: default variant", compared["text"])
         self.assertIn("theme is only in production", compared["text"])
         self.assertNotEqual(self.ask("show the notice flag tomorrow from 1am to 3am")["kind"], "ANSWER")
         self.say("disable notice for app versions below 2.1.0")
         self.assertEqual(
-            self.node.variants([{"app_version": "2.0.9"}, {"app_version": "2.1.0"}])["notice"], ["off", "on"]
+            served_variants(self.node, [{"app_version": "2.0.9"}, {"app_version": "2.1.0"}])["notice"], ["off", "on"]
         )
         self.assertNotIn("nearest", str(self.ask("notice seems great, let us make it seventy-ish")))
 
@@ -291,13 +290,13 @@ class Sentences(NodeTest):
         self.assertEqual(len(self.pending()), 3)
         self.run_pending()
         users = [{"targetingKey": key, "country": "DE"} for key in ("7", *(f"d{n}" for n in range(20)))]
-        self.assertEqual(self.node.variants(users)["wishlist"], ["off", *["on"] * 20])
+        self.assertEqual(served_variants(self.node, users)["wishlist"], ["off", *["on"] * 20])
 
     def run_pending(self):
         """Runs the schedules now, in their order."""
         found = self.pending()
         for own in found:
-            self.node.ok(f"schedule cancel {own['name'].rsplit('/', 1)[1]}")
+            self.node.run(f"schedule cancel {own['name'].rsplit('/', 1)[1]}")
         for at, own in enumerate(sorted(found, key=lambda own: own["time"])):
             name = own["name"].replace("/ask-", f"/ask-now{at:02}-")
             again = {"name": name, "flag": own["flag"], "change": own["change"], "time": soon(3)}
@@ -327,7 +326,7 @@ class Sentences(NodeTest):
         self.say("gradually roll out badges to free users by time", "tag badges with web")
         self.assertNotIn("ends", str(self.ask("undo the last change to badges").get("notes")))
         self.say("undo the last change to badges")
-        self.assertEqual(self.node.json("rollout status badges")["state"], "RUNNING")
+        self.assertEqual(self.node.read("rollout status badges")["state"], "RUNNING")
 
     def test_a_rollout_with_a_later_start_has_all_its_stages(self):
         self.create("atlas", 'country = "FR" -> off')
@@ -336,55 +335,55 @@ class Sentences(NodeTest):
         self.assertEqual(self.holders("atlas"), set())
 
     def test_environments_versions_and_exact_keys(self):
-        self.node.ok("--environment staging flag create syncEngineLogging --here")
-        self.node.ok("flag create syncEngineLogging --here")
+        self.node.run("--environment staging flag create syncEngineLogging --here")
+        self.node.run("flag create syncEngineLogging --here")
         self.say("enable syncEngineLogging in staging")
-        self.assertEqual(self.node.flag("syncEngineLogging", "staging")["defaultVariant"], "on")
+        self.assertEqual(get_flag(self.node, "syncEngineLogging", "staging")["defaultVariant"], "on")
         self.assertEqual(self.holders("syncEngineLogging"), set())
         self.assertIn("Did you mean syncEngineLogging", self.ask("turn on syncEngine")["text"])
         self.say("enable syncEngineLogging for app version 4.9 or later")
         users = [{"targetingKey": "u", "appVersion": own} for own in ("4.8.9", "4.9.0", "4.10.1")]
-        self.assertEqual(self.node.variants(users)["syncEngineLogging"], ["off", "on", "on"])
+        self.assertEqual(served_variants(self.node, users)["syncEngineLogging"], ["off", "on", "on"])
         notes = " ".join(self.ask("enable syncEngineLogging for the five biggest companies")["notes"])
         self.assertRegex(notes, "featureops flag on .*llm.model")
 
     def test_a_token_reaches_no_other_environment_through_a_sentence(self):
         for environment in ("staging", "production"):
-            self.node.ok(f"--environment {environment} flag create cards --here")
+            self.node.run(f"--environment {environment} flag create cards --here")
         plan = self.ask("enable cards in staging")["plan"]
-        self.node.add_people()
-        self.node.tokens["local"] = self.node.json("token create local --role edit --in production")["secret"]
+        add_people(self.node)
+        self.node.tokens["local"] = self.node.read("token create local --role edit --in production")["secret"]
         for method, body in (("Ask", {"text": "who gets cards in staging?"}), ("ApplyPlan", {"plan": plan})):
-            status, _ = self.node.attempt(f"AskService/{method}", {"parent": HERE, **body}, "local")
+            status, _ = self.node.try_call(f"AskService/{method}", {"parent": HERE, **body}, "local")
             self.assertEqual(status, 403, method)
 
     def test_questions_about_use_and_variations(self):
         self.create("signup-cta")
         self.create("busy")
         self.node.call("EvaluationService/Evaluate", {"environment": "production", "flag": "busy"})
-        self.node.ok("flag usage busy")
+        self.node.run("flag usage busy")
         for text in ("list flags that nobody has used in 60 days", "which flags had no evaluations in the last week?"):
             wait_for(text, lambda text=text: self.ask(text).get("flags") == ["signup-cta"])
         self.assertIn("Variations for", self.ask("Create test variations for our signup CTA button")["text"])
 
     def test_a_variant_may_have_the_name_of_a_plan(self):
-        self.node.ok("flag set offer --type string --variant basic=b --variant pro=p --default basic --safe basic")
+        self.node.run("flag set offer --type string --variant basic=b --variant pro=p --default basic --safe basic")
         self.say("set offer to pro for users in France")
         users = [{"targetingKey": "u", "country": "FR"}, {"targetingKey": "u", "country": "US", "plan": "pro"}]
-        self.assertEqual(self.node.variants(users)["offer"], ["pro", "basic"])
+        self.assertEqual(served_variants(self.node, users)["offer"], ["pro", "basic"])
 
     def test_past_results_follow_a_direction_that_is_defined_later(self):
         rows = "tips,Tips on the first day,cancel,-0.15,0.02\npopups,Daily popups,cancel,0.25,0.03\n"
         path = Path(self.node.folder, "past.csv")
         path.write_text("experiment,description,metric,effect,se\n" + rows)
-        self.node.ok(f"memory import {path}")
+        self.node.run(f"memory import {path}")
         for is_defined in (False, True):
             if is_defined:
-                self.node.ok("metric set cancel --kind proportion --direction lower")
+                self.node.run("metric set cancel --kind proportion --direction lower")
                 for title, wins in [("popups", 0), ("tips", 1)]:
-                    found = json.loads(self.node.ok(f"memory search {title} -o json"))
+                    found = json.loads(self.node.run(f"memory search {title} -o json"))
                     self.assertEqual((found["results"], found.get("wins", 0)), (1, wins), found)
-            ideas = self.node.ok("design goal 'reduce cancel'")
+            ideas = self.node.run("design goal 'reduce cancel'")
             self.assertTrue("tips" in ideas and "popups" not in ideas, ideas)
 
     def test_an_answer_drops_neither_a_negation_nor_a_prerequisite(self):
@@ -392,6 +391,6 @@ class Sentences(NodeTest):
         self.create("extra", 'plan = "pro" -> on')
         for audience in ("who are not pro", "not in France", "outside France"):
             self.assertIn("Whom do you mean", self.ask(f"is extra on for users {audience}?")["text"])
-        self.node.ok("flag set extra --update --prerequisite base=on")
+        self.node.run("flag set extra --update --prerequisite base=on")
         self.assertIn("only for those who get on from base", self.ask("is extra on for pro users?")["text"])
         self.assertRegex(self.ask("what do pro users get?")["text"], r"^If plan[^(]*Off \(2\)")

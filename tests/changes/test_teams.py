@@ -7,10 +7,9 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from local_cluster import wait_for
-
-from session import HERE, SEEDS, Forms, NodeTest, soon
-from test_approval import EXPERIMENTS, FLAGS, USERS, Catalogue, writes
+from changes.session import HERE, SEEDS, Forms, NodeTest, add_people, console_page, get_flag, served_variants, soon
+from changes.test_approval import EXPERIMENTS, FLAGS, USERS, Catalogue, writes
+from harness import wait_for
 
 THEIRS = sorted(set(FLAGS) - {"new"})
 PROPOSES = {"protection": "A2_RECOMMEND"}
@@ -29,7 +28,7 @@ LISTS = [
 class Limits(Catalogue):
     def theirs(self):
         """All that the other team's flags are, serve and wait for."""
-        found = {"variants": {key: own for key, own in self.node.variants(USERS).items() if key in THEIRS}}
+        found = {"variants": {key: own for key, own in served_variants(self.node, USERS).items() if key in THEIRS}}
         for method, field in LISTS:
             for own in self.node.call(method, {"parent": HERE})[field]:
                 keys = {name.rsplit("/", 1)[-1] for name in own.get("flags") or [own.get("flag") or own["name"]]}
@@ -51,15 +50,15 @@ class Limits(Catalogue):
             self.setUp()
             self.prepare(anna="member edit approve operate")
             node, rng, accepted = self.node, random.Random(seed), set()
-            node.ok("team set ours --reviewer anna")
-            node.ok("team set theirs --member bot")
-            node.ok(f"team assign theirs --flag {','.join(THEIRS)}")
-            node.ok("change submit --request-approval --reason x -- flag on share")
-            node.ok("change submit --request-approval --reason x -- segment remove blocked --unit user-1")
+            node.run("team set ours --reviewer anna")
+            node.run("team set theirs --member bot")
+            node.run(f"team assign theirs --flag {','.join(THEIRS)}")
+            node.run("change submit --request-approval --reason x -- flag on share")
+            node.run("change submit --request-approval --reason x -- segment remove blocked --unit user-1")
             before = self.theirs()
             for method in rng.sample(sorted(writes()) * 4, 4 * len(set(writes()))):
                 request = self.requests(rng)[method]
-                if node.attempt(method, request, "anna")[0] == 200:
+                if node.try_call(method, request, "anna")[0] == 200:
                     accepted.add(method)
                     self.assertEqual(self.theirs(), before, (seed, method, request))
             self.assertIn("ChangeService/CommentOnChange", accepted)
@@ -67,10 +66,10 @@ class Limits(Catalogue):
     def test_the_other_services_refuse_a_member_too(self):
         self.prepare(anna="member edit approve operate")
         node, flag = self.node, {"name": f"{HERE}/flags/share"}
-        node.ok("team set ours --reviewer anna")
-        node.ok("team set theirs --member bot")
-        node.ok(f"team assign theirs --flag {','.join(THEIRS)}")
-        node.ok("webhook create ops --url http://127.0.0.1:9/ --event digest --flag none")
+        node.run("team set ours --reviewer anna")
+        node.run("team set theirs --member bot")
+        node.run(f"team assign theirs --flag {','.join(THEIRS)}")
+        node.run("webhook create ops --url http://127.0.0.1:9/ --event digest --flag none")
         token, hook = {"name": "tokens/anna", "roles": ["ADMIN"]}, {"name": f"{HERE}/webhooks/ops"}
         memory, scan = {"name": f"{HERE}/memory-imports/old"}, {"name": f"{HERE}/scans/shop"}
         wait_for("an incident", lambda: node.call("IncidentService/ListIncidents", {"parent": HERE})["incidents"])
@@ -116,7 +115,7 @@ class Limits(Catalogue):
         }
         self.assertEqual(set(requests), set(writes(skipped="")) - set(writes()))
         before = self.theirs()
-        answers = {method: node.attempt(method, request, "anna") for method, request in requests.items()}
+        answers = {method: node.try_call(method, request, "anna") for method, request in requests.items()}
         # These find no data to work on, before they would write. A model changes no flag.
         for method in ("ModelService/RollbackModel", "UpliftService/TrainUplift"):
             self.assertEqual(answers.pop(method)[1]["reason"], "WRONG_STATE")
@@ -130,19 +129,19 @@ class Teams(NodeTest):
     def setUp(self):
         super().setUp()
         node = self.node
-        node.add_people(anna="member edit", ben="member edit approve", cleo="member edit approve", lead="edit approve")
-        node.ok("team set pay --member anna --reviewer ben --require-reviewer")
-        node.ok("team set search --reviewer cleo")
-        node.ok("environment set staging")
-        node.ok("flag create checkout", "anna")
-        node.ok("flag create ranking", "cleo")
+        add_people(node, anna="member edit", ben="member edit approve", cleo="member edit approve", lead="edit approve")
+        node.run("team set pay --member anna --reviewer ben --require-reviewer")
+        node.run("team set search --reviewer cleo")
+        node.run("environment set staging")
+        node.run("flag create checkout", "anna")
+        node.run("flag create ranking", "cleo")
 
     def keys(self, line, who="root"):
-        return [own["name"].rsplit("/", 1)[1] for own in self.node.json(f"flag list {line}", who)["flags"]]
+        return [own["name"].rsplit("/", 1)[1] for own in self.node.read(f"flag list {line}", who)["flags"]]
 
     def test_a_member_works_alone_on_what_the_team_owns(self):
         node = self.node
-        self.assertEqual([node.flag("checkout", own)["team"] for own in ("production", "staging")], ["pay"] * 2)
+        self.assertEqual([get_flag(node, "checkout", own)["team"] for own in ("production", "staging")], ["pay"] * 2)
         for line in (
             "segment set buyers --clause 'plan = \"pro\"'",
             "flag on checkout --for 'in-segment(buyers)' --share 50%",
@@ -153,10 +152,10 @@ class Teams(NodeTest):
             "audit list",
             "flag get ranking",
         ):
-            node.ok(line, "anna")
+            node.run(line, "anna")
         self.assertIn("belongs to the team search", node.refused("flag on ranking", "anna"))
         node.refused("trip ranking --reason errors", "anna")
-        node.ok("flag on ranking --for 'in-segment(buyers)'", "cleo")
+        node.run("flag on ranking --for 'in-segment(buyers)'", "cleo")
         self.assertIn("ranking", node.refused("segment add buyers --unit bob", "anna"))
         self.assertIn("banner", node.refused("metric set purchase --kind count", "cleo"))
         self.assertEqual(
@@ -166,14 +165,14 @@ class Teams(NodeTest):
 
     def test_a_team_is_chosen_once_by_the_creator_and_then_by_its_reviewers(self):
         node = self.node
-        node.ok("team set growth --member anna")
-        node.ok("flag create upsell --team pay", "anna")
+        node.run("team set growth --member anna")
+        node.run("flag create upsell --team pay", "anna")
         node.refused("team assign growth --flag upsell", "anna")
         node.refused("team assign search --flag upsell", "cleo")
-        node.ok("team assign search --flag upsell", "ben")
-        node.ok("flag create legacy --owner 'Project X'")
-        node.ok("flag set ranking --update --owner 'Project X'")
-        self.assertEqual(node.json("team assign pay --owner 'Project X'")["changed"], 1)
+        node.run("team assign search --flag upsell", "ben")
+        node.run("flag create legacy --owner 'Project X'")
+        node.run("flag set ranking --update --owner 'Project X'")
+        self.assertEqual(node.read("team assign pay --owner 'Project X'")["changed"], 1)
         self.assertEqual(
             (self.keys("--team pay"), self.keys("--team search")), (["checkout", "legacy"], ["ranking", "upsell"])
         )
@@ -194,24 +193,24 @@ class Teams(NodeTest):
         server = self.enterContext(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.addCleanup(server.shutdown)
-        node.ok(f"webhook create pay --team pay --event change --url http://127.0.0.1:{server.server_port}/")
-        self.assertIn("those of team pay", node.ok("webhook list"))
+        node.run(f"webhook create pay --team pay --event change --url http://127.0.0.1:{server.server_port}/")
+        self.assertIn("those of team pay", node.run("webhook list"))
         self.assertIn("webhook pay", node.refused("team delete pay"))
-        node.ok("change policy --require-approval")
-        node.ok("change submit --id theirs --reason x -- flag on ranking", "cleo")
-        node.ok("change submit --id ours --reason x -- flag on checkout", "anna")
-        node.ok("change submit --id asked --reason x --reviewer ben -- flag on ranking --share 5%", "cleo")
-        inbox = node.json("status", "ben")["inbox"]["items"]
+        node.run("change policy --require-approval")
+        node.run("change submit --id theirs --reason x -- flag on ranking", "cleo")
+        node.run("change submit --id ours --reason x -- flag on checkout", "anna")
+        node.run("change submit --id asked --reason x --reviewer ben -- flag on ranking --share 5%", "cleo")
+        inbox = node.read("status", "ben")["inbox"]["items"]
         self.assertEqual({own["name"].rsplit("/", 1)[1] for own in inbox if not own.get("ofOthers")}, {"ours", "asked"})
-        etag = node.json("change show ours")["etag"]
-        node.ok("change comment ours '<b>approve</b> =1+1'", "cleo")
-        shown = node.json("change show ours")
+        etag = node.read("change show ours")["etag"]
+        node.run("change comment ours '<b>approve</b> =1+1'", "cleo")
+        shown = node.read("change show ours")
         self.assertEqual(
             (shown["etag"], shown["state"], shown["comments"][0]["text"]), (etag, "PENDING", "<b>approve</b> =1+1")
         )
         self.assertIn("reviewer of the team pay", node.refused("change approve ours", "lead"))
         node.refused("change cancel ours", "cleo")
-        node.ok("change approve ours", "ben")
+        node.run("change approve ours", "ben")
 
         # The flag's creation is announced too, if it has the same log time as the webhook's.
         def heard():
@@ -223,18 +222,18 @@ class Teams(NodeTest):
 
     def test_a_segment_belongs_to_the_flags_that_will_use_it(self):
         node = self.node
-        node.ok("segment set inner --clause 'plan = \"gold\"'", "anna")
-        node.ok("segment set gold --clause 'in-segment(inner)'", "anna")
-        node.ok("flag on checkout --for 'in-segment(gold)' --at +1h", "anna")
+        node.run("segment set inner --clause 'plan = \"gold\"'", "anna")
+        node.run("segment set gold --clause 'in-segment(inner)'", "anna")
+        node.run("flag on checkout --for 'in-segment(gold)' --at +1h", "anna")
         for segment in ("gold", "inner"):
             self.assertIn("team pay", node.refused(f"segment add {segment} --unit kim", "cleo"))
-        asked = node.json("change submit --request-approval --reason x -- segment add inner --unit kim", "anna")
+        asked = node.read("change submit --request-approval --reason x -- segment add inner --unit kim", "anna")
         self.assertEqual(asked["flags"], ["checkout"])
         self.assertIn("a scheduled change of checkout", str(asked["review"]["warnings"]))
 
     def test_a_flags_audit_filter_finds_each_kind_of_refusal(self):
         node = self.node
-        node.tokens["guest"] = node.json("token create guest --role view")["secret"]
+        node.tokens["guest"] = node.read("token create guest --role view")["secret"]
         flag = {"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "on"}
         Path(node.folder, "flagd.json").write_text(json.dumps({"flags": {"checkout": flag}}))
         Path(node.folder, "flags.yaml").write_text("flags: {checkout: {variants: {'on': true}, defaultVariant: 'on'}}")
@@ -242,10 +241,10 @@ class Teams(NodeTest):
         attempts = [(line, "cleo") for line in lines] + [("resume checkout --reason x", "anna"), (lines[0], "guest")]
         for line, who in attempts:
             node.refused(line, who)
-        self.assertEqual(node.attempt("FlagService/ArchiveFlag", {"name": f"{HERE}/flags/checkout"}, "guest")[0], 403)
+        self.assertEqual(node.try_call("FlagService/ArchiveFlag", {"name": f"{HERE}/flags/checkout"}, "guest")[0], 403)
 
         def callers():
-            rows = csv.DictReader(node.ok("audit list --flag checkout --refused --csv").splitlines())
+            rows = csv.DictReader(node.run("audit list --flag checkout --refused --csv").splitlines())
             return sorted(own["principal_id"] for own in rows)
 
         wait_for("the records", lambda: len(callers()) > len(attempts))
@@ -253,65 +252,65 @@ class Teams(NodeTest):
 
     def test_a_request_that_nobody_can_approve_says_so(self):
         request = "change submit --request-approval --reason x -- flag on checkout"
-        self.assertNotIn("Nobody else", self.node.ok(request, "lead"))
-        self.assertIn("approve this for pay and search", self.node.ok(f"{request} + flag on ranking", "lead"))
-        self.assertIn("approve this for pay.", self.node.ok(request, "ben"))
+        self.assertNotIn("Nobody else", self.node.run(request, "lead"))
+        self.assertIn("approve this for pay and search", self.node.run(f"{request} + flag on ranking", "lead"))
+        self.assertIn("approve this for pay.", self.node.run(request, "ben"))
 
     def test_turning_on_a_flag_that_has_an_end_names_the_end(self):
-        self.node.ok("flag on checkout --until +1h")
-        self.assertIn("to all users' still runs", self.node.ok("flag on checkout"))
+        self.node.run("flag on checkout --until +1h")
+        self.assertIn("to all users' still runs", self.node.run("flag on checkout"))
 
     def test_an_automatic_proposal_needs_the_teams_reviewer_too(self):
         node = self.node
-        node.ok("flag on checkout", "anna")
+        node.run("flag on checkout", "anna")
         node.call("AdministrationService/SetFlagAutonomy", {"name": f"{HERE}/flags/checkout", "autonomy": PROPOSES})
-        node.ok("alarm checkout --source monitor --reason errors")
+        node.run("alarm checkout --source monitor --reason errors")
         (decision,) = node.call("DecisionService/ListDecisions", {"parent": HERE})["decisions"]
         number = decision["name"].rsplit("/", 1)[1]
         self.assertIn("reviewer of the team pay", node.refused(f"decision approve {number}", "lead"))
-        node.ok(f"decision approve {number}", "ben")
-        self.assertTrue(node.flag("checkout")["trip"])
+        node.run(f"decision approve {number}", "ben")
+        self.assertTrue(get_flag(node, "checkout")["trip"])
 
     def test_an_editor_of_staging_requests_a_change_of_production(self):
         node = self.node
-        node.tokens["dev"] = node.json("token create dev --role view --role edit@staging")["secret"]
-        node.ok("flag set ranking --update --owner search --tag web --client")
-        node.ok("--environment staging flag on ranking", "dev")
+        node.tokens["dev"] = node.read("token create dev --role view --role edit@staging")["secret"]
+        node.run("flag set ranking --update --owner search --tag web --client")
+        node.run("--environment staging flag on ranking", "dev")
         promote = "environment promote --from staging --to production --flag ranking --keep-labels"
         node.refused(promote, "dev")
-        self.assertEqual(node.json(f"change submit --id copy --reason Tested -- {promote}", "dev")["state"], "PENDING")
-        node.ok("change approve copy", "cleo")
-        flag = node.flag("ranking")
+        self.assertEqual(node.read(f"change submit --id copy --reason Tested -- {promote}", "dev")["state"], "PENDING")
+        node.run("change approve copy", "cleo")
+        flag = get_flag(node, "ranking")
         self.assertEqual(
             [flag[name] for name in ("defaultVariant", "owner", "tags", "forClients")], ["on", "search", ["web"], True]
         )
-        records = node.json("audit list --flag ranking --by dev")["records"]
+        records = node.read("audit list --flag ranking --by dev")["records"]
         self.assertLessEqual({"flag.promote", "flag.set"}, {own["action"] for own in records})
-        wait_for("the refusal", lambda: "PromoteFlags" in node.ok("audit list --by dev"))
+        wait_for("the refusal", lambda: "PromoteFlags" in node.run("audit list --by dev"))
 
 
 class WithoutTeams(NodeTest):
     def gets(self, key, **attributes):
-        return self.node.variants([{"targetingKey": "u", **attributes}])[key][0]
+        return served_variants(self.node, [{"targetingKey": "u", **attributes}])[key][0]
 
     def test_a_prerequisite_works_in_either_order(self):
         for line in ("create parent", "create child", "on child", "set child --update --prerequisite parent=on"):
-            self.node.ok(f"flag {line}")
+            self.node.run(f"flag {line}")
         self.assertEqual(self.gets("child"), "off")
-        self.node.ok("flag on parent")
+        self.node.run("flag on parent")
         self.assertEqual(self.gets("child"), "on")
 
     def test_a_status_says_what_is_served(self):
         node = self.node
-        node.ok("flag set cache --type boolean --variant on=true --variant off=false --default on --safe on --off")
-        node.ok("flag create size --variant small=25 --variant large=100")
-        node.ok("flag create plain")
-        for text in (node.ok("flag list"), node.page("flags")):
+        node.run("flag set cache --type boolean --variant on=true --variant off=false --default on --safe on --off")
+        node.run("flag create size --variant small=25 --variant large=100")
+        node.run("flag create plain")
+        for text in (node.run("flag list"), console_page(node, "flags")):
             self.assertEqual([own in text for own in ("Serves on", "Serves small", "Serves off")], [True, True, False])
 
     def test_a_condition_of_another_type_than_the_traffic_warns_everywhere(self):
         node = self.node
-        node.ok("flag create ranking")
+        node.run("flag create ranking")
 
         def is_seen():
             for number in range(50):
@@ -322,24 +321,25 @@ class WithoutTeams(NodeTest):
 
         wait_for("the sample", is_seen)
         for line in ("on ranking --for 'accountId not in [1001]'", "set ranking --update --rule 'accountId = 7 -> on'"):
-            ended = node.command(f"flag {line} --dry-run")
+            ended = node.attempt(f"flag {line} --dry-run")
             self.assertIn("clients send accountId as text", ended.stdout + ended.stderr, line)
-        self.assertNotIn("clients send", node.ok("flag on ranking --for 'accountId = \"7\"' --dry-run"))
+        self.assertNotIn("clients send", node.run("flag on ranking --for 'accountId = \"7\"' --dry-run"))
 
     def test_release_reads_ids_and_versions_as_the_rule_editor_does(self):
-        self.node.ok("flag create ranking")
+        self.node.run("flag create ranking")
         rows = [("accountId", "NOT_IN", "1001,1002"), ("appVersion", "GREATER_OR_EQUAL", "2.10")]
         fields = "".join(f"&audience.attribute={a}&audience.operator={b}&audience.values={c}" for a, b, c in rows)
-        form = Forms(self.node.page(f"flags/ranking/release?to=share&share=100{fields}")).having("reviewed")
-        self.node.page("flags/ranking/release", form, "save")
+        form = Forms(console_page(self.node, f"flags/ranking/release?to=share&share=100{fields}")).having("reviewed")
+        console_page(self.node, "flags/ranking/release", form, "save")
         users = [("1001", "3.0.1"), ("7", "2.10.0"), ("7", "2.9.0")]
         self.assertEqual([self.gets("ranking", accountId=a, appVersion=b) for a, b in users], ["off", "on", "off"])
 
     def test_the_switch_takes_a_start_and_an_end_in_one_review(self):
-        self.node.ok("flag create sale")
-        form = Forms(self.node.page("flags/sale/release?to=on")).having("reviewed")
+        self.node.run("flag create sale")
+        form = Forms(console_page(self.node, "flags/sale/release?to=on")).having("reviewed")
         times = {"apply_time": soon(3), "end_time": soon(8)}
-        self.node.page(
+        console_page(
+            self.node,
             "flags/sale/release",
             [[name, times.get(name, "").removesuffix("Z") or value] for name, value in form],
             "save",
@@ -357,11 +357,11 @@ class WithoutTeams(NodeTest):
             "off pay": "Turn off pay",
         }
         for line in lines:
-            node.ok(f"flag {line}")
-        records = node.json("audit list --flag pay")["records"]
+            node.run(f"flag {line}")
+        records = node.read("audit list --flag pay")["records"]
         self.assertEqual(
             [own.get("title") for own in records[::-1] if own["action"] == "flag.set"], list(lines.values())
         )
         for name in ("audit.csv", "audit.jsonl"):
-            node.ok(f"audit export {node.folder}/{name}")
-            node.ok(f"audit verify {node.folder}/{name}")
+            node.run(f"audit export {node.folder}/{name}")
+            node.run(f"audit verify {node.folder}/{name}")

@@ -1,25 +1,20 @@
 """What a cluster needs after months: limits that warn, things that can leave, and backups that can be tried."""
 
 import random
-import subprocess
 import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
-from local_cluster import spawn, wait_for
-from node_process import free_address, start_node
-
-from session import BINARY, HERE, NodeTest
+from changes.session import HERE, NodeTest, add_people
+from harness import Node, free_address, spawn, wait_for
 
 ALERTS = Path("nodes/deploy/monitoring/alerts.yml").resolve()
 
 
 class Upkeep(NodeTest):
     def metrics(self):
-        with urllib.request.urlopen(f"http://{self.node.address}/metrics") as response:
-            return dict(
-                line.rsplit(" ", 1) for line in response.read().decode().splitlines() if not line.startswith("#")
-            )
+        lines = self.node.get("/metrics").splitlines()
+        return dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
 
     def test_a_limit_warns_in_doctor_and_in_prometheus(self):
         node = self.node
@@ -64,13 +59,13 @@ class Upkeep(NodeTest):
 
     def test_doctor_warns_before_the_files_of_a_running_experiment_go(self):
         node, rng = self.node, random.Random(1)
-        node.ok("history set --on")
-        node.ok("flag create banner")
-        node.ok("experiment run banner --metric order")
+        node.run("history set --on")
+        node.run("flag create banner")
+        node.run("experiment run banner --metric order")
         rows = (f"{rng.getrandbits(64)},order,{rng.random()}\n" for _ in range(80_000))
         Path(node.folder, "orders.csv").write_text("unit,metric,value\n" + "".join(rows))
-        node.command(f"outcome send --file {node.folder}/orders.csv")
-        node.ok("history flush")
+        node.attempt(f"outcome send --file {node.folder}/orders.csv")
+        node.run("history flush")
 
         def check():
             checks = node.call("AdministrationService/GetNodeHealth", {})["checks"]
@@ -85,39 +80,39 @@ class Upkeep(NodeTest):
     def test_a_deleted_environment_serves_nothing_and_gets_no_new_flags(self):
         node = self.node
         for line in ("environment set pr-7", "flag create old", "--environment pr-7 segment set beta"):
-            node.ok(line)
-        node.ok("--environment pr-7 flag on old --for 'in-segment(beta)'")
+            node.run(line)
+        node.run("--environment pr-7 flag on old --for 'in-segment(beta)'")
         self.assertIn("default environment", node.refused("environment delete production"))
-        self.assertEqual(node.json("environment delete pr-7")["archivedFlags"], 1)
-        self.assertEqual(node.json("flag create new")["created"], ["production"])
-        self.assertNotIn("pr-7", node.ok("environment list"))
-        answer = node.attempt("EvaluationService/Evaluate", {"environment": "pr-7", "flag": "old"})[1]
+        self.assertEqual(node.read("environment delete pr-7")["archivedFlags"], 1)
+        self.assertEqual(node.read("flag create new")["created"], ["production"])
+        self.assertNotIn("pr-7", node.run("environment list"))
+        answer = node.try_call("EvaluationService/Evaluate", {"environment": "pr-7", "flag": "old"})[1]
         self.assertIn("NOT_FOUND", str(answer))
-        self.assertIn("environment.delete", node.ok("audit list --flag old"))
-        node.ok("environment set pr-7")
-        self.assertIn("pr-7", node.ok("environment list"))
+        self.assertIn("environment.delete", node.run("audit list --flag old"))
+        node.run("environment set pr-7")
+        self.assertIn("pr-7", node.run("environment list"))
 
     def test_one_erasure_is_one_record(self):
         Path(self.node.folder, "users.csv").write_text("user_id\n" + "".join(f"user-{n}\n" for n in range(30)))
-        self.node.ok("flag create any")
+        self.node.run("flag create any")
         for _ in range(2):
-            self.node.ok(f"unit erase --file {self.node.folder}/users.csv")
-        records = [own for own in self.node.json("audit list")["records"] if own["action"] == "unit.erase"]
+            self.node.run(f"unit erase --file {self.node.folder}/users.csv")
+        records = [own for own in self.node.read("audit list")["records"] if own["action"] == "unit.erase"]
         self.assertEqual([own["detail"].split(";")[0] for own in records], ["a list of 30 units"] * 2)
 
     def test_a_drill_from_a_backup_tokens_file_leaves_the_store_and_the_webhooks_alone(self):
         node, store = self.node, Path(self.node.folder, "store")
         store.mkdir()
-        node.add_people(nightly="backup")
+        add_people(node, nightly="backup")
         for line in (
             f"history set --on --url {store}",
             "metric set order --kind count",
             "webhook create ops --url http://127.0.0.1:9/ --event digest --flag none",
         ):
-            node.ok(line)
+            node.run(line)
         Path(node.folder, "orders.csv").write_text("unit,metric\nu,order\n")
-        node.command(f"outcome send --file {node.folder}/orders.csv")
-        node.ok("history flush")
+        node.attempt(f"outcome send --file {node.folder}/orders.csv")
+        node.run("history flush")
 
         def stored():
             return sorted(store.iterdir()), {own: own.read_bytes() for own in store.rglob("*.parquet")}
@@ -126,17 +121,12 @@ class Upkeep(NodeTest):
         self.assertTrue(before[1])
         node.refused("flag list", "nightly")
         for name, options in (("whole", "--with-history"), ("bare", "")):
-            node.ok(f"backup create {node.folder}/{name}.fobackup --with-unit-key {options}", "nightly")
-            node.ok(f"restore {node.folder}/{name}.fobackup --data {node.folder}/{name} --drill")
-            address = free_address()
-            start_node(self.enterContext(ExitStack()), BINARY, node.folder, address, "--data", name)
-
-            def drill(line, address=address):
-                words = [BINARY, "--server", address, "--token", node.tokens["root"], *line.split()]
-                return subprocess.run(words, capture_output=True, text=True, check=False)
-
-            wait_for("the drill", lambda: drill("history flush").returncode == 0)
-            self.assertNotIn("127.0.0.1:9", drill("webhook list").stdout)
-            self.assertEqual(drill("unit erase --key u").returncode, 0)
-            self.assertNotIn(str(store), drill("history check").stdout + drill("history status").stdout)
+            node.run(f"backup create {node.folder}/{name}.fobackup --with-unit-key {options}", "nightly")
+            node.run(f"restore {node.folder}/{name}.fobackup --data {node.folder}/{name} --drill")
+            drill = Node(self.enterContext(ExitStack()), "--data", name, folder=node.folder).start(wait=False)
+            drill.tokens = node.tokens
+            drill.run("history flush", attempts=120)
+            self.assertNotIn("127.0.0.1:9", drill.attempt("webhook list").stdout)
+            drill.run("unit erase --key u")
+            self.assertNotIn(str(store), drill.attempt("history check").stdout + drill.attempt("history status").stdout)
         self.assertEqual(stored(), before)

@@ -1,6 +1,6 @@
 """Measures a node's processor time per OFREP request, against nginx returning a constant body. Needs wrk and nginx.
 
-FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/connectors/benchmark_ofrep.py
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests python3 -m connectors.benchmark_ofrep
 """
 
 import argparse
@@ -10,8 +10,8 @@ import re
 import statistics
 from pathlib import Path
 
-from node_process import free_port
-from servers import Node, Sandbox, execute, http, wait_for
+from connectors.servers import Sandbox, eventually, execute, http, start_experiment, start_node
+from harness import Node, free_port
 
 FLAGS = 300
 USERS = 100_000
@@ -62,17 +62,13 @@ def measure(sandbox: Sandbox, pid: int, url: str, seconds: int) -> float:
         url,
     )
     assert "Non-2xx" not in report and "Socket errors" not in report, report
-    return (
-        (processor_seconds(pid) - before)
-        * 1e6
-        / int(re.findall(r"(\d+) requests in", report)[0])
-    )
+    return (processor_seconds(pid) - before) * 1e6 / int(re.findall(r"(\d+) requests in", report)[0])
 
 
 def start(sandbox: Sandbox) -> Node:
     (sandbox.folder / "post.lua").write_text(SCRIPT % USERS)
-    node = Node(sandbox, {})
-    node.start_experiment()
+    node = start_node(sandbox, {})
+    start_experiment(node)
     for number in range(FLAGS - 1):
         node.run(f"flag set flag-{number} {BOOLEAN} {RULES[number % len(RULES)]}")
     return node
@@ -86,27 +82,20 @@ def main() -> None:
     with Sandbox() as sandbox:
         node, port = start(sandbox), free_port()
         path, context = "ofrep/v1/evaluate/flags", {"targetingKey": "user-1"}
-        assert len(node.post(path, context=context)["flags"]) == FLAGS
-        answer = json.dumps(node.post(f"{path}/checkout", context=context))
+        assert len(node.fetch(f"/{path}", {"context": context})["flags"]) == FLAGS
+        answer = json.dumps(node.fetch(f"/{path}/checkout", {"context": context}))
         (sandbox.folder / "nginx.conf").write_text(NGINX % (port, answer))
-        nginx = sandbox.spawn(
-            "nginx", "-p", str(sandbox.folder), "-e", "stderr", "-c", "nginx.conf"
-        )
-        wait_for(lambda: bool(http(f"http://127.0.0.1:{port}/")))
+        nginx = sandbox.spawn("nginx", "-p", str(sandbox.folder), "-e", "stderr", "-c", "nginx.conf")
+        eventually(lambda: bool(http(f"http://127.0.0.1:{port}/")))
         targets = [
             (nginx.pid, f"http://127.0.0.1:{port}/{path}/checkout"),
             (node.process.pid, f"http://{node.address}/{path}/checkout"),
             (node.process.pid, f"http://{node.address}/{path}/flag-2"),
             (node.process.pid, f"http://{node.address}/{path}"),
         ]
-        rounds = [
-            [measure(sandbox, *target, arguments.seconds) for target in targets]
-            for _ in range(arguments.rounds)
-        ]
+        rounds = [[measure(sandbox, *target, arguments.seconds) for target in targets] for _ in range(arguments.rounds)]
     constant, one, share, every = map(statistics.median, zip(*rounds, strict=True))
-    print(
-        f"one flag: {one:.1f} us, nginx {constant:.1f} us: {one / constant:.1f}x (target: 2x)"
-    )
+    print(f"one flag: {one:.1f} us, nginx {constant:.1f} us: {one / constant:.1f}x (target: 2x)")
     print(f"one flag without an experiment: {share:.1f} us: {share / constant:.1f}x")
     print(f"{FLAGS} flags: {every:.1f} us: {every / one:.1f}x one flag (target: 6x)")
 

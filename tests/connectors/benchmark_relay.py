@@ -1,6 +1,6 @@
 """Measures a relay's memory and processor time against a node's, and a node's cost of many rule streams. Needs wrk.
 
-FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests/e2e python3 tests/connectors/benchmark_relay.py
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests python3 -m connectors.benchmark_relay
 """
 
 import json
@@ -13,18 +13,9 @@ import struct
 import time
 from pathlib import Path
 
-from benchmark_ofrep import (
-    BOOLEAN,
-    FLAGS,
-    RULES,
-    SCRIPT,
-    USERS,
-    measure,
-    processor_seconds,
-    start,
-)
-from node_process import free_port
-from servers import BINARY, Node, Sandbox, http, wait_for
+from connectors.benchmark_ofrep import BOOLEAN, FLAGS, RULES, SCRIPT, USERS, measure, processor_seconds, start
+from connectors.servers import ENVIRONMENT, Sandbox
+from harness import Node
 
 RELAY_FLAGS = 1_000
 STREAMS = 1_000
@@ -67,7 +58,7 @@ def read_for(streams: selectors.BaseSelector, seconds: float, marker: bytes) -> 
 def stream_cores(node: Node) -> float:
     with selectors.DefaultSelector() as streams:
         for _ in range(STREAMS):
-            stream = node.sandbox.enter_context(open_stream(node))
+            stream = node.stack.enter_context(open_stream(node))
             streams.register(stream, selectors.EVENT_READ, stream)
         assert read_for(streams, CHANGE_SECONDS, b"checkout") == STREAMS
         before, began = processor_seconds(node.process.pid), time.monotonic()
@@ -84,20 +75,11 @@ def stream_cores(node: Node) -> float:
 def compare_relay(sandbox: Sandbox, node: Node) -> None:
     for number in range(FLAGS, RELAY_FLAGS):
         node.run(f"flag set flag-{number} {BOOLEAN} {RULES[number % len(RULES)]}")
-    address = f"127.0.0.1:{free_port()}"
-    relay = sandbox.spawn(
-        BINARY,
-        "relay",
-        f"--upstream=http://{node.address}",
-        "--data=relay",
-        f"--listen={address}",
-    )
-    wait_for(lambda: bool(http(f"http://{address}/readyz")))
+    options = [f"--upstream={node.url}", "--data=relay"]
+    relay = Node(sandbox, *options, command="relay", folder=sandbox.folder, variables=ENVIRONMENT).start()
     time.sleep(CHANGE_SECONDS)
-    print(
-        f"an idle relay with {RELAY_FLAGS} flags: {heap_mb(relay.pid):.0f} MB of heap (target: 50)"
-    )
-    targets = [(relay.pid, address), (node.process.pid, node.address)]
+    print(f"an idle relay with {RELAY_FLAGS} flags: {heap_mb(relay.process.pid):.0f} MB of heap (target: 50)")
+    targets = [(relay.process.pid, relay.address), (node.process.pid, node.address)]
     for name, flag, users in [
         ("a percentage", "flag-2", USERS),
         ("an experiment, mostly first reads", "checkout", USERS),
@@ -105,14 +87,9 @@ def compare_relay(sandbox: Sandbox, node: Node) -> None:
     ]:
         (sandbox.folder / "post.lua").write_text(SCRIPT % users)
         path = f"ofrep/v1/evaluate/flags/{flag}"
-        rounds = [
-            [measure(sandbox, pid, f"http://{at}/{path}", 5) for pid, at in targets]
-            for _ in range(3)
-        ]
+        rounds = [[measure(sandbox, pid, f"http://{at}/{path}", 5) for pid, at in targets] for _ in range(3)]
         relayed, direct = map(statistics.median, zip(*rounds, strict=True))
-        print(
-            f"{name}: relay {relayed:.1f} us, node {direct:.1f} us: {relayed / direct:.2f}x (target: 1x)"
-        )
+        print(f"{name}: relay {relayed:.1f} us, node {direct:.1f} us: {relayed / direct:.2f}x (target: 1x)")
 
 
 def main() -> None:

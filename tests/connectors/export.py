@@ -6,7 +6,9 @@ from contextlib import contextmanager
 from typing import Any
 
 import duckdb
-from servers import ROOT, Sandbox
+
+from connectors.servers import Sandbox
+from harness import ROOT
 
 SETTINGS: dict[str, object] = {
     "warehouse.url": "export",
@@ -15,21 +17,15 @@ SETTINGS: dict[str, object] = {
 
 
 def query(sandbox: Sandbox, sql: str) -> list[tuple[Any, ...]]:
-    with duckdb.connect(
-        config={"autoinstall_known_extensions": False, "threads": 1}
-    ) as database:
+    with duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1}) as database:
         try:
-            return database.execute(
-                sql.replace("'export/", f"'{sandbox.folder}/export/")
-            ).fetchall()
+            return database.execute(sql.replace("'export/", f"'{sandbox.folder}/export/")).fetchall()
         except duckdb.IOException as error:
             raise FileNotFoundError(error) from error
 
 
 def select(sandbox: Sandbox, columns: str, table: str) -> list[tuple[Any, ...]]:
-    return query(
-        sandbox, f"select {columns} from 'export/{table}/*/*.parquet' order by all"
-    )
+    return query(sandbox, f"select {columns} from 'export/{table}/*/*.parquet' order by all")
 
 
 def documented_totals(sandbox: Sandbox) -> list[tuple[Any, ...]]:

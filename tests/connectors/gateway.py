@@ -7,7 +7,7 @@ import threading
 from contextlib import suppress
 from io import BufferedIOBase
 
-from servers import Kafka, Sandbox
+from connectors.servers import Kafka, Sandbox
 
 PRODUCE, METADATA, FIND_COORDINATOR = 0, 3, 10
 SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 17, 18, 36
@@ -52,9 +52,7 @@ class Gateway:
     def accept(self) -> None:
         with suppress(OSError):
             while True:
-                threading.Thread(
-                    target=self.serve, args=self.listener.accept()[:1], daemon=True
-                ).start()
+                threading.Thread(target=self.serve, args=self.listener.accept()[:1], daemon=True).start()
 
     def serve(self, plain: socket.socket) -> None:
         with (
@@ -97,8 +95,6 @@ class Gateway:
             )
         if api == API_VERSIONS and version < 3:
             count = struct.unpack_from(">i", response, 6)[0]
-            added = struct.pack(
-                ">i6h", count + 2, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0
-            )
+            added = struct.pack(">i6h", count + 2, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0)
             return response[:6] + added + response[10:]
         return response

@@ -11,8 +11,8 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from gateway import frame, read_frame
-from servers import Sandbox
+from connectors.gateway import frame, read_frame
+from connectors.servers import Sandbox
 
 FETCH, LIST_OFFSETS, METADATA, API_VERSIONS = 1, 2, 3, 18
 # Clients infer the record format from Produce.
@@ -73,21 +73,14 @@ class Partition:
         null_header: bool = False,
     ) -> None:
         """`removed` further offsets belong to the batch, as after compaction."""
-        headers = (
-            zigzag(1) + blob(b"traceparent") + blob(None) if null_header else zigzag(0)
-        )
-        records = [
-            blob(b"\0\0" + zigzag(at) + blob(key) + blob(value) + headers)
-            for at, value in enumerate(values)
-        ]
+        headers = zigzag(1) + blob(b"traceparent") + blob(None) if null_header else zigzag(0)
+        records = [blob(b"\0\0" + zigzag(at) + blob(key) + blob(value) + headers) for at, value in enumerate(values)]
         if producer >= 0:
             attributes |= TRANSACTIONAL
             self.open_transactions.setdefault(producer, self.end)
         offsets, now = len(values) + removed, int(time.time() * 1000)
         # Clients do not verify the checksum by default.
-        body = pack(
-            "ibIhiqqqhi", 0, 2, 0, attributes, offsets - 1, now, now, producer, 0, 0
-        ) + array(records)
+        body = pack("ibIhiqqqhi", 0, 2, 0, attributes, offsets - 1, now, now, producer, 0, 0) + array(records)
         self.batches.append((self.end + offsets, pack("q", self.end) + frame(body)))
         self.end += offsets
 
@@ -107,23 +100,9 @@ class Partition:
 
     def fetch(self, offset: int) -> bytes:
         is_outside, stable = not self.start <= offset <= self.end, self.stable_end()
-        data = (
-            b""
-            if is_outside
-            else next(
-                (data for end, data in self.batches if offset < end <= stable), b""
-            )
-        )
-        aborted = [
-            pack("qq", *transaction)
-            for transaction in self.aborted
-            if transaction[1] <= offset
-        ]
-        return (
-            pack("hqq", OUT_OF_RANGE * is_outside, self.end, stable)
-            + array(aborted)
-            + frame(data)
-        )
+        data = b"" if is_outside else next((data for end, data in self.batches if offset < end <= stable), b"")
+        aborted = [pack("qq", *transaction) for transaction in self.aborted if transaction[1] <= offset]
+        return pack("hqq", OUT_OF_RANGE * is_outside, self.end, stable) + array(aborted) + frame(data)
 
 
 class LogBroker(socketserver.ThreadingTCPServer):
@@ -145,20 +124,12 @@ class LogBroker(socketserver.ThreadingTCPServer):
 
     def respond(self, api: int, request: io.BytesIO) -> bytes:
         if api == API_VERSIONS:
-            versions = [
-                pack("hhhb", key, version, version, 0)
-                for key, version in VERSIONS.items()
-            ]
-            return (
-                pack("hb", 0, len(versions) + 1) + b"".join(versions) + pack("ib", 0, 0)
-            )
+            versions = [pack("hhhb", key, version, version, 0) for key, version in VERSIONS.items()]
+            return pack("hb", 0, len(versions) + 1) + b"".join(versions) + pack("ib", 0, 0)
         if api == METADATA:
             broker = pack("i", 1) + string("127.0.0.1") + pack("ih", self.port, -1)
             replicas = array([pack("i", 1)])
-            partitions = [
-                pack("hii", 0, number, 1) + 2 * replicas
-                for number in range(len(self.partitions))
-            ]
+            partitions = [pack("hii", 0, number, 1) + 2 * replicas for number in range(len(self.partitions))]
             names = [read_string(request) for _ in range(unpack(request, "i")[0])]
             topics = [
                 pack("h", 0 if name == "events" else UNKNOWN_TOPIC)
@@ -167,24 +138,14 @@ class LogBroker(socketserver.ThreadingTCPServer):
                 + array(partitions * (name == "events"))
                 for name in names
             ]
-            return (
-                pack("i", 0)
-                + array([broker])
-                + string("test")
-                + pack("i", 1)
-                + array(topics)
-            )
+            return pack("i", 0) + array([broker]) + string("test") + pack("i", 1) + array(topics)
         unpack(request, "iiiibi" if api == FETCH else "ibi")
         name, answers = read_string(request), []
         for _ in range(unpack(request, "i")[0]):
             number, offset = unpack(request, "iqi" if api == FETCH else "iq")[:2]
             log = self.partitions[number]
-            listed = pack(
-                "hqq", 0, -1, log.start if offset == EARLIEST else log.stable_end()
-            )
-            answers.append(
-                pack("i", number) + (log.fetch(offset) if api == FETCH else listed)
-            )
+            listed = pack("hqq", 0, -1, log.start if offset == EARLIEST else log.stable_end())
+            answers.append(pack("i", number) + (log.fetch(offset) if api == FETCH else listed))
         time.sleep(0.01)
         return pack("i", 0) + array([string(name) + array(answers)])
 
@@ -198,8 +159,6 @@ class Connection(socketserver.StreamRequestHandler):
                 request = io.BytesIO(read_frame(self.rfile))
                 api, _, correlation = unpack(request, "hhi")
                 read_string(request)
-                self.wfile.write(
-                    frame(pack("i", correlation) + self.server.respond(api, request))
-                )
+                self.wfile.write(frame(pack("i", correlation) + self.server.respond(api, request)))
         except (OSError, struct.error):
             return

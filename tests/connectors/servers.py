@@ -3,23 +3,16 @@
 import json
 import os
 import re
-import shlex
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Any
 
-from node_process import free_port, start_node, wait_until_ready
+from harness import CallError, Cluster, CommandError, Node, free_port, spawn, temporary_folder, wait_for_value
 
-ROOT = Path(__file__).resolve().parents[2]
-BINARY = os.path.abspath(
-    os.environ.get("FEATUREOPS_BIN", ROOT / "target/debug/featureops")
-)
 # Nothing else is inherited, and keys are always set, so no process looks for cloud credentials.
 ENVIRONMENT = {
     "PATH": os.environ["PATH"],
@@ -27,32 +20,22 @@ ENVIRONMENT = {
     "AWS_SECRET_ACCESS_KEY": "test",
 }
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+WARNINGS: dict[str, object] = {"log_filter": "off,featureops_server=warn"}
+COMMAND_SECONDS = 90
 EXPERIMENT = "environments/production/experiments/checkout"
 
 
-def wait_for(read: Callable[[], object], expected: object = True) -> None:
-    deadline = time.monotonic() + 90
-    while True:
-        try:
-            found = read()
-        except (OSError, subprocess.CalledProcessError) as error:
-            found = error
-        if found == expected:
-            return
-        assert time.monotonic() < deadline, f"expected {expected!r}, found {found!r}"
-        time.sleep(0.05)
+def eventually(read: Callable[[], object], expected: object = True) -> None:
+    """Waits for a value, also while the server that has it is down."""
+    wait_for_value(read, expected, ignoring=(OSError, subprocess.CalledProcessError, CallError, CommandError))
 
 
 def execute(*command: str, stdin: str = "") -> str:
-    return subprocess.check_output(
-        command, input=stdin, text=True, env=ENVIRONMENT, timeout=90
-    )
+    return subprocess.check_output(command, input=stdin, text=True, env=ENVIRONMENT, timeout=COMMAND_SECONDS)
 
 
 def http(url: str, body: bytes | None = None, method: str | None = None) -> bytes:
-    request = urllib.request.Request(
-        url, body, {"content-type": "application/json"}, method=method
-    )
+    request = urllib.request.Request(url, body, {"content-type": "application/json"}, method=method)
     with HTTP.open(request, timeout=30) as response:
         return bytes(response.read())
 
@@ -62,129 +45,66 @@ class Sandbox(ExitStack):
 
     def __init__(self) -> None:
         super().__init__()
-        self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.folder = temporary_folder(self)
 
     def spawn(self, *command: str, log: str = "") -> subprocess.Popen[bytes]:
-        stderr = self.enter_context((self.folder / log).open("wb")) if log else None
-        process = subprocess.Popen(
-            command,
-            cwd=self.folder,
-            env=ENVIRONMENT,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            stderr=stderr,
-        )
-        self.enter_context(process)
-        self.callback(process.kill)
-        return process
+        return spawn(self, command, self.folder, variables=ENVIRONMENT, log=self.folder / log if log else None)
 
 
-class Node:
-    def __init__(self, sandbox: Sandbox, settings: dict[str, object]) -> None:
-        self.sandbox, self.address = sandbox, f"127.0.0.1:{free_port()}"
-        data = tempfile.mkdtemp(dir=sandbox.folder)
-        self.settings = {
-            "data": data,
-            "log_filter": "off,featureops_server=warn",
-            **settings,
-        }
-        self.start()
-
-    def start(self) -> None:
-        options = [f"--set={key}={value}" for key, value in self.settings.items()]
-        self.process = start_node(self.sandbox, BINARY, self.sandbox.folder, self.address, *options, variables=ENVIRONMENT)
-        wait_until_ready(self.process, self.address)
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def run(self, line: str) -> str:
-        return execute(BINARY, "--server", self.address, *shlex.split(line))
-
-    def get(self, path: str) -> str:
-        return http(f"http://{self.address}/{path}").decode()
-
-    def post(self, path: str, **body: object) -> Any:
-        return json.loads(
-            http(f"http://{self.address}/{path}", json.dumps(body).encode())
-        )
-
-    def call(self, method: str, **body: object) -> Any:
-        return self.post(f"featureops.v1.{method}", **body)
-
-    def connector(self, name: str) -> Any:
-        return next(
-            one
-            for one in self.call("ConnectorService/ListConnectors")["connectors"]
-            if one["id"] == name
-        )
-
-    def count(self, name: str, field: str) -> int:
-        return int(self.connector(name).get(field, 0))
-
-    def wait_healthy(self, *names: str, healthy: bool = True) -> None:
-        wait_for(
-            lambda: [
-                one
-                for one in map(self.connector, names)
-                if one.get("healthy", False) != healthy
-            ],
-            [],
-        )
-
-    def start_experiment(
-        self, policy: str = "--policy fixed", rules: str = "", start: str = ""
-    ) -> None:
-        self.run("metric set revenue --kind mean --direction higher")
-        self.run(
-            f"flag set checkout --type string --variant a=a --variant b=b --default a --safe a {rules}"
-        )
-        self.run(
-            "experiment create checkout --flag checkout --arm a --arm b --established b "
-            f"--primary-metric revenue {policy}"
-        )
-        self.run(f"experiment start checkout {start}")
-
-    def totals(self) -> list[tuple[str, int, float]]:
-        """Users and revenue per arm."""
-        arms = self.call("ExperimentService/GetExperimentStatus", name=EXPERIMENT)[
-            "arms"
-        ]
-        return [
-            (
-                arm["variant"],
-                int(arm.get("units", 0)),
-                arm["metrics"][0].get("total", 0),
-            )
-            for arm in arms
-        ]
+def start_node(sandbox: Sandbox, settings: dict[str, object]) -> Node:
+    own = {"data": tempfile.mkdtemp(dir=sandbox.folder), **WARNINGS, **settings}
+    node = Node(sandbox, settings=own, folder=sandbox.folder, variables=ENVIRONMENT)
+    node.command_seconds = COMMAND_SECONDS
+    return node.start()
 
 
-def cluster(sandbox: Sandbox, settings: dict[str, object]) -> list[Node]:
-    nodes: list[Node] = []
-    for number in (1, 2, 3):
-        join = nodes[0].settings["peer_listen"] if nodes else ""
-        own = {"node": number, "peer_listen": f"127.0.0.1:{free_port()}", "join": join}
-        nodes.append(Node(sandbox, settings | own))
-        if join:
-            wait_for(lambda: bool(nodes[0].run(f"cluster promote {len(nodes)}")))
-    return nodes
+def start_cluster(sandbox: Sandbox, settings: dict[str, object]) -> list[Node]:
+    cluster = Cluster(sandbox, size=0, settings=WARNINGS | settings, folder=sandbox.folder, variables=ENVIRONMENT)
+    cluster.command_seconds = COMMAND_SECONDS
+    return [cluster.add() for _ in range(3)]
+
+
+def connector_status(node: Node, name: str) -> Any:
+    return next(one for one in node.call("ConnectorService/ListConnectors")["connectors"] if one["id"] == name)
+
+
+def connector_count(node: Node, name: str, field: str) -> int:
+    return int(connector_status(node, name).get(field, 0))
+
+
+def wait_healthy(node: Node, *names: str, healthy: bool = True) -> None:
+    def others() -> list[Any]:
+        statuses = [connector_status(node, name) for name in names]
+        return [status for status in statuses if status.get("healthy", False) != healthy]
+
+    eventually(others, [])
+
+
+def start_experiment(node: Node, policy: str = "--policy fixed", rules: str = "", start: str = "") -> None:
+    node.run("metric set revenue --kind mean --direction higher")
+    node.run(f"flag set checkout --type string --variant a=a --variant b=b --default a --safe a {rules}")
+    arms = "--arm a --arm b --established b"
+    node.run(f"experiment create checkout --flag checkout {arms} --primary-metric revenue {policy}")
+    node.run(f"experiment start checkout {start}")
+
+
+def arm_totals(node: Node) -> list[tuple[str, int, float]]:
+    """Users and revenue per arm."""
+    arms = node.call("ExperimentService/GetExperimentStatus", name=EXPERIMENT)["arms"]
+    return [(arm["variant"], int(arm.get("units", 0)), arm["metrics"][0].get("total", 0)) for arm in arms]
 
 
 def kill_leader(nodes: list[Node]) -> Node:
     """Kills the leader, removes it from the list, and waits for the next one."""
 
     def leaders() -> list[Node]:
-        return [
-            node for node in nodes if "\nfeatureops_raft_leads 1" in node.get("metrics")
-        ]
+        return [node for node in nodes if "\nfeatureops_raft_leads 1" in node.get("/metrics")]
 
-    wait_for(lambda: len(leaders()), 1)
+    eventually(lambda: len(leaders()), 1)
     leader = leaders()[0]
     leader.kill()
     nodes.remove(leader)
-    wait_for(lambda: len(leaders()), 1)
+    eventually(lambda: len(leaders()), 1)
     return leader
 
 
@@ -202,15 +122,13 @@ class Kafka:
                 (sandbox.folder / "kafka.log").read_text(),
             )
 
-        wait_for(lambda: bool(ports()))
+        eventually(lambda: bool(ports()))
         self.port = int(ports()[0])
         self.address = f"127.0.0.1:{self.port}"
         for topic in topics:
             execute("kcat", "-b", self.address, "-L", "-t", topic)
 
-    def produce(
-        self, topic: str, partition: int, records: Iterable[str], codec: str = "none"
-    ) -> None:
+    def produce(self, topic: str, partition: int, records: Iterable[str], codec: str = "none") -> None:
         options = f"-P -b {self.address} -t {topic} -p {partition} -z {codec} -X linger.ms=100"
         execute("kcat", *options.split(), stdin="\n".join(records) + "\n")
 
@@ -228,7 +146,7 @@ class Redis:
     def start(self) -> None:
         options = f"--bind 127.0.0.1 --port {self.port} --requirepass hunter2"
         self.process = self.sandbox.spawn("redis-server", *options.split())
-        wait_for(lambda: self.run("ping"), "PONG\n")
+        eventually(lambda: self.run("ping"), "PONG\n")
 
     def run(self, line: str) -> str:
         return execute(

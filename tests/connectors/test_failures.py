@@ -5,23 +5,29 @@ import sys
 import unittest
 
 import boto3
-import export
-from gateway import Gateway
-from node_process import free_port
-from servers import (
+
+from connectors import export
+from connectors.gateway import Gateway
+from connectors.servers import (
     Kafka,
-    Node,
     Redis,
     Sandbox,
-    cluster,
+    arm_totals,
+    connector_count,
+    connector_status,
+    eventually,
     http,
     kill_leader,
     one_order_each,
     ordered,
+    start_cluster,
+    start_experiment,
+    start_node,
     viewed,
-    wait_for,
+    wait_healthy,
 )
-from test_single_node import BOOLEAN, evaluate_everywhere, report
+from connectors.test_single_node import BOOLEAN, evaluate_everywhere, report
+from harness import free_port
 
 EVENTS: dict[str, object] = {
     "kafka.topics": "events",
@@ -41,21 +47,18 @@ class Failures(unittest.TestCase):
     def test_kafka_and_export_through_two_leader_kills_and_outages(self) -> None:
         kafka = Kafka(self.sandbox, "events", "changes")
         gateway = Gateway(self.sandbox, kafka)
-        nodes = cluster(
+        nodes = start_cluster(
             self.sandbox,
-            gateway.settings
-            | EVENTS
-            | export.SETTINGS
-            | {"kafka.publish_topic": "changes"},
+            gateway.settings | EVENTS | export.SETTINGS | {"kafka.publish_topic": "changes"},
         )
-        nodes[0].start_experiment()
+        start_experiment(nodes[0])
         nodes[0].run(f"flag set risky {BOOLEAN}")
-        nodes[0].wait_healthy("kafka-in", "kafka-out", "warehouse")
-        wait_for(lambda: nodes[0].count("kafka-out", "lagRecords"), 0)
+        wait_healthy(nodes[0], "kafka-in", "kafka-out", "warehouse")
+        eventually(lambda: connector_count(nodes[0], "kafka-out", "lagRecords"), 0)
 
         with export.outage(self.sandbox):
             shop(kafka, range(1_000))
-            nodes[0].wait_healthy("warehouse", healthy=False)
+            wait_healthy(nodes[0], "warehouse", healthy=False)
             gateway.fail_after_write = True
             nodes[0].call(
                 "AdministrationService/RaiseAlarm",
@@ -63,36 +66,26 @@ class Failures(unittest.TestCase):
                 source="test",
                 reason="errors",
             )
-            nodes[0].wait_healthy("kafka-in", "kafka-out", healthy=False)
+            wait_healthy(nodes[0], "kafka-in", "kafka-out", healthy=False)
             shop(kafka, range(1_000, 40_000))
             former = kill_leader(nodes)
             former.start()
             nodes.append(former)
         gateway.down = False
-        wait_for(lambda: nodes[0].count("kafka-in", "records") > 45_000)
+        eventually(lambda: connector_count(nodes[0], "kafka-in", "records") > 45_000)
         kill_leader(nodes)
         shop(kafka, range(40_000, 41_000))
 
         node = nodes[0]
-        wait_for(lambda: node.count("kafka-in", "records"), 82_000)
-        wait_for(
-            lambda: (
-                "incident"
-                in {json.loads(line)["type"] for line in kafka.consume("changes")}
-            )
-        )
-        wait_for(
-            lambda: [
-                node.count(name, "lagRecords")
-                for name in ("kafka-in", "kafka-out", "warehouse")
-            ],
+        eventually(lambda: connector_count(node, "kafka-in", "records"), 82_000)
+        eventually(lambda: "incident" in {json.loads(line)["type"] for line in kafka.consume("changes")})
+        eventually(
+            lambda: [connector_count(node, name, "lagRecords") for name in ("kafka-in", "kafka-out", "warehouse")],
             [0, 0, 0],
         )
-        self.assertEqual(node.totals(), one_order_each(41_000))
-        self.assertEqual(export.documented_totals(self.sandbox), node.totals())
-        self.assertEqual(
-            export.select(self.sandbox, "count(*)", "exposures"), [(41_000,)]
-        )
+        self.assertEqual(arm_totals(node), one_order_each(41_000))
+        self.assertEqual(export.documented_totals(self.sandbox), arm_totals(node))
+        self.assertEqual(export.select(self.sandbox, "count(*)", "exposures"), [(41_000,)])
         self.assertEqual(
             export.select(self.sandbox, "flag, action", "decisions"),
             [("risky", "TRIP")],
@@ -102,32 +95,30 @@ class Failures(unittest.TestCase):
             [one["data"]["action"] for one in published if one["type"] == "decision"],
             ["TRIP"],
         )
-        audit = [
-            int(one["data"]["number"]) for one in published if one["type"] == "audit"
-        ]
+        audit = [int(one["data"]["number"]) for one in published if one["type"] == "audit"]
         self.assertEqual(audit, list(range(audit[0], audit[-1] + 1)))
 
     def test_records_that_kafka_deleted_are_counted_as_lost(self) -> None:
         kafka = Kafka(self.sandbox, "events")
         kafka.produce("events", 0, ["{}"] * 7)
-        node = Node(
+        node = start_node(
             self.sandbox,
             EVENTS | {"kafka.brokers": kafka.address, "kafka.start": "latest"},
         )
-        node.wait_healthy("kafka-in")
+        wait_healthy(node, "kafka-in")
         node.kill()
         kafka.produce("events", 0, [json.dumps({"padding": "x" * 10_000})] * 800)
         node.start()
-        wait_for(
-            lambda: node.count("kafka-in", "records") + node.count("kafka-in", "lost"),
+        eventually(
+            lambda: connector_count(node, "kafka-in", "records") + connector_count(node, "kafka-in", "lost"),
             800,
         )
-        self.assertIn("Kafka deleted", node.connector("kafka-in")["lastError"])
+        self.assertIn("Kafka deleted", connector_status(node, "kafka-in")["lastError"])
 
     def test_redis_through_a_leader_kill_and_a_restart(self) -> None:
         redis = Redis(self.sandbox)
         redis.run("hset user:1 plan pro")
-        nodes = cluster(
+        nodes = start_cluster(
             self.sandbox,
             {
                 "redis.url": redis.url,
@@ -141,16 +132,12 @@ class Failures(unittest.TestCase):
         self.assertEqual(evaluate_everywhere(node, "rule", "1"), {("on", None)})
         redis.process.kill()
         redis.process.wait()
-        self.assertEqual(
-            evaluate_everywhere(node, "rule", "2"), {("off", "UNAVAILABLE")}
-        )
-        self.assertEqual(
-            (node.count("redis", "records"), node.count("redis", "failed")), (16, 8)
-        )
-        node.wait_healthy("redis", healthy=False)
+        self.assertEqual(evaluate_everywhere(node, "rule", "2"), {("off", "UNAVAILABLE")})
+        self.assertEqual((connector_count(node, "redis", "records"), connector_count(node, "redis", "failed")), (16, 8))
+        wait_healthy(node, "redis", healthy=False)
         redis.start()
         redis.run("hset user:2 plan pro")
-        node.wait_healthy("redis")
+        wait_healthy(node, "redis")
         self.assertEqual(evaluate_everywhere(node, "rule", "2"), {("on", None)})
 
     def test_s3_through_a_leader_kill_while_the_bucket_is_missing(self) -> None:
@@ -166,20 +153,15 @@ class Failures(unittest.TestCase):
             port,
             log="s3.log",
         )
-        wait_for(lambda: bool(http(endpoint)))
-        nodes = cluster(
+        eventually(lambda: bool(http(endpoint)))
+        nodes = start_cluster(
             self.sandbox,
-            export.SETTINGS
-            | {"warehouse.url": "s3://data/export", "warehouse.endpoint": endpoint},
+            export.SETTINGS | {"warehouse.url": "s3://data/export", "warehouse.endpoint": endpoint},
         )
-        nodes[0].start_experiment()
-        nodes[0].wait_healthy("warehouse")
+        start_experiment(nodes[0])
+        wait_healthy(nodes[0], "warehouse")
         report(nodes[0], range(1_000))
-        wait_for(
-            lambda: (
-                "NoSuchBucket" in nodes[0].connector("warehouse").get("lastError", "")
-            )
-        )
+        eventually(lambda: "NoSuchBucket" in connector_status(nodes[0], "warehouse").get("lastError", ""))
         kill_leader(nodes)
         s3 = boto3.client(
             "s3",
@@ -189,7 +171,7 @@ class Failures(unittest.TestCase):
             aws_secret_access_key="test",
         )
         s3.create_bucket(Bucket="data")
-        wait_for(lambda: nodes[0].count("warehouse", "records"), 2_000)
+        eventually(lambda: connector_count(nodes[0], "warehouse", "records"), 2_000)
         for item in s3.list_objects_v2(Bucket="data")["Contents"]:
             path = self.sandbox.folder / item["Key"]
             path.parent.mkdir(parents=True, exist_ok=True)

@@ -2,8 +2,18 @@
 
 import unittest
 
-from log_broker import GZIP, LogBroker
-from servers import Node, Sandbox, viewed, wait_for
+from connectors.log_broker import GZIP, LogBroker
+from connectors.servers import (
+    Sandbox,
+    arm_totals,
+    connector_count,
+    connector_status,
+    eventually,
+    start_experiment,
+    start_node,
+    viewed,
+    wait_healthy,
+)
 
 
 def users(*numbers):
@@ -15,19 +25,18 @@ class KafkaLog(unittest.TestCase):
         self.sandbox = self.enterContext(Sandbox())
         self.broker = LogBroker(self.sandbox, partitions=2)
         self.log = self.broker.partitions[0]
-        self.node = Node(self.sandbox, self.broker.settings)
-        self.node.start_experiment()
+        self.node = start_node(self.sandbox, self.broker.settings)
+        start_experiment(self.node)
 
     def expect(self, enrolled, failed=0, lost=0):
         def found():
             counts = [
-                self.node.count("kafka-in", field)
-                for field in ("records", "failed", "lost", "lagRecords")
+                connector_count(self.node, "kafka-in", field) for field in ("records", "failed", "lost", "lagRecords")
             ]
-            return sum(count for _, count, _ in self.node.totals()), counts
+            return sum(count for _, count, _ in arm_totals(self.node)), counts
 
-        wait_for(found, (enrolled, [enrolled + failed, failed, lost, 0]))
-        self.node.wait_healthy("kafka-in")
+        eventually(found, (enrolled, [enrolled + failed, failed, lost, 0]))
+        wait_healthy(self.node, "kafka-in")
 
     def test_only_committed_transactions_count_also_after_a_restart(self):
         self.log.append(*users(1, 2), producer=5)
@@ -52,9 +61,7 @@ class KafkaLog(unittest.TestCase):
         self.log.append(*users(1), removed=6)
         self.log.append(*users(2), null_header=True)
         self.log.append(removed=3)
-        self.log.append(
-            b"\0\0\0\1\x2a" + users(3)[0], b"\0\0\0\1\x2b\x02\x06abc", removed=2
-        )
+        self.log.append(b"\0\0\0\1\x2a" + users(3)[0], b"\0\0\0\1\x2b\x02\x06abc", removed=2)
         self.expect(3, failed=1)
         self.assertIn("Avro or Protobuf", self.node.run("connector list"))
 
@@ -79,10 +86,5 @@ class KafkaLog(unittest.TestCase):
         self.expect(1)
         self.log.fetch = lambda offset: type(self.log)(end=9).fetch(offset)
         self.log.end = 9
-        wait_for(
-            lambda: (
-                "events/0 from offset 1"
-                in self.node.connector("kafka-in").get("lastError", "")
-            )
-        )
-        self.node.wait_healthy("kafka-in", healthy=False)
+        eventually(lambda: "events/0 from offset 1" in connector_status(self.node, "kafka-in").get("lastError", ""))
+        wait_healthy(self.node, "kafka-in", healthy=False)

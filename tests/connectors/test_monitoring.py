@@ -4,8 +4,9 @@ import json
 import re
 import unittest
 
-import export
-from servers import ROOT, Node, Sandbox, execute
+from connectors import export
+from connectors.servers import Sandbox, execute, start_experiment, start_node
+from harness import ROOT
 
 FOLDER = ROOT / "nodes/deploy/monitoring"
 
@@ -24,15 +25,8 @@ class Monitoring(unittest.TestCase):
 
     def test_dashboard_queries_parse(self) -> None:
         panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
-        queries = [
-            target["expr"].replace("$__rate_interval", "1m")
-            for panel in panels
-            for target in panel["targets"]
-        ]
-        rules = [
-            {"record": f"query{number}", "expr": query}
-            for number, query in enumerate(queries)
-        ]
+        queries = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
+        rules = [{"record": f"query{number}", "expr": query} for number, query in enumerate(queries)]
         path = self.enterContext(Sandbox()).folder / "rules.yml"
         path.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
         self.assertIn(
@@ -41,19 +35,13 @@ class Monitoring(unittest.TestCase):
         )
 
     def test_every_metric_exists(self) -> None:
-        node = Node(self.enterContext(Sandbox()), export.SETTINGS)
-        node.start_experiment()
+        node = start_node(self.enterContext(Sandbox()), export.SETTINGS)
+        start_experiment(node)
         node.call(
             "AdministrationService/RaiseAlarm",
             name="environments/production/flags/checkout",
             source="test",
             reason="errors",
         )
-        used = {
-            name
-            for path in FOLDER.iterdir()
-            for name in re.findall(r"featureops_\w+", path.read_text())
-        }
-        self.assertEqual(
-            used - set(re.findall(r"^\w+", node.get("metrics"), re.MULTILINE)), set()
-        )
+        used = {name for path in FOLDER.iterdir() for name in re.findall(r"featureops_\w+", path.read_text())}
+        self.assertEqual(used - set(re.findall(r"^\w+", node.get("/metrics"), re.MULTILINE)), set())

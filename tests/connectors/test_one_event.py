@@ -11,7 +11,16 @@ import unittest
 from collections import Counter
 from datetime import UTC, datetime
 
-from servers import Kafka, Node, Sandbox, http, wait_for
+from connectors.servers import (
+    Kafka,
+    Sandbox,
+    arm_totals,
+    connector_count,
+    connector_status,
+    eventually,
+    http,
+    start_node,
+)
 
 SEEDS = range(*map(int, os.environ.get("INTAKE_SEEDS", "0..1").split("..")))
 PEOPLE = int(os.environ.get("INTAKE_PEOPLE", "40"))
@@ -58,9 +67,7 @@ def generate(rng):
         if rng.random() < 0.8:
             context["location"] = {"country": rng.choice(["DE", "US"])}
         if rng.random() < 0.9:
-            names = rng.choice(
-                [("experiment_id", "variation_id"), ("experimentName", "variationName")]
-            )
+            names = rng.choice([("experiment_id", "variation_id"), ("experimentName", "variationName")])
             properties = dict(zip(names, ("checkout", "ab"[number % 2]), strict=True))
             add(
                 "track",
@@ -123,23 +130,14 @@ def generate(rng):
 
 def reference(messages, metric, by):
     """Users and the total, by segment and variant."""
-    unique = sorted(
-        {one["messageId"]: one for one in messages}.values(), key=lambda one: one["at"]
-    )
+    unique = sorted({one["messageId"]: one for one in messages}.values(), key=lambda one: one["at"])
     devices = {}
     for one in unique:
-        if "userId" in one and (
-            device := one.get("previousId", one.get("anonymousId"))
-        ):
+        if "userId" in one and (device := one.get("previousId", one.get("anonymousId"))):
             devices[one["userId"]] = device
     users, totals = Counter(), Counter()
     for seen in (one for one in unique if one.get("event") == "Experiment Viewed"):
-        own = [
-            one
-            for one in unique
-            if one.get("anonymousId", devices.get(one.get("userId")))
-            == seen["anonymousId"]
-        ]
+        own = [one for one in unique if one.get("anonymousId", devices.get(one.get("userId"))) == seen["anonymousId"]]
         traits = dict(seen["context"].get("location", {}))
         for one in own:
             if one["at"] < seen["at"]:
@@ -153,9 +151,7 @@ def reference(messages, metric, by):
             if one.get("event") == ORDER and metric == "sales":
                 totals[key] += float(one["properties"]["total"])
             elif one.get("event") == ORDER and metric == "on-ios":
-                totals[key] += (
-                    one["properties"].get("os", one["context"]["os"]["name"]) == "iOS"
-                )
+                totals[key] += one["properties"].get("os", one["context"]["os"]["name"]) == "iOS"
             elif metric == "pages":
                 totals[key] += one["type"] == "page"
             elif metric == "carts":
@@ -164,9 +160,7 @@ def reference(messages, metric, by):
 
 
 def post(node, route, body):
-    answer = json.loads(
-        http(f"http://{node.address}/v1/{route}", json.dumps(body).encode())
-    )
+    answer = json.loads(http(f"http://{node.address}/v1/{route}", json.dumps(body).encode()))
     assert answer == {"success": True}, answer
 
 
@@ -202,31 +196,26 @@ def as_webhook(node, _kafka, rng, messages):
 def through_kafka(node, kafka, _rng, messages):
     for partition in range(4):
         kafka.produce("events", partition, map(json.dumps, messages[partition::4]))
-    wait_for(lambda: node.count("kafka-in", "records"), len(messages))
-    assert node.count("kafka-in", "failed") == 0, node.connector("kafka-in")
+    eventually(lambda: connector_count(node, "kafka-in", "records"), len(messages))
+    assert connector_count(node, "kafka-in", "failed") == 0, connector_status(node, "kafka-in")
 
 
 def start(sandbox, settings):
-    node = Node(sandbox, settings)
-    wait_for(lambda: bool(node.run("history flush")))
+    node = start_node(sandbox, settings)
+    eventually(lambda: bool(node.run("history flush")))
     for key, definition in METRICS.items():
         node.run(f"metric set {key} {definition}")
+    node.run("flag set checkout --type string --variant a=a --variant b=b --default a --safe a")
     node.run(
-        "flag set checkout --type string --variant a=a --variant b=b --default a --safe a"
-    )
-    node.run(
-        "experiment create checkout --flag checkout --arm a --arm b --established b --policy fixed --primary-metric sales"
+        "experiment create checkout --flag checkout --arm a --arm b --established b --policy fixed "
+        "--primary-metric sales"
     )
     node.run("experiment start checkout")
     return node
 
 
 def ask(node, metric, by):
-    rows = json.loads(
-        node.run(
-            f"experiment query checkout --metric {metric} {by and '--by ' + by} -o json"
-        )
-    )["rows"]
+    rows = json.loads(node.run(f"experiment query checkout --metric {metric} {by and '--by ' + by} -o json"))["rows"]
     return {
         (row.get("segment") or "all", row["variant"]): (
             row["users"],
@@ -252,15 +241,10 @@ class OneEvent(unittest.TestCase):
                     kafka = Kafka(sandbox, "events") if send is through_kafka else None
                     node = start(
                         sandbox,
-                        {"kafka.brokers": kafka.address, "kafka.topics": "events"}
-                        if kafka
-                        else {},
+                        {"kafka.brokers": kafka.address, "kafka.topics": "events"} if kafka else {},
                     )
                     send(node, kafka, rng, messages)
-                    live = {
-                        ("all", variant): (users, total)
-                        for variant, users, total in node.totals()
-                    }
+                    live = {("all", variant): (users, total) for variant, users, total in arm_totals(node)}
                     self.assertEqual(live, reference(messages, "sales", ""))
                     for metric, by in QUESTIONS:
                         self.assertEqual(
@@ -284,15 +268,8 @@ class OneEvent(unittest.TestCase):
             as_batches(node, None, rng, messages)
             node.run("history flush")
             for dialect, run in engines.items():
-                table = run(
-                    node.run(
-                        f"experiment query checkout --metric pages --by plan --sql {dialect}"
-                    )
-                )
-                found = {
-                    (row.segment, row.variant): (row.users, row.sum_y)
-                    for row in table.itertuples()
-                }
+                table = run(node.run(f"experiment query checkout --metric pages --by plan --sql {dialect}"))
+                found = {(row.segment, row.variant): (row.users, row.sum_y) for row in table.itertuples()}
                 self.assertEqual(found, reference(messages, "pages", "plan"), dialect)
 
     def test_a_trait_applies_to_the_evaluation_that_follows_it(self):
@@ -307,11 +284,8 @@ class OneEvent(unittest.TestCase):
                         "traits": {"plan": ["free", "pro"][user % 2]},
                     },
                 )
-                node.post(
-                    "ofrep/v1/evaluate/flags/checkout",
-                    context={"targetingKey": f"u{user}"},
-                )
-            wait_for(lambda: sum(users for _, users, _ in node.totals()), 20)
+                node.fetch("/ofrep/v1/evaluate/flags/checkout", {"context": {"targetingKey": f"u{user}"}})
+            eventually(lambda: sum(users for _, users, _ in arm_totals(node)), 20)
             found = Counter()
             for (plan, _), (users, _) in ask(node, "pages", "plan").items():
                 found[plan] += users

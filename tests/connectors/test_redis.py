@@ -2,8 +2,8 @@
 
 import unittest
 
-from node_process import free_port
-from servers import Node, Sandbox, execute, wait_for
+from connectors.servers import Sandbox, connector_status, eventually, execute, start_node, wait_healthy
+from harness import free_port
 
 USERS = [f"user-{number}" for number in range(60)]
 RULE = """--type boolean --variant on=true --variant off=false --default off --rule 'plan = "pro" -> on'"""
@@ -25,7 +25,7 @@ class Deployments(unittest.TestCase):
             "",
             *options,
         )
-        wait_for(lambda: execute("redis-cli", "-p", port, "ping"), "PONG\n")
+        eventually(lambda: execute("redis-cli", "-p", port, "ping"), "PONG\n")
         execute(
             "redis-cli",
             "-p",
@@ -47,30 +47,23 @@ class Deployments(unittest.TestCase):
             "timeout_ms": 1000,
             "url": f"redis://reader:secret@127.0.0.1:{port}",
         }
-        node = Node(
-            self.sandbox, {f"redis.{name}": value for name, value in settings.items()}
-        )
+        node = start_node(self.sandbox, {f"redis.{name}": value for name, value in settings.items()})
         node.run(f"flag set reports {RULE}")
         return node
 
     def served(self, node):
         return sum(
-            node.post("ofrep/v1/evaluate/flags/reports", context={"targetingKey": u})[
-                "value"
-            ]
-            for u in USERS
+            node.fetch("/ofrep/v1/evaluate/flags/reports", {"context": {"targetingKey": u}})["value"] for u in USERS
         )
 
     def test_a_user_who_may_only_read(self):
         node = self.node(self.redis()[0])
-        node.wait_healthy("redis")
+        wait_healthy(node, "redis")
         self.assertEqual(self.served(node), len(USERS))
 
     def test_a_cluster(self):
         shards = [
-            self.redis(
-                *f"--cluster-enabled yes --cluster-port {free_port()} --cluster-config-file {n}.conf".split()
-            )
+            self.redis(*f"--cluster-enabled yes --cluster-port {free_port()} --cluster-config-file {n}.conf".split())
             for n in range(3)
         ]
         ports = [port for port, _ in shards]
@@ -81,15 +74,10 @@ class Deployments(unittest.TestCase):
             *(f"127.0.0.1:{port}" for port in ports),
             "--cluster-yes",
         )
-        wait_for(
-            lambda: all(
-                "state:ok" in execute("redis-cli", "-p", port, "cluster", "info")
-                for port in ports
-            )
-        )
+        eventually(lambda: all("state:ok" in execute("redis-cli", "-p", port, "cluster", "info") for port in ports))
         node = self.node(ports[0])
-        self.assertIn("+cluster|slots", node.connector("redis")["lastError"])
-        node.wait_healthy("redis", healthy=False)
+        self.assertIn("+cluster|slots", connector_status(node, "redis")["lastError"])
+        wait_healthy(node, "redis", healthy=False)
         for port in ports:
             execute(
                 "redis-cli",
@@ -97,7 +85,7 @@ class Deployments(unittest.TestCase):
                 port,
                 *["acl", "setuser", "reader", "+ping", "+cluster|slots"],
             )
-        node.wait_healthy("redis")
+        wait_healthy(node, "redis")
         self.assertEqual(self.served(node), len(USERS))
         shards[2][1].kill()
-        node.wait_healthy("redis", healthy=False)
+        wait_healthy(node, "redis", healthy=False)

@@ -5,61 +5,48 @@ import signal
 import unittest
 from typing import Any
 
-import export
-from gateway import Gateway
-from servers import (
+from connectors import export
+from connectors.gateway import Gateway
+from connectors.servers import (
     Kafka,
-    Node,
     Redis,
     Sandbox,
+    arm_totals,
+    connector_count,
+    connector_status,
+    eventually,
     one_order_each,
     ordered,
+    start_experiment,
+    start_node,
     viewed,
-    wait_for,
+    wait_healthy,
 )
+from harness import Node
 
-BOOLEAN = (
-    "--type boolean --variant on=true --variant off=false --default off --safe off"
-)
+BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
 
 
-def evaluate_everywhere(
-    node: Node, flag: str, user: str, **attributes: str
-) -> set[tuple[str, str | None]]:
+def evaluate_everywhere(node: Node, flag: str, user: str, **attributes: str) -> set[tuple[str, str | None]]:
     """The distinct variants and feature store states that the evaluation protocols return."""
     context = {"targetingKey": user, **attributes}
     native = {"environment": "production", "context": context}
     answers: list[Any] = [
         node.call("EvaluationService/Evaluate", flag=flag, **native),
         node.call("EvaluationService/Explain", flag=flag, **native)["evaluation"],
+        next(one for one in node.call("EvaluationService/EvaluateAll", **native)["evaluations"] if one["flag"] == flag),
+        node.fetch(f"/ofrep/v1/evaluate/flags/{flag}", {"context": context}),
         next(
-            one
-            for one in node.call("EvaluationService/EvaluateAll", **native)[
-                "evaluations"
-            ]
-            if one["flag"] == flag
+            one for one in node.fetch("/ofrep/v1/evaluate/flags", {"context": context})["flags"] if one["key"] == flag
         ),
-        node.post(f"ofrep/v1/evaluate/flags/{flag}", context=context),
-        next(
-            one
-            for one in node.post("ofrep/v1/evaluate/flags", context=context)["flags"]
-            if one["key"] == flag
-        ),
-        node.post("flagd.evaluation.v1.Service/ResolveAll", context=context)["flags"][
-            flag
-        ],
-        node.post(
-            "flagd.evaluation.v1.Service/ResolveBoolean", flagKey=flag, context=context
-        ),
-        node.post(
-            "flagd.evaluation.v2.Service/ResolveBoolean", flagKey=flag, context=context
-        ),
+        node.fetch("/flagd.evaluation.v1.Service/ResolveAll", {"context": context})["flags"][flag],
+        node.fetch("/flagd.evaluation.v1.Service/ResolveBoolean", {"flagKey": flag, "context": context}),
+        node.fetch("/flagd.evaluation.v2.Service/ResolveBoolean", {"flagKey": flag, "context": context}),
     ]
     return {
         (
             one["variant"],
-            one.get("featureStore")
-            or (one.get("metadata") or {}).get("featureopsFeatureStore"),
+            one.get("featureStore") or (one.get("metadata") or {}).get("featureopsFeatureStore"),
         )
         for one in answers
     }
@@ -67,13 +54,8 @@ def evaluate_everywhere(
 
 def report(node: Node, users: range) -> None:
     """Sends each user's order before the exposure, and every batch twice."""
-    outcomes = [
-        {"metric": "revenue", "unit": str(user), "value": 2.5} for user in users
-    ]
-    exposures = [
-        {"experiment": "checkout", "unit": str(user), "variant": "ab"[user % 2]}
-        for user in users
-    ]
+    outcomes = [{"metric": "revenue", "unit": str(user), "value": 2.5} for user in users]
+    exposures = [{"experiment": "checkout", "unit": str(user), "variant": "ab"[user % 2]} for user in users]
     now = node.call("ClockService/GetClock")["clusterTime"]
     batch = {"environment": "production", "producer": f"shop-{users.start}"}
     for _ in range(2):
@@ -93,13 +75,11 @@ class SingleNode(unittest.TestCase):
     def test_kafka_sets_bad_records_aside(self) -> None:
         kafka = Kafka(self.sandbox, "events", "invalid")
         topics = {"kafka.topics": "events", "kafka.dead_letter_topic": "invalid"}
-        node = Node(
+        node = start_node(
             self.sandbox,
-            Gateway(self.sandbox, kafka).settings
-            | topics
-            | {"kafka.metrics": "Order Completed=revenue"},
+            Gateway(self.sandbox, kafka).settings | topics | {"kafka.metrics": "Order Completed=revenue"},
         )
-        node.start_experiment()
+        start_experiment(node)
         bad = [
             "{not json",
             '{"event": "Order Completed"}',
@@ -113,23 +93,18 @@ class SingleNode(unittest.TestCase):
         ]
         kafka.produce("events", 0, [*bad, *unrelated, *map(viewed, range(100))])
         for partition, codec in enumerate(["gzip", "snappy", "lz4", "zstd"]):
-            kafka.produce(
-                "events", partition, map(ordered, range(partition, 100, 4)), codec
-            )
-        node.wait_healthy("kafka-in")
-        wait_for(
-            lambda: [
-                node.count("kafka-in", field)
-                for field in ("records", "failed", "skipped")
-            ],
+            kafka.produce("events", partition, map(ordered, range(partition, 100, 4)), codec)
+        wait_healthy(node, "kafka-in")
+        eventually(
+            lambda: [connector_count(node, "kafka-in", field) for field in ("records", "failed", "skipped")],
             [207, 4, 3],
         )
-        self.assertEqual(node.totals(), one_order_each(100))
+        self.assertEqual(arm_totals(node), one_order_each(100))
         self.assertEqual(kafka.consume("invalid"), bad)
         self.assertIn("events/0 offset 1: user is missing", node.run("connector list"))
         self.assertIn(
             'featureops_connector_failed_total{connector="kafka-in"} 4',
-            node.get("metrics"),
+            node.get("/metrics"),
         )
 
     def test_kafka_links_a_visitor_to_a_user(self) -> None:
@@ -138,10 +113,8 @@ class SingleNode(unittest.TestCase):
             "kafka.brokers": kafka.address,
             "kafka.topics": "events",
         }
-        node = Node(
-            self.sandbox, settings | {"kafka.metrics": "Order Completed=revenue"}
-        )
-        node.start_experiment()
+        node = start_node(self.sandbox, settings | {"kafka.metrics": "Order Completed=revenue"})
+        start_experiment(node)
         named = {
             "experiment_id": "77",
             "experiment_name": "checkout",
@@ -167,19 +140,17 @@ class SingleNode(unittest.TestCase):
             },
         ]
         kafka.produce("events", 0, map(json.dumps, records))
-        wait_for(lambda: node.count("kafka-in", "records"), 4)
-        self.assertEqual(node.totals(), [("a", 0, 0), ("b", 1, 12.5)])
+        eventually(lambda: connector_count(node, "kafka-in", "records"), 4)
+        self.assertEqual(arm_totals(node), [("a", 0, 0), ("b", 1, 12.5)])
         self.assertIn("missing value", node.run("event list"))
 
     def test_a_wrong_kafka_password_fails_doctor_but_not_readiness(self) -> None:
         gateway = Gateway(self.sandbox, Kafka(self.sandbox, "events"))
-        node = Node(
+        node = start_node(
             self.sandbox,
             gateway.settings | {"kafka.topics": "events", "kafka.password": "mistyped"},
         )
-        wait_for(
-            lambda: "sasl" in node.connector("kafka-in").get("lastError", "").lower()
-        )
+        eventually(lambda: "sasl" in connector_status(node, "kafka-in").get("lastError", "").lower())
         health = node.call("AdministrationService/GetNodeHealth")
         self.assertIn(
             "kafka-in",
@@ -196,10 +167,10 @@ class SingleNode(unittest.TestCase):
             "redis.attributes": "plan,spend:number",
             "redis.cache_seconds": 0,
         }
-        node = Node(self.sandbox, settings | {"redis.timeout_ms": 500})
+        node = start_node(self.sandbox, settings | {"redis.timeout_ms": 500})
         node.run(f"flag set plain {BOOLEAN}")
         self.assertEqual(evaluate_everywhere(node, "plain", "1"), {("off", None)})
-        self.assertEqual(node.count("redis", "records"), 0)
+        self.assertEqual(connector_count(node, "redis", "records"), 0)
 
         logic = json.dumps({"if": [{">": [{"var": "spend"}, 100]}, "on", "off"]})
         node.run("segment set paying --clause 'plan = \"pro\"'")
@@ -212,39 +183,33 @@ class SingleNode(unittest.TestCase):
         for flag, definition in flags.items():
             node.run(f"flag set {flag} {BOOLEAN} {definition}")
             self.assertEqual(evaluate_everywhere(node, flag, "1"), {("on", None)}, flag)
-            self.assertEqual(
-                evaluate_everywhere(node, flag, "2"), {("off", None)}, flag
-            )
-        self.assertEqual(
-            evaluate_everywhere(node, "rule", "1", plan="free"), {("off", None)}
-        )
+            self.assertEqual(evaluate_everywhere(node, flag, "2"), {("off", None)}, flag)
+        self.assertEqual(evaluate_everywhere(node, "rule", "1", plan="free"), {("off", None)})
 
         redis.process.send_signal(signal.SIGSTOP)
         self.assertEqual(evaluate_everywhere(node, "rule", "1"), {("on", "STALE")})
-        self.assertEqual(
-            evaluate_everywhere(node, "rule", "3"), {("off", "UNAVAILABLE")}
-        )
+        self.assertEqual(evaluate_everywhere(node, "rule", "3"), {("off", "UNAVAILABLE")})
         self.assertEqual(evaluate_everywhere(node, "plain", "3"), {("off", None)})
-        node.wait_healthy("redis", healthy=False)
+        wait_healthy(node, "redis", healthy=False)
         self.assertNotIn("hunter2", node.run("connector list"))
         redis.process.send_signal(signal.SIGCONT)
-        wait_for(lambda: evaluate_everywhere(node, "rule", "1"), {("on", None)})
+        eventually(lambda: evaluate_everywhere(node, "rule", "1"), {("on", None)})
 
     def test_the_export_survives_a_kill_between_two_files(self) -> None:
-        node = Node(
+        node = start_node(
             self.sandbox,
             export.SETTINGS | {"snapshot_every_bytes": 65_536, "log_keep_entries": 10},
         )
-        node.start_experiment()
-        node.wait_healthy("warehouse")
+        start_experiment(node)
+        wait_healthy(node, "warehouse")
         with export.outage(self.sandbox):
             report(node, range(2_000))
-            node.wait_healthy("warehouse", healthy=False)
+            wait_healthy(node, "warehouse", healthy=False)
             report(node, range(2_000, 4_000))
             node.kill()
         node.start()
         node.run("experiment stop checkout")
-        wait_for(
+        eventually(
             lambda: export.select(self.sandbox, "experiment, status", "summaries"),
             [("checkout", "PROVISIONAL")],
         )
@@ -253,25 +218,23 @@ class SingleNode(unittest.TestCase):
             [(4_000, 0.5)],
         )
         self.assertEqual(export.documented_totals(self.sandbox), one_order_each(4_000))
-        self.assertEqual(node.totals(), one_order_each(4_000))
+        self.assertEqual(arm_totals(node), one_order_each(4_000))
 
     def test_a_full_buffer_is_reported_as_a_gap(self) -> None:
-        node = Node(self.sandbox, export.SETTINGS | {"warehouse.buffer_bytes": 65_536})
-        node.start_experiment()
-        node.wait_healthy("warehouse")
+        node = start_node(self.sandbox, export.SETTINGS | {"warehouse.buffer_bytes": 65_536})
+        start_experiment(node)
+        wait_healthy(node, "warehouse")
         with export.outage(self.sandbox):
             report(node, range(4_000))
-        wait_for(lambda: export.select(self.sandbox, "sum(lost)", "gaps"), [(4_000,)])
+        eventually(lambda: export.select(self.sandbox, "sum(lost)", "gaps"), [(4_000,)])
+        self.assertEqual(export.select(self.sandbox, "count(*)", "outcomes"), [(4_000,)])
         self.assertEqual(
-            export.select(self.sandbox, "count(*)", "outcomes"), [(4_000,)]
-        )
-        self.assertEqual(
-            (node.count("warehouse", "lost"), node.totals()),
+            (connector_count(node, "warehouse", "lost"), arm_totals(node)),
             (4_000, one_order_each(4_000)),
         )
         node.run("connector reset warehouse")
-        node.wait_healthy("warehouse")
-        self.assertEqual(node.count("warehouse", "lost"), 0)
+        wait_healthy(node, "warehouse")
+        self.assertEqual(connector_count(node, "warehouse", "lost"), 0)
 
     def test_redis_attributes_reach_a_contextual_bandit_and_the_export(self) -> None:
         redis = Redis(self.sandbox)
@@ -281,9 +244,9 @@ class SingleNode(unittest.TestCase):
             "redis.attributes": "plan",
             "redis.timeout_ms": 1_000,
         }
-        node = Node(self.sandbox, export.SETTINGS | settings)
-        node.start_experiment("--policy linucb --attribute plan")
-        node.wait_healthy("warehouse", "redis")
+        node = start_node(self.sandbox, export.SETTINGS | settings)
+        start_experiment(node, "--policy linucb --attribute plan")
+        wait_healthy(node, "warehouse", "redis")
         for _ in range(3):
             answer = node.call(
                 "EvaluationService/Evaluate",
@@ -292,12 +255,8 @@ class SingleNode(unittest.TestCase):
                 context={"targetingKey": "1"},
             )
         self.assertIn("keyspace_hits:1\n", redis.run("info stats"))
-        expected = [
-            (answer["variant"], answer["propensityBasisPoints"] / 1e4, '{"plan":"pro"}')
-        ]
-        wait_for(
-            lambda: export.select(
-                self.sandbox, "variant, propensity, attributes", "exposures"
-            ),
+        expected = [(answer["variant"], answer["propensityBasisPoints"] / 1e4, '{"plan":"pro"}')]
+        eventually(
+            lambda: export.select(self.sandbox, "variant, propensity, attributes", "exposures"),
             expected,
         )

@@ -7,8 +7,20 @@ import uuid
 from collections import Counter
 from typing import Any
 
-import export
-from servers import EXPERIMENT, Kafka, Node, Redis, Sandbox, execute, wait_for
+from connectors import export
+from connectors.servers import (
+    EXPERIMENT,
+    Kafka,
+    Redis,
+    Sandbox,
+    arm_totals,
+    eventually,
+    execute,
+    start_experiment,
+    start_node,
+    wait_healthy,
+)
+from harness import Node
 
 USERS = 1_000
 
@@ -25,7 +37,7 @@ def report(node: Node, **events: object) -> None:
 def fetch(node: Node, user: int) -> Any:
     """Reads the only flag as the web provider does, and returns what that provider reports."""
     context = {"targetingKey": str(user)}
-    [flag] = node.post("ofrep/v1/evaluate/flags", context=context)["flags"]
+    [flag] = node.fetch("/ofrep/v1/evaluate/flags", {"context": context})["flags"]
     return {
         "flag": flag["key"],
         "variant": flag["variant"],
@@ -42,10 +54,7 @@ class Tracking(unittest.TestCase):
         """Odd users have the plan pro, which only Redis knows."""
         self.sandbox = self.enterContext(Sandbox())
         redis = Redis(self.sandbox)
-        commands = "".join(
-            f"hset user:{user} plan {('free', 'pro')[user % 2]}\n"
-            for user in range(USERS)
-        )
+        commands = "".join(f"hset user:{user} plan {('free', 'pro')[user % 2]}\n" for user in range(USERS))
         execute("redis-cli", "-p", redis.port, stdin=f"auth hunter2\n{commands}")
         self.settings = export.SETTINGS | {
             "redis.url": redis.url,
@@ -54,8 +63,8 @@ class Tracking(unittest.TestCase):
         }
 
     def start(self, settings: dict[str, object]) -> Node:
-        node = Node(self.sandbox, self.settings | settings)
-        node.wait_healthy("warehouse", "redis")
+        node = start_node(self.sandbox, self.settings | settings)
+        wait_healthy(node, "warehouse", "redis")
         return node
 
     def test_guardrails_see_the_attributes_that_rules_read(self) -> None:
@@ -80,7 +89,7 @@ class Tracking(unittest.TestCase):
         # Another node may have served these users, so start with an empty cache.
         node.kill()
         node.start()
-        node.wait_healthy("redis")
+        wait_healthy(node, "redis")
 
         def guard() -> Any:
             return node.call(
@@ -90,16 +99,12 @@ class Tracking(unittest.TestCase):
 
         report(
             node,
-            outcomes=[
-                {"metric": "sdk", "unit": str(user), "value": 0} for user in range(200)
-            ],
+            outcomes=[{"metric": "sdk", "unit": str(user), "value": 0} for user in range(200)],
         )
         record = {"event": "kafka", "properties": {"zone": "eu", "value": 0}}
         record["timestamp"] = node.call("ClockService/GetClock")["clusterTime"]
-        kafka.produce(
-            "events", 0, (json.dumps(record | {"userId": user}) for user in range(200))
-        )
-        wait_for(
+        kafka.produce("events", 0, (json.dumps(record | {"userId": user}) for user in range(200)))
+        eventually(
             lambda: [round(one["events"]) for one in guard()["readings"]],
             [len(treated)] * 2,
         )
@@ -107,29 +112,22 @@ class Tracking(unittest.TestCase):
         def harm() -> object:
             report(
                 node,
-                outcomes=[
-                    {"metric": "sdk", "unit": str(n), "value": int(n in treated)}
-                    for n in range(200)
-                ],
+                outcomes=[{"metric": "sdk", "unit": str(n), "value": int(n in treated)} for n in range(200)],
             )
             time.sleep(0.5)
             return guard()["state"]
 
-        wait_for(harm, "rolled_back")
+        eventually(harm, "rolled_back")
 
     def test_an_in_process_evaluation_is_judged_without_redis(self) -> None:
         node = self.start({"context_values": "zone=eu"})
-        node.start_experiment(
-            "--dimension plan --dimension zone", """--rule 'plan = "pro" -> a'"""
-        )
+        start_experiment(node, "--dimension plan --dimension zone", """--rule 'plan = "pro" -> a'""")
         report(
             node,
-            evaluations=[
-                {"flag": "checkout", "variant": "b", "context": {"targetingKey": "1"}}
-            ],
+            evaluations=[{"flag": "checkout", "variant": "b", "context": {"targetingKey": "1"}}],
         )
-        self.assertEqual(node.totals(), [("a", 0, 0), ("b", 1, 0)])
-        wait_for(
+        self.assertEqual(arm_totals(node), [("a", 0, 0), ("b", 1, 0)])
+        eventually(
             lambda: export.select(self.sandbox, "attributes", "exposures"),
             [('{"plan":"pro","zone":"eu"}',)],
         )
@@ -138,32 +136,26 @@ class Tracking(unittest.TestCase):
         self,
     ) -> None:
         node = self.start({})
-        node.start_experiment("--policy linucb --attribute plan", start="--autonomy A5")
+        start_experiment(node, "--policy linucb --attribute plan", start="--autonomy A5")
         reads = [fetch(node, user) for user in range(500)]
-        buyers = [
-            user
-            for user in range(480)
-            if (reads[user]["variant"] == "ab"[user % 2]) != (user % 7 == 0)
-        ]
+        buyers = [user for user in range(480) if (reads[user]["variant"] == "ab"[user % 2]) != (user % 7 == 0)]
         report(
             node,
             evaluations=reads[:480],
             outcomes=[{"metric": "revenue", "unit": str(user)} for user in buyers],
         )
-        wait_for(lambda: bool(status(node)["bandit"].get("rules")))
+        eventually(lambda: bool(status(node)["bandit"].get("rules")))
         # The first 20 were fetched before there was a model.
         report(
             node,
             evaluations=reads[480:] + [fetch(node, user) for user in range(500, 600)],
         )
-        wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(600,)])
+        eventually(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(600,)])
         columns = "log_position, log_index, variant, attributes, round(propensity, 2)"
         rows = export.select(self.sandbox, columns, "exposures")
         self.assertEqual({row[4] for row in rows[:500]}, {0.5})
         for *_, variant, attributes, propensity in rows[500:]:
-            self.assertEqual(
-                propensity, 0.95 if (variant == "b") == ("pro" in attributes) else 0.05
-            )
+            self.assertEqual(propensity, 0.95 if (variant == "b") == ("pro" in attributes) else 0.05)
 
     def test_a_browser_advances_a_parameter_search(self) -> None:
         node = self.start({})
@@ -176,26 +168,19 @@ class Tracking(unittest.TestCase):
         node.run("experiment start checkout --autonomy A5")
         # The first user gets control and starts the first round.
         report(node, evaluations=[fetch(node, USERS)])
-        wait_for(lambda: bool(status(node)["bandit"].get("trials")))
+        eventually(lambda: bool(status(node)["bandit"].get("trials")))
         trials, reads = (
             len(status(node)["bandit"]["trials"]),
             [fetch(node, user) for user in range(800)],
         )
-        outcomes = [
-            {"metric": "revenue", "unit": str(user), "value": user % 5}
-            for user in range(750)
-        ]
+        outcomes = [{"metric": "revenue", "unit": str(user), "value": user % 5} for user in range(750)]
         report(node, evaluations=reads[:750], outcomes=outcomes)
-        wait_for(lambda: len(status(node)["bandit"]["trials"]) > trials)
+        eventually(lambda: len(status(node)["bandit"]["trials"]) > trials)
         report(node, evaluations=reads[750:])
         served = Counter(read["variant"] for read in reads) + Counter("a")
-        self.assertEqual(
-            {arm: users for arm, users, _ in node.totals() if users}, served
-        )
-        wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(801,)])
-        logged = export.select(
-            self.sandbox, "distinct variant, propensity", "exposures"
-        )
+        self.assertEqual({arm: users for arm, users, _ in arm_totals(node) if users}, served)
+        eventually(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(801,)])
+        logged = export.select(self.sandbox, "distinct variant, propensity", "exposures")
         logged.remove(("a", 1))
         self.assertEqual([variant for variant, _ in logged], sorted(served))
         self.assertAlmostEqual(sum(propensity for _, propensity in logged), 1)

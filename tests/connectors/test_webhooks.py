@@ -7,7 +7,8 @@ import time
 import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from servers import ROOT, Node, Sandbox, wait_for
+from connectors.servers import Sandbox, eventually, start_node
+from harness import ROOT
 
 
 class Receiver(BaseHTTPRequestHandler):
@@ -15,9 +16,7 @@ class Receiver(BaseHTTPRequestHandler):
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
         received = self.server.received.setdefault(self.path, [])
         received.append((time.monotonic(), self.headers, body))
-        self.send_response_only(
-            429 if self.path == "/pagerduty" and len(received) == 1 else 202
-        )
+        self.send_response_only(429 if self.path == "/pagerduty" and len(received) == 1 else 202)
         self.send_header("retry-after", "4")
         self.end_headers()
 
@@ -29,10 +28,8 @@ class Webhooks(unittest.TestCase):
         server.received = received = {}
         threading.Thread(target=server.serve_forever, daemon=True).start()
         sandbox.callback(server.shutdown)
-        node = Node(sandbox, {})
-        node.run(
-            "flag set cart --type boolean --variant on=true --variant off=false --default on --safe off"
-        )
+        node = start_node(sandbox, {})
+        node.run("flag set cart --type boolean --variant on=true --variant off=false --default on --safe off")
         templates = re.findall(
             r"```json\n(.*?)```",
             (ROOT / "docs/reference/webhooks.md").read_text(),
@@ -41,19 +38,15 @@ class Webhooks(unittest.TestCase):
         for name, template in zip(["pagerduty", "teams"], templates, strict=True):
             (sandbox.folder / name).write_text(template)
             options = f"--template {sandbox.folder / name} --header 'X-Key: hunter2' --event flag"
-            node.run(
-                f"webhook create {name} --url http://127.0.0.1:{server.server_port}/{name} {options}"
-            )
+            node.run(f"webhook create {name} --url http://127.0.0.1:{server.server_port}/{name} {options}")
         node.run("""trip cart --reason 'a "quoted" {{flag}}'""")
-        wait_for(lambda: "asked to wait until" in node.run("webhook list"))
+        eventually(lambda: "asked to wait until" in node.run("webhook list"))
         node.kill()
         node.start()
-        wait_for(lambda: len(received["/pagerduty"]), 2)
+        eventually(lambda: len(received["/pagerduty"]), 2)
         (rejected, _, _), (accepted, headers, event) = received["/pagerduty"]
         self.assertGreaterEqual(accepted - rejected, 4)
-        self.assertEqual(
-            (headers["x-key"], event["event_action"]), ("hunter2", "trigger")
-        )
+        self.assertEqual((headers["x-key"], event["event_action"]), ("hunter2", "trigger"))
         self.assertIn('a "quoted" {{flag}}', event["payload"]["summary"])
         self.assertIn("quoted", json.dumps(received["/teams"][0][2]["attachments"]))
         self.assertNotRegex(

@@ -6,7 +6,7 @@ import { Tab, launch } from "./browser.js";
 import { Node, PRODUCTION, until } from "./node.js";
 
 const node = new Node();
-// `tests/e2e/texts.py` lends the demo that it has played.
+// `tests/demo/texts.py` lends the demo that it has played.
 node.url = process.env.DEMO_URL ?? (await node.startDemo()).url;
 const browser = await launch();
 after(() => browser.close().then(() => node.stop()));

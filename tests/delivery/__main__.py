@@ -14,14 +14,12 @@ from collections import defaultdict
 from contextlib import ExitStack
 from datetime import datetime
 
-from node_process import free_port
-
-import promises
-import reference
-from clients import Clients
-from promises import Deadline, Timeline, serves
-from reference import Round
-from servers import Servers
+from delivery import promises, reference
+from delivery.clients import Clients
+from delivery.promises import Deadline, Timeline, serves
+from delivery.reference import Round
+from delivery.servers import Servers
+from harness import free_port
 
 QUICK_SEED = 1
 QUICK_FAULTS = ["relay-token-rotated", "node-frozen", "node-cut-off", "disk-full", "cluster-down-relays-restarted"]
@@ -37,14 +35,14 @@ class Run:
         print(f"  FAILED: {message}")
 
     def define(self, plans: list[Round]) -> None:
-        self.servers.run("environment set production --fractional 2", attempts=10)
-        self.servers.run("segment set testers", attempts=10)
-        self.servers.run("segment add testers --unit tester-1 --unit tester-2", attempts=10)
+        self.servers.cluster.run("environment set production --fractional 2", attempts=10)
+        self.servers.cluster.run("segment set testers", attempts=10)
+        self.servers.cluster.run("segment add testers --unit tester-1 --unit tester-2", attempts=10)
         switches = {flag: reference.SHAPES[shape] for plan in plans for flag, shape in plan.shapes.items()}
         for flag, options in (switches | reference.STEADY_FLAGS | {reference.TESTED: "--default off"}).items():
             variants = "--type string --variant on=on --variant off=off --safe off"
-            self.servers.run(f"flag set {flag} {variants} --client {options}", attempts=10)
-        self.servers.run(f"experiment run {reference.TESTED} --metric purchase")
+            self.servers.cluster.run(f"flag set {flag} {variants} --client {options}", attempts=10)
+        self.servers.cluster.run(f"experiment run {reference.TESTED} --metric purchase")
 
     def wait(self, deadlines: list[Deadline]) -> None:
         for deadline in deadlines:
@@ -72,7 +70,7 @@ class Run:
     def check_reach(self, report: str, flag: str, states: dict[str, reference.State], is_settled: bool) -> None:
         served = {
             server: None if states[server] == "frozen" else self.servers.serves(server, flag)
-            for server in self.servers.ports
+            for server in self.servers.by_name
         }
         for problem in promises.wrong_reach(report, served, states, is_settled):
             self.fail(f"the report on {flag} {problem}: {report!r}")
@@ -80,11 +78,13 @@ class Run:
     def trip(self, timeline: Timeline, flag: str, states: dict[str, reference.State]) -> float:
         """Returns when the cluster accepted the trip. The command may wait for a leader before, and for reach after."""
         started = timeline.trips[flag] = time.time()
-        report = self.servers.run(f"trip {flag} --reason test --request-id {flag}", attempts=10)
+        report = self.servers.cluster.run(f"trip {flag} --reason test --request-id {flag}", attempts=10)
         print(f"  trip {flag} took {time.time() - started:.1f} s")
         is_healthy = set(states.values()) == {"current"}
         self.check_reach(report, flag, states, is_settled=is_healthy and self.slack == 1)
-        return max(started, datetime.fromisoformat(self.servers.read(f"flag get {flag}")["trip"]["time"]).timestamp())
+        return max(
+            started, datetime.fromisoformat(self.servers.cluster.read(f"flag get {flag}")["trip"]["time"]).timestamp()
+        )
 
     def play(self, plan: Round, rng: random.Random) -> None:
         print(f"round {plan.number}, at {time.monotonic() - self.began:.0f} s: {plan}")
@@ -109,7 +109,7 @@ class Run:
             # Long enough for each client to read every flag again, now that it knows of the fault.
             end = time.time() + reference.READS_PER_CYCLE * self.clients.pause + 0.5
             if is_up and self.servers.relays:
-                report = self.servers.run(f"flag get {plan.late} --reach", attempts=10)
+                report = self.servers.cluster.run(f"flag get {plan.late} --reach", attempts=10)
                 self.check_reach(report, plan.late, timeline.states, is_settled=True)
             time.sleep(max(0, end - time.time()))
             self.judge(deadlines)
@@ -130,7 +130,6 @@ class Run:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary")
     parser.add_argument("compiled", help="the folder with the compiled TypeScript files")
     parser.add_argument("--long", action="store_true", help="every fault, with a new seed and no slack")
     parser.add_argument("--seed", type=int)
@@ -150,7 +149,7 @@ def main() -> None:
     with ExitStack() as stack:
         site_port = free_port()
         clients = Clients(stack, options.compiled, site_port, pause=0.1 if slack == 1 else 0.2)
-        servers = Servers(options.binary, stack, f"http://127.0.0.1:{site_port}", not options.no_relays)
+        servers = Servers(stack, f"http://127.0.0.1:{site_port}", not options.no_relays)
         run = Run(servers, clients, slack)
         run.define(plans)
         for plan in plans:

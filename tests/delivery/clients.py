@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from reference import CODE_DEFAULT, KNOWN_USER, Client, Context
-from servers import Servers
+from delivery.reference import CODE_DEFAULT, KNOWN_USER, Client, Context
+from delivery.servers import Servers
 
 
 @dataclass(frozen=True)

@@ -5,9 +5,9 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-import reference
-from clients import Read
-from reference import NODES, OURS, Client, Round, State
+from delivery import reference
+from delivery.clients import Read
+from delivery.reference import NODES, OURS, Client, Round, State
 
 
 @dataclass(frozen=True)

@@ -3,12 +3,11 @@
 import json
 import re
 import unittest
-from copy import copy
 
 import grpc
-from deployment import ROOT, Deployment, Server
-from nginx import start_nginx
-from node_process import free_port
+
+from harness import ROOT, Client, Node, free_port, start_nginx
+from relay.deployment import empty_cluster
 
 RULES = "/flagd.sync.v1.FlagSyncService/FetchAllFlags"
 CREATE_TOKEN = "/featureops.v1.TokenService/CreateToken"
@@ -26,19 +25,16 @@ PUBLIC_NAME = {"host": "flags.example"}
 
 class AnonymousCallers(unittest.TestCase):
     def start(self, *options):
-        self.cluster = cluster = self.enterContext(Deployment())
-        url = f"http://127.0.0.1:{free_port()}"
-        self.node = Server(cluster, cluster.folder / "node.log", url, ["--data", "data", *options])
-        cluster.nodes.append(self.node)
-        self.node.wait_until_ready()
+        self.cluster = cluster = self.enterContext(empty_cluster())
+        log = cluster.folder / "node.log"
+        self.node = Node(cluster.stack, "--data", "data", *options, folder=cluster.folder, log=log)
+        cluster.nodes[1] = self.node.start()
         cluster.run("flag create pricing")
         cluster.run("flag force pricing --unit tester@example.com --variant on")
 
     def proxy(self, servers, port):
-        start_nginx(self.cluster, servers, port)
-        proxy = copy(self.node)
-        proxy.url = f"http://127.0.0.1:{port}"
-        return proxy
+        start_nginx(self.cluster.stack, servers, port)
+        return Client(f"127.0.0.1:{port}")
 
     def plain_nginx(self):
         port = free_port()
@@ -50,19 +46,19 @@ class AnonymousCallers(unittest.TestCase):
         servers = (ROOT / "nodes/deploy/nginx.conf").read_text()
         servers = servers.replace("443 ssl http2", f"127.0.0.1:{port} {protocol}")
         servers = re.sub(r"ssl_certificate.*", "", servers)
-        return self.proxy(re.sub(r"flags-\d:7400", self.node.url.removeprefix("http://"), servers), port)
+        return self.proxy(re.sub(r"flags-\d:7400", self.node.address, servers), port)
 
     def statuses(self, server, token="", prefix="", host=LOCAL_NAME):
-        return {path: server.call(prefix + path, body, token, host)[0] for path, body in READS.items()}
+        return {path: server.request(prefix + path, body, token, host)[0] for path, body in READS.items()}
 
     def grpc_rules(self, proxy):
         """The encoded answer to a gRPC request for the rules."""
-        with grpc.insecure_channel(proxy.url.removeprefix("http://")) as channel:
+        with grpc.insecure_channel(proxy.address) as channel:
             return channel.unary_unary(RULES)(b"", timeout=60)
 
     def test_a_proxy_does_not_pass_on_the_rights_of_local_programs(self):
         self.start()
-        admin = self.cluster.token("root", "--role admin")
+        admin = self.cluster.create_token("root", "--role admin")
         allowed = dict.fromkeys(READS, 200)
         refused = dict.fromkeys(READS, 401)
         self.assertEqual(self.statuses(self.node), allowed)
@@ -71,8 +67,8 @@ class AnonymousCallers(unittest.TestCase):
         for proxy, prefix in ((self.plain_nginx(), ""), (published, ""), (published, "/flags")):
             self.assertEqual(self.statuses(proxy, prefix=prefix), refused)
             self.assertEqual(self.statuses(proxy, admin, prefix), allowed)
-        self.assertIn("came through a proxy", published.call(RULES, {})[1])
-        self.assertEqual(published.call("/readyz", headers=PUBLIC_NAME)[0], 200)
+        self.assertIn("came through a proxy", published.request(RULES, {})[1])
+        self.assertEqual(published.request("/readyz", headers=PUBLIC_NAME)[0], 200)
 
         with self.assertRaises(grpc.RpcError) as refusal:
             self.grpc_rules(self.published_nginx("http2"))
@@ -84,49 +80,49 @@ class AnonymousCallers(unittest.TestCase):
         request = {"token": {"name": "tokens/stranger", "roles": ["ADMIN"]}}
         proxies = [self.plain_nginx(), self.published_nginx()]
         for proxy in proxies:
-            status, text = proxy.call(CREATE_TOKEN, request, headers=LOCAL_NAME)
+            status, text = proxy.request(CREATE_TOKEN, request, headers=LOCAL_NAME)
             self.assertEqual((status, json.loads(text)["reason"]), (403, "FIRST_TOKEN_THROUGH_PROXY"))
         self.assertEqual(self.cluster.read("token list").get("tokens", []), [])
 
-        admin = self.cluster.token("root", "--role admin")
-        self.assertEqual(proxies[0].call(CREATE_TOKEN, request, admin)[0], 200)
+        admin = self.cluster.create_token("root", "--role admin")
+        self.assertEqual(proxies[0].request(CREATE_TOKEN, request, admin)[0], 200)
 
     def test_a_proxied_stream_ends_with_the_first_token(self):
         self.start()
         proxy = self.published_nginx()
-        flags = json.loads(proxy.call("/ofrep/v1/evaluate/flags", {"context": {}})[1])
+        flags = json.loads(proxy.request("/ofrep/v1/evaluate/flags", {"context": {}})[1])
         address = flags["eventStreams"][0]["endpoint"]["requestUri"]
         with proxy.open(address) as stream:
             self.assertEqual(stream.status, 200)
-            self.cluster.token("root", "--role admin")
+            self.cluster.create_token("root", "--role admin")
             # This times out if the stream stays open.
             while stream.readline():
                 pass
-        self.assertEqual(proxy.call(address)[0], 401)
+        self.assertEqual(proxy.request(address)[0], 401)
 
     def test_the_first_token_and_doctor_say_who_can_still_read(self):
         self.start()
         advice = "--anonymous-evaluation none"
         created = self.cluster.attempt("token create root --role admin -o json")
         self.assertIn(advice, created.stderr)
-        self.cluster.secrets["root"] = json.loads(created.stdout)["secret"]
+        self.cluster.tokens["root"] = json.loads(created.stdout)["secret"]
         self.assertNotIn(advice, self.cluster.attempt("token create second --role view").stderr)
         self.assertIn(advice, self.cluster.run("doctor -o json"))
 
         self.node.kill()
-        self.node.arguments += [*advice.split(), "--set", "metrics_need_token=true"]
-        self.cluster.start_nodes()
+        self.node.options += [*advice.split(), "--set", "metrics_need_token=true"]
+        self.cluster.start()
         self.assertNotIn(advice, self.cluster.run("doctor -o json"))
         self.assertEqual(self.statuses(self.node), dict.fromkeys(READS, 401))
-        self.assertEqual(self.statuses(self.node, self.cluster.secrets["root"]), dict.fromkeys(READS, 200))
+        self.assertEqual(self.statuses(self.node, self.cluster.tokens["root"]), dict.fromkeys(READS, 200))
 
     def test_a_named_environment_stays_open_through_a_proxy(self):
         self.start("--anonymous-evaluation", "production")
         self.cluster.run("environment set staging")
-        self.cluster.token("root", "--role admin")
+        self.cluster.create_token("root", "--role admin")
         staging = {"environment": "staging", "flag": "pricing"}
         for proxy in (self.plain_nginx(), self.published_nginx()):
             self.assertEqual(self.statuses(proxy, host=PUBLIC_NAME), dict.fromkeys(READS, 200) | {"/metrics": 401})
-            self.assertIn(proxy.call("/featureops.v1.EvaluationService/Evaluate", staging)[0], (401, 403))
+            self.assertIn(proxy.request("/featureops.v1.EvaluationService/Evaluate", staging)[0], (401, 403))
         self.assertIn(b"tester@example.com", self.grpc_rules(self.published_nginx("http2")))
         self.assertEqual(self.statuses(self.node, host=PUBLIC_NAME), dict.fromkeys(READS, 403))

@@ -5,17 +5,17 @@ import os
 import subprocess
 import unittest
 
-from deployment import BINARY, Deployment
-from local_cluster import wait_for
+from harness import BINARY, wait_for
+from relay.deployment import empty_cluster, start_cluster
 
 
 class Tail(unittest.TestCase):
     def setUp(self):
-        self.cluster = self.enterContext(Deployment())
+        self.cluster = self.enterContext(empty_cluster())
         self.output, self.errors = self.cluster.folder / "audit.jsonl", self.cluster.folder / "tail.log"
 
     def tail(self, nodes, *options):
-        variables = os.environ | {"FEATUREOPS_TOKEN": self.cluster.secrets["root"]}
+        variables = os.environ | {"FEATUREOPS_TOKEN": self.cluster.tokens["root"]}
         command = [BINARY, "--server", ",".join(node.url for node in nodes), "-o", "json", "audit", "tail", *options]
         with self.output.open("ab") as output, self.errors.open("ab") as errors:
             process = subprocess.Popen(command, cwd=self.cluster.folder, env=variables, stdout=output, stderr=errors)
@@ -35,15 +35,14 @@ class Tail(unittest.TestCase):
         return [json.loads(line) for line in self.cluster.run("audit export -").splitlines()]
 
     def test_it_continues_on_another_node(self):
-        self.cluster.start(3)
-        first, second, third = self.cluster.nodes
+        start_cluster(self.cluster, 3)
+        first, second, third = self.cluster.nodes.values()
         self.tail([second, third, first], "--from", "1")
         self.create("before")
         second.process.terminate()
         self.create("after-a-stop")
         second.process.wait()
         second.start()
-        second.wait_until_ready()
         third.kill()
         self.create("after-a-crash")
         shown = self.records()
@@ -51,8 +50,8 @@ class Tail(unittest.TestCase):
 
     def test_a_cursor_finds_the_restore_although_its_number_is_in_use_again(self):
         cluster = self.cluster
-        cluster.start()
-        (node,) = cluster.nodes
+        start_cluster(cluster)
+        node = cluster.nodes[1]
         cluster.run(f"backup create {cluster.folder}/last.fobackup --with-unit-key")
         tail = self.tail([node], "--from", "1", "--cursor", "cursor")
         for number in range(5):
@@ -61,10 +60,10 @@ class Tail(unittest.TestCase):
         wait_for("the cursor", lambda: json.loads((cluster.folder / "cursor").read_text())["number"] >= lost)
         tail.kill()
 
-        cluster.stop_nodes()
+        cluster.stop()
         cluster.run(f"restore {cluster.folder}/last.fobackup --data {cluster.folder}/restored")
-        node.arguments[1] = "restored"
-        cluster.start_nodes()
+        node.options[1] = "restored"
+        cluster.start()
         beyond = cluster.attempt(f"audit tail --from {lost + 1}")
         self.assertIn("is beyond the audit log", beyond.stderr)
         for number in range(8):

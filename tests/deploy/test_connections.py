@@ -3,12 +3,11 @@
 import http.client
 import json
 import socket
-import subprocess
 import time
 import unittest
 from contextlib import ExitStack, closing
 
-from node import BINARY, Node
+from history.calls import start_node
 
 ORIGIN = "https://shop.example"
 
@@ -16,7 +15,7 @@ ORIGIN = "https://shop.example"
 class Connections(unittest.TestCase):
     def start(self, *settings):
         options = [word for setting in settings for word in ("--set", setting)]
-        self.node = Node(self.enterContext(ExitStack()), "--cors-origin", ORIGIN, *options)
+        self.node = start_node(self.enterContext(ExitStack()), "--cors-origin", ORIGIN, *options)
         self.node.run("flag set pay --type string --variant a=a --default a")
         self.address = ("127.0.0.1", int(self.node.address.rsplit(":", 1)[1]))
 
@@ -36,8 +35,7 @@ class Connections(unittest.TestCase):
         return response
 
     def finding(self):
-        command = [BINARY, "--server", self.node.address, "doctor"]
-        lines = subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines()
+        lines = self.node.attempt("doctor").stdout.splitlines()
         return next(line for line in lines if "from web pages" in line)
 
     def test_pages_beyond_their_half_poll_and_services_keep_their_connections(self):

@@ -9,8 +9,7 @@ import unittest
 from contextlib import ExitStack
 from pathlib import Path
 
-from local_cluster import spawn, wait_for
-from node_process import free_address
+from harness import free_address, spawn, wait_for
 
 CHART = "nodes/deploy/helm/featureops"
 RELEASES = ["b501f66", "1b123f3", "ae71a2dc", "c9d1ddde", "6cd031c4", "fa8dffda"]

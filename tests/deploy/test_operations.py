@@ -5,10 +5,8 @@ pending. With FEATUREOPS_LONG=1, it waits until they fire.
 """
 
 import json
-import os
 import re
 import resource
-import ssl
 import subprocess
 import threading
 import time
@@ -16,13 +14,11 @@ import unittest
 import urllib.request
 from collections import Counter
 from contextlib import contextmanager
-from copy import copy
 
 import grpc
-from deployment import BINARY, ROOT, Deployment
-from local_cluster import IS_LONG, spawn, wait_for
-from nginx import start_nginx
-from node_process import free_address, free_port
+
+from harness import IS_LONG, ROOT, Client, free_address, free_port, spawn, start_nginx, wait_for
+from relay.deployment import empty_cluster, received_count, report_events, start_cluster
 
 # These checks fail on a busy test machine, and say nothing about the faults that are played here.
 CHECKS_OF_LOAD = {"disk sync", "publication", "heartbeats", "members' clocks"}
@@ -32,10 +28,10 @@ GRPC_REQUEST = b"\x0a\x0aproduction\x12\x08checkout"
 
 class Operations(unittest.TestCase):
     def setUp(self):
-        self.cluster = self.enterContext(Deployment())
-        self.cluster.start(3)
-        self.nodes = dict(enumerate(self.cluster.nodes, 1))
-        self.token = self.cluster.token("shop", "--role evaluate --role track --in production")
+        self.cluster = self.enterContext(empty_cluster())
+        start_cluster(self.cluster, 3)
+        self.nodes = self.cluster.nodes
+        self.token = self.cluster.create_token("shop", "--role evaluate --role track --in production")
         for line in ("flag create checkout", "flag on checkout", f"backup create {self.cluster.folder}/first"):
             self.cluster.run(line)
         self.start_proxy()
@@ -48,11 +44,10 @@ class Operations(unittest.TestCase):
         subprocess.run(line.split(), cwd=folder, capture_output=True, check=True)
         shipped = (ROOT / "nodes/deploy/nginx.conf").read_text().replace("listen 443", f"listen 127.0.0.1:{port}")
         shipped = re.sub(r"flags-(\d):7400", lambda name: self.address(int(name[1])), shipped)
-        start_nginx(self.cluster, shipped.replace("/etc/featureops", str(folder)), port)
+        start_nginx(self.cluster.stack, shipped.replace("/etc/featureops", str(folder)), port)
 
-        self.proxy = copy(self.nodes[1])
-        self.proxy.url = f"https://127.0.0.1:{port}"
-        self.proxy.tls = ssl.create_default_context(cafile=folder / "proxy.pem")
+        self.proxy = Client(f"127.0.0.1:{port}", ca_cert=folder / "proxy.pem")
+        self.proxy.tokens = self.cluster.tokens
         credentials = grpc.ssl_channel_credentials((folder / "proxy.pem").read_bytes())
         channel = self.enterContext(grpc.secure_channel(f"127.0.0.1:{port}", credentials))
         self.evaluate = channel.unary_unary("/featureops.v1.EvaluationService/Evaluate")
@@ -67,11 +62,11 @@ class Operations(unittest.TestCase):
         (self.cluster.folder / "prometheus.yml").write_text(json.dumps(config))
         self.prometheus = free_address()
         options = f"--config.file=prometheus.yml --storage.tsdb.path=series --web.listen-address={self.prometheus}"
-        spawn(self.cluster, ["prometheus", "--log.level=error", *options.split()], str(self.cluster.folder))
+        spawn(self.cluster.stack, ["prometheus", "--log.level=error", *options.split()], str(self.cluster.folder))
         wait_for("three scraped nodes", lambda: len(self.query("featureops_raft_leads")) == 3)
 
     def address(self, node):
-        return self.nodes[node].url.removeprefix("http://")
+        return self.nodes[node].address
 
     def query(self, expression):
         try:
@@ -104,16 +99,9 @@ class Operations(unittest.TestCase):
             self.fail(f"expected {expected}, but found {self.query('ALERTS')}")
         self.earlier_alerts = set(expected)
 
-    def command(self, line):
-        """Runs through the proxy."""
-        options = ["--server", self.proxy.url, "--ca-cert", str(self.cluster.folder / "proxy.pem")]
-        variables = os.environ | {"FEATUREOPS_TOKEN": self.cluster.secrets["root"]}
-        ended = subprocess.run([BINARY, *options, *line.split()], env=variables, capture_output=True, check=False)
-        self.assertEqual(ended.returncode, 0, ended.stderr)
-
     def answers(self):
         """What one HTTP client and one gRPC client get through the proxy."""
-        status, text = self.proxy.call("/ofrep/v1/evaluate/flags/checkout", {"context": {}}, self.token)
+        status, text = self.proxy.request("/ofrep/v1/evaluate/flags/checkout", {"context": {}}, self.token)
         yield json.loads(text)["variant"] if status == 200 else f"HTTP {status}"
         try:
             encoded = self.evaluate(GRPC_REQUEST, timeout=30, metadata=[("authorization", f"Bearer {self.token}")])
@@ -125,7 +113,7 @@ class Operations(unittest.TestCase):
         return {answer for _ in range(12) for answer in self.answers()}
 
     def send_event(self):
-        return self.proxy.report([{"metric": "sale", "unit": "u"}], self.token)[0]
+        return report_events(self.proxy, [{"metric": "sale", "unit": "u"}], self.token)[0]
 
     @contextmanager
     def traffic(self):
@@ -143,16 +131,8 @@ class Operations(unittest.TestCase):
             stop.set()
             sender.join()
 
-    def stop(self, node):
-        self.nodes[node].process.terminate()
-        self.nodes[node].process.wait(60)
-
-    def start(self, node):
-        self.nodes[node].start()
-        self.nodes[node].wait_until_ready()
-
     def wait_until_unready(self, node):
-        wait_for(f"node {node} to be unready", lambda: self.nodes[node].call("/readyz")[0] == 503)
+        wait_for(f"node {node} to be unready", lambda: self.nodes[node].request("/readyz")[0] == 503)
 
     def wait_until_stale(self, node):
         def is_stale():
@@ -164,12 +144,12 @@ class Operations(unittest.TestCase):
     def restart_each_node(self):
         with self.traffic() as seen:
             for node in (2, 3, 1):
-                self.stop(node)
+                self.nodes[node].stop()
                 time.sleep(1)
-                self.start(node)
+                self.nodes[node].start()
             time.sleep(2)
         self.assertEqual(set(seen), {"on", 200})
-        self.assertEqual(self.cluster.received("sale"), seen[200])
+        self.assertEqual(received_count(self.cluster, "sale"), seen[200])
         self.assertEqual(self.alerts("firing"), set())
         self.expect_alerts()
 
@@ -179,7 +159,7 @@ class Operations(unittest.TestCase):
         resource.prlimit(process, resource.RLIMIT_FSIZE, (1, resource.RLIM_INFINITY))
         self.wait_until_unready(2)
         self.wait_until_stale(2)
-        self.command("trip checkout --reason errors")
+        self.proxy.run("trip checkout --reason errors")
         self.assertEqual(self.served(), {"off"})
         self.assertEqual({self.send_event() for _ in range(12)}, {200})
         # The other nodes can no longer reach it as a peer.
@@ -187,33 +167,33 @@ class Operations(unittest.TestCase):
 
         resource.prlimit(process, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY,) * 2)
         self.nodes[2].wait_until_ready()
-        self.command("resume checkout --reason fixed")
+        self.proxy.run("resume checkout --reason fixed")
         self.expect_alerts()
 
     def stop_a_majority(self):
         self.cluster.run("cluster transfer-leader 1")
-        self.stop(2)
-        self.stop(3)
+        self.nodes[2].stop()
+        self.nodes[3].stop()
         self.wait_until_stale(1)
         self.assertEqual(self.served(), {"on"})
         self.expect_alerts(("NoLeader", 0), ("NodeDown", 2), ("NodeDown", 3), ("CheckFailing", 1), ("StaleNode", 1))
-        self.start(2)
-        self.start(3)
+        self.nodes[2].start()
+        self.nodes[3].start()
         self.expect_alerts()
 
     def remove_a_node(self):
         self.cluster.run("cluster remove 3")
         self.wait_until_unready(3)
         evaluation = ("/ofrep/v1/evaluate/flags/checkout", {"context": {}}, self.token)
-        wait_for("a refusal", lambda: self.nodes[3].call(*evaluation)[0] == 503)
-        self.assertIn("was removed", self.nodes[3].call(*evaluation)[1])
-        self.command("trip checkout --reason errors")
+        wait_for("a refusal", lambda: self.nodes[3].request(*evaluation)[0] == 503)
+        self.assertIn("was removed", self.nodes[3].request(*evaluation)[1])
+        self.proxy.run("trip checkout --reason errors")
         self.assertEqual(self.served(), {"off"})
         self.expect_alerts(("CheckFailing", 3), ("StaleNode", 3))
 
         # Not even when it is the last one running.
-        self.stop(1)
-        self.stop(2)
+        self.nodes[1].stop()
+        self.nodes[2].stop()
         self.assertFalse(self.served() & {"on", "off"})
 
     def test_clients_and_alerts_through_restarts_a_full_disk_a_lost_majority_and_a_removal(self):

@@ -3,25 +3,21 @@
 import json
 import os
 import re
-import ssl
 import subprocess
 import sys
 import unittest
-from copy import copy
 from pathlib import Path
 
-from deployment import ROOT, Deployment
-from local_cluster import wait_for
-from nginx import start_nginx
-from node_process import free_port
+from harness import ROOT, Client, free_port, start_nginx, wait_for
+from relay.deployment import empty_cluster, evaluate_flag, report_events, start_cluster, start_relay
 
 
 class Proxy(unittest.TestCase):
     def setUp(self):
-        self.cluster = self.enterContext(Deployment())
-        self.cluster.start()
+        self.cluster = self.enterContext(empty_cluster())
+        start_cluster(self.cluster)
         self.cluster.run("flag create checkout")
-        self.token = self.cluster.token("shop", "--role evaluate --role track --in production")
+        self.token = self.cluster.create_token("shop", "--role evaluate --role track --in production")
 
     def shell(self, script):
         variables = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "TOKEN": self.token}
@@ -35,11 +31,11 @@ class Proxy(unittest.TestCase):
         generate, client = re.findall(r"(?ms)^```\w+\n(.*?)^```", (ROOT / "docs/guides/grpc.md").read_text())
         (cluster.folder / "proto").symlink_to(ROOT / "proto")
         self.shell(generate)
-        for user, server in (("near", cluster.nodes[0]), ("far", cluster.relay())):
-            code = client.replace("127.0.0.1:7400", server.url.removeprefix("http://")).replace("user-1", user)
+        for user, server in (("near", cluster.nodes[1]), ("far", start_relay(cluster))):
+            code = client.replace("127.0.0.1:7400", server.address).replace("user-1", user)
             (cluster.folder / "client.py").write_text(code)
             printed = self.shell("python -B client.py").splitlines()[0]
-            self.assertEqual(printed, str(server.evaluate("checkout", user, self.token)["value"]))
+            self.assertEqual(printed, str(evaluate_flag(server, "checkout", user, self.token)["value"]))
 
         def purchases():
             arms = cluster.read("experiment status checkout-test")["arms"]
@@ -56,24 +52,25 @@ class Proxy(unittest.TestCase):
         certificate = cluster.folder / "proxy.pem"
         published = (ROOT / "nodes/deploy/nginx.conf").read_text().replace("listen 443", f"listen 127.0.0.1:{port}")
         published = published.replace("flags-1:7400", f"127.0.0.1:{free_port()}")
-        published = re.sub(r"flags-\d:7400", cluster.nodes[0].url.removeprefix("http://"), published)
-        start_nginx(cluster, published.replace("/etc/featureops", str(cluster.folder)), port)
-        proxy = cluster.nodes[0] = copy(cluster.nodes[0])
-        proxy.url, proxy.tls = f"https://127.0.0.1:{port}", ssl.create_default_context(cafile=certificate)
+        published = re.sub(r"flags-\d:7400", cluster.nodes[1].address, published)
+        start_nginx(cluster.stack, published.replace("/etc/featureops", str(cluster.folder)), port)
+        proxy = Client(f"127.0.0.1:{port}", ca_cert=certificate)
+        cluster.entry, cluster.ca_cert = proxy.address, certificate
+        # For the relay.
         os.environ["FEATUREOPS_CA_CERT"] = str(certificate)
         self.addCleanup(os.environ.pop, "FEATUREOPS_CA_CERT")
 
         cluster.run("flag on checkout")
-        relay = cluster.relay()
-        self.assertTrue(relay.evaluate("checkout", "u", self.token)["value"])
-        self.assertTrue(proxy.evaluate("checkout", "u", self.token)["value"])
-        self.assertEqual(proxy.call("/console/sign-in")[0], 200)
-        self.assertEqual(proxy.report([{"metric": "sale", "unit": "u"}], self.token)[0], 200)
-        flags = json.loads(proxy.call("/flags/ofrep/v1/evaluate/flags", {"context": {}}, self.token)[1])
+        relay = start_relay(cluster)
+        self.assertTrue(evaluate_flag(relay, "checkout", "u", self.token)["value"])
+        self.assertTrue(evaluate_flag(proxy, "checkout", "u", self.token)["value"])
+        self.assertEqual(proxy.request("/console/sign-in")[0], 200)
+        self.assertEqual(report_events(proxy, [{"metric": "sale", "unit": "u"}], self.token)[0], 200)
+        flags = json.loads(proxy.request("/flags/ofrep/v1/evaluate/flags", {"context": {}}, self.token)[1])
         address = flags["eventStreams"][0]["endpoint"]["requestUri"]
         self.assertTrue(address.startswith("/flags/"), address)
         with proxy.open(address) as stream:
             stream.readline()
             cluster.run("trip checkout --reason errors")
             self.assertIn(b"refetchEvaluation", next(line for line in stream if line.startswith(b"data")))
-        wait_for("the relay's trip", lambda: not relay.evaluate("checkout", "u", self.token)["value"])
+        wait_for("the relay's trip", lambda: not evaluate_flag(relay, "checkout", "u", self.token)["value"])

@@ -1,25 +1,22 @@
 """The rendered Helm chart and Compose file give nodes and relays their settings and files."""
 
 import json
-import os
 import re
+import shlex
 import shutil
 import subprocess
 import tempfile
 import unittest
-import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
 import kubernetes_validate
 import yaml
-from node_process import free_address, start_node, wait_until_ready
 
-DEPLOY = Path(__file__).resolve().parents[2] / "nodes/deploy"
+from harness import ROOT, Client, Node
+
+DEPLOY = ROOT / "nodes/deploy"
 CHART = DEPLOY / "helm/featureops"
-BINARY = os.environ.get("FEATUREOPS_BIN", str(DEPLOY.parents[1] / "target/debug/featureops"))
-for variable in [name for name in os.environ if name.startswith("FEATUREOPS_")]:
-    del os.environ[variable]
 
 
 def output(*command):
@@ -110,19 +107,18 @@ class Rendered(unittest.TestCase):
         self.assertEqual(variables.pop("FEATUREOPS_OIDC_ROLES").splitlines(), settings["oidc"]["roles"])
         self.assertEqual(variables.pop("FEATUREOPS_OIDC_SCOPES").splitlines(), ["profile"])
 
-        address = free_address()
-        node = start_node(self.enterContext(ExitStack()), BINARY, folder, address, variables=variables)
-        wait_until_ready(node, address)
-        output(BINARY, "--server", address, "flag", "create", "eu")
-        output(BINARY, "--server", address, "flag", "on", "eu", "--for", 'region = "eu"')
-        headers = {"content-type": "application/json", "origin": "https://admin.example"}
-        request = urllib.request.Request(f"http://{address}/ofrep/v1/evaluate/flags/eu", b'{"context": {}}', headers)
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
+        node = Node(self.enterContext(ExitStack()), folder=folder, variables=variables).start()
+        # The chart's variables are only for the node.
+        client = Client(node.address)
+        client.run("flag create eu")
+        client.run("""flag on eu --for 'region = "eu"'""")
+        headers = {"origin": "https://admin.example"}
+        with client.open("/ofrep/v1/evaluate/flags/eu", {"context": {}}, headers=headers) as response:
             self.assertEqual(response.headers["access-control-allow-origin"], "https://admin.example")
             self.assertTrue(json.load(response)["value"])
 
     def test_the_chart_knows_every_group_of_settings(self):
-        groups = set(re.findall(r"(?m)^\| `(\w+)\.", output(BINARY, "reference", "--settings")))
+        groups = set(re.findall(r"(?m)^\| `(\w+)\.", Client().run("reference --settings")))
         listed = re.search(r"\$sections := list (.*) }}", (CHART / "templates/_settings.tpl").read_text())
         self.assertEqual(set(re.findall(r"\w+", listed[1])), groups)
 
@@ -139,12 +135,10 @@ class Rendered(unittest.TestCase):
             (folder / name).mkdir(parents=True)
         (folder / "secret/passphrase").touch(0o640)
         (folder / "secret/passphrase").write_text("a passphrase for this test")
-        address = free_address()
-        node = start_node(self.enterContext(ExitStack()), BINARY, folder, address)
-        wait_until_ready(node, address)
+        node = Node(self.enterContext(ExitStack()), folder=folder).start()
         create = f"backup create {folder}/backups/monday.fobackup --with-history --with-unit-key"
-        output(BINARY, "--server", address, *create.split(), "--passphrase-file", folder / "secret/passphrase")
-        output(BINARY, *(re.sub("(^|=)/", rf"\1{folder}/", word) for word in job["containers"][0]["args"]))
+        node.run(f"{create} --passphrase-file {folder}/secret/passphrase")
+        Client().run(shlex.join(re.sub("(^|=)/", rf"\1{folder}/", word) for word in job["containers"][0]["args"]))
         self.assertTrue((folder / "var/lib/featureops/data/unit.key").exists())
 
     def test_an_unknown_value_is_refused(self):

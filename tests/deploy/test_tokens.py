@@ -4,36 +4,35 @@ import json
 import unittest
 from contextlib import contextmanager
 
-from deployment import Deployment
-from local_cluster import wait_for
+from harness import wait_for
+from relay.deployment import empty_cluster, start_cluster, start_relay
 
 EVALUATION = ("/ofrep/v1/evaluate/flags/banner", {"context": {}})
 
 
 class Tokens(unittest.TestCase):
     def setUp(self):
-        self.cluster = self.enterContext(Deployment())
-        self.cluster.start()
-        self.node = self.cluster.nodes[0]
+        self.cluster = self.enterContext(empty_cluster())
+        start_cluster(self.cluster)
+        self.node = self.cluster.nodes[1]
         self.cluster.run("flag create banner")
         self.cluster.run("flag on banner")
 
     @contextmanager
     def acting_as(self, name):
-        root = self.cluster.secrets["root"]
-        self.cluster.secrets["root"] = self.cluster.secrets[name]
+        self.cluster.user = name
         yield
-        self.cluster.secrets["root"] = root
+        self.cluster.user = "root"
 
     def rotate(self, line):
         return self.cluster.read(f"token rotate {line}")["secret"]
 
     def test_an_old_secret_works_during_its_overlap_at_nodes_and_relays(self):
-        first = self.cluster.token("shop", "--role evaluate --in production")
-        servers = [self.node, self.cluster.relay()]
+        first = self.cluster.create_token("shop", "--role evaluate --in production")
+        servers = [self.node, start_relay(self.cluster)]
 
         def statuses(*secrets):
-            return {tuple(server.call(*EVALUATION, secret)[0] for secret in secrets) for server in servers}
+            return {tuple(server.request(*EVALUATION, secret)[0] for secret in secrets) for server in servers}
 
         second = self.rotate("shop --expires +30d")
         wait_for("both secrets", lambda: statuses(first, second) == {(200, 200)})
@@ -44,7 +43,7 @@ class Tokens(unittest.TestCase):
         # A shorter overlap also ends the secrets before it.
         third = self.rotate("shop --overlap 2s")
         wait_for("the end of the overlap", lambda: statuses(first, second, third) == {(401, 401, 200)})
-        self.assertIn("rotated", self.node.call(*EVALUATION, second)[1])
+        self.assertIn("rotated", self.node.request(*EVALUATION, second)[1])
         fourth = self.rotate("shop --overlap 0")
         wait_for("the end at once", lambda: statuses(third, fourth) == {(401, 200)})
 
@@ -54,7 +53,7 @@ class Tokens(unittest.TestCase):
         self.assertIn("the relay", self.cluster.attempt("token revoke edge --dry-run").stderr)
 
     def test_a_schedule_outlasts_a_rotation_and_is_named_when_its_token_loses_its_rights(self):
-        self.cluster.token("ci", "--role edit --role view")
+        self.cluster.create_token("ci", "--role edit --role view")
         with self.acting_as("ci"):
             self.cluster.run("flag off banner --at +2d")
         self.rotate("ci --overlap 0")
@@ -74,7 +73,7 @@ class Tokens(unittest.TestCase):
         self.assertEqual([own["flag"] for own in self.cluster.read("token revoke ci")["dependents"]], ["banner"])
 
     def test_one_admin_never_expires_and_the_refusal_says_so(self):
-        self.cluster.token("quarter", "--role admin --expires +90d")
+        self.cluster.create_token("quarter", "--role admin --expires +90d")
         for line in ("token revoke root", "token rotate root --expires +1d", "token update root --role view"):
             self.assertIn("no scope and no expiry", self.cluster.attempt(line).stderr)
 
@@ -83,19 +82,19 @@ class Tokens(unittest.TestCase):
         source.mkdir()
         (source / "page.html").write_text("<p data-flag='banner'>")
         self.cluster.run("flag create unused")
-        self.cluster.token("scanner", "--role scan --in production")
+        self.cluster.create_token("scanner", "--role scan --in production")
         with self.acting_as("scanner"):
             survey = self.cluster.read(f"stale scan {source} --upload --repository shop")
             self.assertEqual(survey["unreferenced"], ["unused"])
             for line in ("flag off banner", "flag list", "flag get banner", "stale report", "stale delete-scan shop"):
                 self.assertIn("lacks the required role", self.cluster.attempt(line).stderr, line)
-        self.assertEqual(self.node.call(*EVALUATION, self.cluster.secrets["scanner"])[0], 403)
+        self.assertEqual(self.node.request(*EVALUATION, self.cluster.tokens["scanner"])[0], 403)
         self.assertIn("code", self.cluster.read("stale explain banner"))
 
     def test_a_script_can_refuse_to_delete_an_environment_in_use(self):
         for name in ("asia", "old"):
             self.cluster.run(f"environment set {name}")
-        self.cluster.token("app", "--role evaluate --in asia")
+        self.cluster.create_token("app", "--role evaluate --in asia")
         self.assertEqual(self.cluster.attempt("environment delete asia --if-unused").returncode, 4)
         self.cluster.run("environment delete old --if-unused")
         self.assertIn("asia", self.cluster.run("environment list"))
@@ -103,7 +102,7 @@ class Tokens(unittest.TestCase):
     def test_a_value_that_is_nested_too_deeply_is_a_bad_request(self):
         value = json.loads('{"a":' * 40 + "1" + "}" * 40)
         flag = {"name": "environments/production/flags/deep", "variants": {"a": value}}
-        status, text = self.node.call(
-            "/featureops.v1.FlagService/SetFlag", {"flag": flag}, self.cluster.secrets["root"]
+        status, text = self.node.request(
+            "/featureops.v1.FlagService/SetFlag", {"flag": flag}, self.cluster.tokens["root"]
         )
         self.assertEqual((status, "nested too deeply" in text), (400, True))

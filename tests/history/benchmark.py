@@ -11,7 +11,7 @@ from pathlib import Path
 
 import duckdb
 
-from node import Node
+from history.calls import kill_and_restart, query_experiment, start_experiment, start_node
 
 QUESTION = "--metric books --by country"
 USERS = """SELECT 'user-' || n AS unit, ['a', 'b'][1 + n % 2] AS variant,
@@ -28,7 +28,7 @@ def seconds(act):
 
 def status(node, field):
     """A memory figure of the node's process, in MB."""
-    lines = Path(f"/proc/{node.nodes[1][1].pid}/status").read_text().splitlines()
+    lines = Path(f"/proc/{node.process.pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith(field)) / 1_000
 
 
@@ -41,12 +41,12 @@ def send(node, kind, select):
 
 
 def start(stack, users, history="--on"):
-    node = Node(stack)
+    node = start_node(stack)
     # A new node turns its history on by itself, which can overtake the first attempt.
     node.run(f"history set {history}", attempts=3)
     node.run("metric set order --kind mean")
     node.run("metric set books --event order --where 'category = \"books\"' --kind mean")
-    node.start_experiment("--primary-metric order")
+    start_experiment(node, "--primary-metric order")
     send(node, "exposure", USERS.format(users=users))
     return node
 
@@ -75,7 +75,7 @@ def p99_during_queries(node):
 
     def ask():
         while not done.is_set():
-            node.query(QUESTION)
+            query_experiment(node, QUESTION)
 
     asking = threading.Thread(target=ask)
     asking.start()
@@ -100,14 +100,14 @@ def main():
             send(node, "outcome", EVENTS.format(users=users, start=part * tenth, end=(part + 1) * tenth))
             if part in (0, 9):
                 node.run("history flush")
-                times.append(statistics.median(seconds(lambda: node.query(QUESTION)) for _ in range(3)))
+                times.append(statistics.median(seconds(lambda: query_experiment(node, QUESTION)) for _ in range(3)))
         sql = node.run(f"experiment query test {QUESTION} --sql duckdb")
         reference = statistics.median(seconds(lambda: duckdb.sql(sql).fetchall()) for _ in range(3))
         print(f"query: {times[1]:.2f} s, DuckDB {reference:.2f} s: {times[1] / reference:.2f}x (target: 1.5x)")
         print(f"ten times the events: {times[1] / times[0]:.1f}x (target: 11x)")
-        node.kill_and_restart()
-        Path(f"/proc/{node.nodes[1][1].pid}/clear_refs").write_text("5")
-        before, result = status(node, "VmRSS"), node.query(QUESTION)
+        kill_and_restart(node)
+        Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
+        before, result = status(node, "VmRSS"), query_experiment(node, QUESTION)
         assert result["complete"] and sum(row["users"] for row in result["rows"]) == users, result
         print(f"memory: {before:.0f} MB before the query, {status(node, 'VmHWM'):.0f} MB at its peak (target: 1 GB)")
         rounds = [(evaluation_p99(node, 4), p99_during_queries(node)) for _ in range(3)]

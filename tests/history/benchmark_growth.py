@@ -5,15 +5,14 @@ The node runs under `prlimit --data`. In variant a 10% buy, and in b 11%, each u
 
 import argparse
 import json
-import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import duckdb
 
-from benchmark import seconds, status
-from node import Node
+from history.benchmark import seconds, status
+from history.calls import kill_and_restart, start_experiment, start_node
 
 LIMIT = ("prlimit", f"--data={2 << 30}")
 STEP = 1_000_000
@@ -26,8 +25,7 @@ ORDERS = "SELECT 'u' || n AS unit, 'order' AS metric FROM range({}, {}) t(n) WHE
 def send(node, line, select):
     path = Path(node.folder, "facts.csv")
     duckdb.execute(f"COPY ({select}) TO '{path}'")
-    command = [node.binary, "--server", node.address, *line.split(), "--file", str(path)]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    ended = node.attempt(f"{line} --file {path}")
     # Events of users outside the ledger's sample are not counted there, and the history has them all the same.
     assert ended.returncode == 0 or (ended.returncode == 4 and "thinned" in ended.stdout), ended.stdout + ended.stderr
     path.unlink()
@@ -39,7 +37,7 @@ def report(node, users):
     result = json.loads(node.run("experiment analyze test -o json"))
     analysis, peak, resident = time.monotonic() - start, status(node, "VmHWM"), status(node, "VmRSS")
     disk = sum(path.stat().st_size for path in Path(node.folder, "data").rglob("*") if path.is_file()) / 1e6
-    restart = seconds(lambda: node.kill_and_restart(LIMIT))
+    restart = seconds(lambda: kill_and_restart(node, LIMIT))
     print(
         f"{users:,} users: {resident:.0f} MB, at most {peak:.0f} MB; {disk:.0f} MB on disk; "
         f"restart in {restart:.1f} s; analysis in {analysis:.0f} s"
@@ -52,11 +50,11 @@ def main():
     parser.add_argument("--users", type=int, nargs="+", default=[2 * STEP, 20 * STEP])
     options, sent = parser.parse_args(), 0
     with ExitStack() as stack:
-        node = Node(stack)
-        node.kill_and_restart(LIMIT)
+        node = start_node(stack)
+        kill_and_restart(node, LIMIT)
         node.run("metric set order --kind proportion")
         node.run("metric set sign-in --kind proportion")
-        node.start_experiment("--primary-metric order --secondary-metric sign-in --min-duration 0s")
+        start_experiment(node, "--primary-metric order --secondary-metric sign-in --min-duration 0s")
         for users in options.users:
             for start in range(sent, users, STEP):
                 span = (start, min(start + STEP, users))

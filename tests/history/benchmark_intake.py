@@ -1,13 +1,14 @@
 """Measures the events a second that a node stores: with and without the history, and with 50 experiments.
 
-TESTED_BINARY=target/release/featureops PYTHONPATH=tests/history:tests/e2e python tests/history/benchmark_intake.py
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests python -m history.benchmark_intake
 """
 
 import argparse
 import statistics
 from contextlib import ExitStack
 
-from benchmark import EVENTS, USERS, send, start
+from history.benchmark import EVENTS, USERS, send, start
+from history.calls import start_experiment
 
 EXPERIMENTS = 50
 
@@ -17,7 +18,7 @@ def rate(users, events, history="--on", overlap=0):
     with ExitStack() as stack:
         node = start(stack, users, history)
         for number in range(1, EXPERIMENTS if overlap else 0):
-            node.start_experiment("--primary-metric order", f"test-{number}")
+            start_experiment(node, "--primary-metric order", f"test-{number}")
             own = f"select *, 'test-{number}' as experiment from ({USERS.format(users=users)})"
             send(node, "exposure", f"{own} where hash(unit, {number}) % {overlap} = 0")
         node.run("history flush", attempts=5)

@@ -1,6 +1,6 @@
 """Measures a replacing load of three days against a plain load of the same rows, beside a table of ninety days.
 
-TESTED_BINARY=target/release/featureops PYTHONPATH=tests/history:tests/e2e python tests/history/benchmark_loads.py
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests python -m history.benchmark_loads
 """
 
 import argparse
@@ -13,8 +13,9 @@ from pathlib import Path
 
 import duckdb
 
-from benchmark import status
-from node import BINARY, Node
+from harness import BINARY
+from history.benchmark import status
+from history.calls import kill_and_restart, start_node
 
 DAY = 86_400
 DAYS = 89
@@ -29,13 +30,13 @@ def export(node, rows, start, days):
 
 
 def processor_seconds(node):
-    fields = Path(f"/proc/{node.nodes[1][1].pid}/stat").read_text().rsplit(")", 1)[1].split()
+    fields = Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def measure(node, line):
     """Seconds, processor seconds of the command and the node, and each one's peak memory in MB."""
-    Path(f"/proc/{node.nodes[1][1].pid}/clear_refs").write_text("5")
+    Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
     start, before = time.monotonic(), processor_seconds(node)
     command = subprocess.Popen([BINARY, "--server", node.address, *shlex.split(line)], stdout=subprocess.DEVNULL)
     _, code, usage = os.wait4(command.pid, 0)
@@ -49,14 +50,14 @@ def measure(node, line):
 def compare(rows):
     now = int(time.time())
     with ExitStack() as stack:
-        node = Node(stack)
+        node = start_node(stack)
         for name in ("order", "other"):
             node.run(f"metric set {name} --event {name} --kind mean --value total --where 'status = \"paid\"'")
         whole = export(node, rows, now - DAYS * DAY, DAYS)
         found = {
             "first load": measure(node, f"event load {whole} --event order --replace --from 1990-01-01 --until now")
         }
-        node.kill_and_restart()
+        kill_and_restart(node)
         recent = export(node, rows * 3 // DAYS, now - 3 * DAY, 3)
         # These rows have other ids than those of the first load.
         found["replacing"] = measure(

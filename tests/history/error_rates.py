@@ -5,7 +5,7 @@ import random
 import sys
 from contextlib import ExitStack
 
-from node import Node, event, exposure
+from history.calls import event, exposure, query_experiment, send_events, start_experiment, start_node
 
 SIGN_IN_RATE = {"a": 0.1, "b": 0.6}
 
@@ -72,18 +72,18 @@ def main():
         false, unequal, lifts = {"verdicts": 0, "intervals": 0, "fixed-horizon tests": 0}, 0, []
         for first in range(0, seeds, 20):
             with ExitStack() as stack:
-                node = Node(stack)
+                node = start_node(stack)
                 node.run("metric set paid --kind count")
                 for seed in range(first, min(first + 20, seeds)):
                     key = f"e{seed}"
-                    node.start_experiment(f"--primary-metric paid --min-duration 0s {options}", key)
-                    node.send(*scenario(random.Random(seed), key))
+                    start_experiment(node, f"--primary-metric paid --min-duration 0s {options}", key)
+                    send_events(node, *scenario(random.Random(seed), key))
                     node.run(f"experiment stop {key}")
-                    result = node.query(key=key)
+                    result = query_experiment(node, key=key)
                     verdict = node.read(f"experiment analyze {key}")["decisions"][0]["verdict"]
                     fixed = node.read(f"experiment analyze {key} --method fixed")["results"][0]["relative"]
                     false["verdicts"] += verdict.lower() in ("ship", "kill")
-                    false["intervals"] += is_false(node.query("--per-user", key) if options else result)
+                    false["intervals"] += is_false(query_experiment(node, "--per-user", key) if options else result)
                     false["fixed-horizon tests"] += not fixed["lower"] <= 0 <= fixed["upper"]
                     unequal += not result["agreesWithLedger"]
                     lifts.append(result["rows"][1]["lift"])

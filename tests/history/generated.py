@@ -6,7 +6,8 @@ from typing import Any
 
 import pandas as pd
 
-from node import Node, event, exposure
+from harness import Node
+from history.calls import event, exposure
 
 Json = dict[str, Any]
 HOUR = 3_600

@@ -6,14 +6,13 @@ import re
 import subprocess
 import threading
 import time
-import urllib.request
 from collections.abc import Callable
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from math import isclose
 from typing import Any, TypeVar
 
-from node import BINARY, Node
+from harness import BINARY, Node
 
 Json = dict[str, Any]
 T = TypeVar("T")
@@ -100,8 +99,7 @@ def assert_prints(text: str, result: Json, where: str, metrics: int | None = Non
 
 def page(node: Node, path: str) -> str:
     """The text of a console page."""
-    with urllib.request.urlopen(f"http://{node.address}/console/{path}", timeout=60) as response:
-        return html.unescape(re.sub(r"<[^>]*>", " ", response.read().decode()))
+    return html.unescape(re.sub(r"<[^>]*>", " ", node.get(f"/console/{path}")))
 
 
 def mcp(node: Node, tool: str, **arguments: str) -> Json:

@@ -4,10 +4,10 @@ import re
 import time
 from pathlib import Path
 
-from generated import HOUR, Json
-from node import event, exposure, stamp
-from surfaces import cell, eventually
-from test_results import OneNode, User
+from history.calls import event, exposure, send_events, served_variant, stamp
+from history.generated import HOUR, Json
+from history.surfaces import cell, eventually
+from history.test_results import OneNode, User
 
 
 class Advice(OneNode):
@@ -15,7 +15,9 @@ class Advice(OneNode):
         """Each value goes to as many users of either variant."""
         users = [(f"{key}-{n}", "ab"[n % 2], time.time() - 6 * HOUR) for n in range(count)]
         attributes = [{attribute: values[n // 2 % len(values)]} for n in range(count)]
-        self.node.send([exposure(*user, experiment=key, **own) for user, own in zip(users, attributes, strict=True)])
+        send_events(
+            self.node, [exposure(*user, experiment=key, **own) for user, own in zip(users, attributes, strict=True)]
+        )
         return users
 
     def waiting(self, key: str) -> Json:
@@ -91,7 +93,9 @@ class Advice(OneNode):
         node.run(eventually(command))
         self.assertEqual(node.read(f"experiment get {key}")["state"], "STOPPED")
         self.assertEqual(node.read(f"experiment get {key}-test")["primaryMetric"], key)
-        served = [{node.evaluate(f"new-{at}-{n}", key, tier=own) for n in range(30)} for at, own in enumerate(values)]
+        served = [
+            {served_variant(node, f"new-{at}-{n}", key, tier=own) for n in range(30)} for at, own in enumerate(values)
+        ]
         self.assertEqual(served, [{"a", "b"}, {"a"}, {"a"}])
 
     def test_one_command_confirms_a_segment_with_quotes_in_its_name(self) -> None:
@@ -105,7 +109,7 @@ class Advice(OneNode):
         browsers = ["chrome", "firefox", "edge"]
         users = [(f"skewed-{n}", "ab"[n % 2], browsers[n // 2 % 3]) for n in range(6_000)]
         kept = [own for n, own in enumerate(users) if own[1:] != ("b", "edge") or n % 5 == 0]
-        self.node.send([exposure(user, own, experiment="skewed", browser=name) for user, own, name in kept])
+        send_events(self.node, [exposure(user, own, experiment="skewed", browser=name) for user, own, name in kept])
 
         def assert_named() -> None:
             (text,) = (own["text"] for own in self.result("skewed").get("warnings", []) if own.get("blocks"))
@@ -117,7 +121,7 @@ class Advice(OneNode):
         self.start("hidden")
         users = [(f"hidden-{n}", "ab"[n % 2], "NZ" if n < 400 else "FR") for n in range(5_000)]
         kept = [own for n, own in enumerate(users) if own[1:] != ("b", "NZ") or n % 3 == 0]
-        self.node.send([exposure(user, own, experiment="hidden", country=name) for user, own, name in kept])
+        send_events(self.node, [exposure(user, own, experiment="hidden", country=name) for user, own, name in kept])
         (warning,) = (own for own in self.result("hidden")["warnings"] if own["id"] == "segment_sample_ratio")
         self.assertEqual(("NZ" in warning["text"], warning.get("blocks", False)), (True, False))
 
@@ -141,11 +145,11 @@ class Advice(OneNode):
     def test_a_leader_that_may_do_harm_yields_to_a_sound_variant_and_a_ship_leads_the_headline(self) -> None:
         self.start_autopilot("lure", "abc", "--secondary regret:lower")
         users = [(f"lure-{n}", "abc"[n % 3], time.time() - 6 * HOUR) for n in range(1_500)]
-        self.node.send([exposure(*user, experiment="lure") for user in users])
+        send_events(self.node, [exposure(*user, experiment="lure") for user in users])
         # 36 regrets against 20 are suspicious, and prove nothing.
         for name, counts in (("regret", (20, 36, 20)), ("lure", (100, 250, 110))):
             senders = [user for n, user in enumerate(users) if n // 3 < counts[n % 3]]
-            self.node.send(events=[event(name, user, at + 300) for user, _, at in senders])
+            send_events(self.node, events=[event(name, user, at + 300) for user, _, at in senders])
 
         def assert_held() -> None:
             self.result("lure")
@@ -167,7 +171,7 @@ class Advice(OneNode):
         self.start("crossed")
         users = self.enroll("crossed", [6] * 1_000)
         other = {"a": "b", "b": "a"}
-        self.node.send([exposure(user, other[own], at + 600, "crossed") for user, own, at in users[:300]])
+        send_events(self.node, [exposure(user, other[own], at + 600, "crossed") for user, own, at in users[:300]])
         self.assertRegex(" ".join(own["text"] for own in self.result("crossed")["warnings"]), r"30(\.0)?%")
 
     def test_another_alpha_changes_only_the_width_of_the_interval(self) -> None:

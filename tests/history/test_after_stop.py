@@ -4,7 +4,7 @@ import itertools
 import time
 import uuid
 
-from node import NodeTest, event, stamp, totals
+from history.calls import NodeTest, event, live_totals, query_experiment, stamp, totals
 
 USERS = 40
 
@@ -60,14 +60,15 @@ class AfterStop(NodeTest):
         missing = [own["text"] for own in result.get("warnings", []) if own["id"] == "after_stop"]
         if meanwhile == "a resume":
             late = node.read(f"experiment status {key}")["verdicts"]["LATE"]
-            self.assertEqual((node.live(key), int(late)), ([(0, 0)] * 2, USERS))
+            self.assertEqual((live_totals(node, key), int(late)), ([(0, 0)] * 2, USERS))
         elif meanwhile == "a rule" and end.startswith("trip"):
             self.assertIn(f"{USERS + 1} reads", missing[0])
         elif meanwhile in ("nothing", "a rule", "a stop"):
             self.assertEqual(
-                (totals(node.query(key=key)), int(result["enrolledUsers"]), missing), ([(20, 5)] * 2, USERS, [])
+                (totals(query_experiment(node, key=key)), int(result["enrolledUsers"]), missing),
+                ([(20, 5)] * 2, USERS, []),
             )
         else:
             self.assertIn(f"{USERS} reads", missing[0])
         if meanwhile == "a new experiment":
-            self.assertEqual(node.live(f"{key}-next"), [(0, 0)] * 2)
+            self.assertEqual(live_totals(node, f"{key}-next"), [(0, 0)] * 2)

@@ -4,15 +4,26 @@ import itertools
 import json
 import random
 import shutil
-import subprocess
 import time
 from pathlib import Path
 
 import duckdb
-from local_cluster import wait_for
-from node_process import free_address
 
-from node import BINARY, Node, NodeTest, event, exposure, totals
+from harness import Node, free_address, wait_for
+from history.calls import (
+    NodeTest,
+    error_of,
+    event,
+    exposure,
+    history_files,
+    kill_and_restart,
+    live_totals,
+    query_experiment,
+    send_events,
+    start_and_flush,
+    start_experiment,
+    totals,
+)
 
 ORDER = "Order Completed"
 UNIT = Path("nodes/deploy/systemd/featureops-backup@.service")
@@ -20,13 +31,13 @@ UNIT = Path("nodes/deploy/systemd/featureops-backup@.service")
 
 def replace_machine(node: Node, backup: Path, options: str = "", lost: tuple[Path, ...] = ()) -> str:
     """Loses the data folder, restores it, and returns what the restore said."""
-    data, (_, process) = Path(node.folder, "data"), node.nodes[1]
-    process.kill()
-    process.wait()
+    data = node.folder / "data"
+    node.kill()
     for folder in (data, *lost):
         shutil.rmtree(folder)
     said = node.run(f"restore {backup} --data {data} {options}")
-    node.start(free_address())
+    node.move_to(free_address())
+    start_and_flush(node)
     return said
 
 
@@ -34,23 +45,23 @@ class Backups(NodeTest):
     def setUp(self) -> None:
         super().setUp()
         self.backup = Path(self.node.folder, "one.fobackup")
-        self.node.start_experiment("--primary-metric orders")
-        self.node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        start_experiment(self.node, "--primary-metric orders")
+        send_events(self.node, [exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
         self.node.run("history flush")
 
     def test_the_nightly_job_brings_back_files_and_buffer(self) -> None:
         node, rng = self.node, random.Random(1)
-        node.send(events=[event(ORDER, "u", value=rng.random(), weight=rng.random()) for _ in range(15_000)])
+        send_events(node, events=[event(ORDER, "u", value=rng.random(), weight=rng.random()) for _ in range(15_000)])
         node.run("history flush")
-        node.send([exposure("w", "b")], [event(ORDER, "w")])
-        before, files = node.query(), {path: path.read_bytes() for path in node.files()}
+        send_events(node, [exposure("w", "b")], [event(ORDER, "w")])
+        before, files = query_experiment(node), {path: path.read_bytes() for path in history_files(node)}
         self.assertGreater(max(map(len, files.values())), 256 << 10, "one file takes several frames")
         (command,) = (line for line in UNIT.read_text().splitlines() if line.startswith("ExecStart="))
         node.run(command.split(" ", 1)[1].replace("/var/lib/featureops-backups", str(self.backup)))
         self.assertEqual(node.read(f"backup verify {self.backup}")["tail"]["history"]["files"], str(len(files)))
         replace_machine(node, self.backup)
         self.assertEqual({path: path.read_bytes() for path in files}, files)
-        after = node.query()
+        after = query_experiment(node)
         self.assertEqual(totals(after), [(1, 15_001), (2, 2)])
         self.assertEqual(after["rows"], before["rows"])
         self.assertEqual(["restored from a backup" in gap["text"] for gap in after["gaps"]], [True])
@@ -59,27 +70,29 @@ class Backups(NodeTest):
         node, shared, secret = self.node, Path(self.node.folder, "shared"), Path(self.node.folder, "secret")
         secret.write_text("two words")
         node.run(f"history set --url {shared}")
-        node.send(events=[event(ORDER, "v")])
+        send_events(node, events=[event(ORDER, "v")])
         node.run("history flush")
         node.run(f"backup create {self.backup} --with-history --with-unit-key --passphrase-file {secret}")
         self.assertNotIn(b"PAR1", self.backup.read_bytes())
         replace_machine(node, self.backup, f"--passphrase-file {secret}", lost=(shared,))
-        self.assertEqual(totals(node.query()), [(1, 1), (1, 2)])
+        self.assertEqual(totals(query_experiment(node)), [(1, 1), (1, 2)])
         node.run("unit erase --key v")
         node.run("history flush")
-        self.assertEqual(totals(node.query()), [(1, 1), (0, 0)])
+        self.assertEqual(totals(query_experiment(node)), [(1, 1), (0, 0)])
 
     def test_a_missing_or_damaged_file_is_named_everywhere(self) -> None:
-        node, (missing,), (damaged,) = self.node, self.node.files("events"), self.node.files("exposures")
+        node, (missing,), (damaged,) = (
+            self.node,
+            history_files(self.node, "events"),
+            history_files(self.node, "exposures"),
+        )
         missing.unlink()
         damaged.write_bytes(damaged.read_bytes().replace(b"production", b"PRODUCTION", 1))
-        line = f"--server {node.address} backup create {self.backup} --with-history --with-unit-key"
-        ended = subprocess.run([BINARY, *line.split()], capture_output=True, text=True, check=False)
-        self.assertNotEqual(ended.returncode, 0)
-        self.assertRegex(ended.stderr, rf"events/\S+/{missing.name} is missing.*exposures/\S+ is damaged")
+        refusal = node.refused(f"backup create {self.backup} --with-history --with-unit-key")
+        self.assertRegex(refusal, rf"events/\S+/{missing.name} is missing.*exposures/\S+ is damaged")
         self.assertIn("lacks 2", node.run(f"backup list {node.folder}"))
         self.assertIn("INCOMPLETE", replace_machine(node, self.backup))
-        self.assertRegex(node.error("experiment query test"), f"restored from a backup.*{damaged.name}")
+        self.assertRegex(error_of(node, "experiment query test"), f"restored from a backup.*{damaged.name}")
 
     def test_a_plain_backup_says_what_it_omits(self) -> None:
         self.assertIn("--with-history", self.node.run(f"backup create {self.backup} --with-unit-key"))
@@ -98,12 +111,12 @@ class Backups(NodeTest):
 class Export(NodeTest):
     def setUp(self) -> None:
         super().setUp()
-        self.node.options = ("--set", "warehouse.url=export", "--set", "warehouse.interval_seconds=1")
-        self.node.kill_and_restart()
+        self.node.settings = {"warehouse.url": "export", "warehouse.interval_seconds": 1}
+        kill_and_restart(self.node)
         wait_for("the export", lambda: self.status().get("healthy"))
         self.folder = Path(self.node.folder, "export")
-        self.node.start_experiment("--primary-metric orders")
-        self.node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        start_experiment(self.node, "--primary-metric orders")
+        send_events(self.node, [exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
         self.settle()
         self.erased = int(self.node.read("unit hash u")["units"][0]["userHash"])
 
@@ -148,15 +161,15 @@ class Export(NodeTest):
         leftover = Path(shutil.copy(first, f"{first}#1"))
         node.run("unit erase --key u --dry-run")
         self.assertEqual((self.count(), self.status()["pendingErasures"]), (1, "0"))
-        node.send(events=[event(ORDER, "u")])
+        send_events(node, events=[event(ORDER, "u")])
         self.assertIn("export's files are being rewritten", node.run("unit erase --key u"))
-        node.kill_and_restart()
+        kill_and_restart(node)
         self.settle()
         self.assertEqual((self.rows("true"), leftover.exists()), (others, False))
 
     def test_both_stores_erase_every_device_and_earlier_id(self) -> None:
         node, gone = self.node, ["phone", "tablet", "first", "second", "third"]
-        node.send([exposure("phone", "a"), exposure("other", "a")])
+        send_events(node, [exposure("phone", "a"), exposure("other", "a")])
         messages = [{"type": "track", "event": ORDER, "anonymousId": one} for one in ("phone", "tablet", "other")]
         for device, user in (("phone", "first"), ("tablet", "first"), ("other", "stays")):
             messages.append({"type": "identify", "anonymousId": device, "userId": user})
@@ -178,16 +191,17 @@ class Export(NodeTest):
         node.run("history flush")
         self.settle()
         self.assertEqual(self.rows("true"), others)
-        kept = f"FROM read_parquet({list(map(str, node.files()))}, union_by_name = true) WHERE user_hash IN ({hashes})"
+        paths = list(map(str, history_files(node)))
+        kept = f"FROM read_parquet({paths}, union_by_name = true) WHERE user_hash IN ({hashes})"
         self.assertEqual(duckdb.sql(kept).fetchall(), [])
-        self.assertEqual((node.live(), totals(node.query())), ([(2, 3), (1, 1)],) * 2)
+        self.assertEqual((live_totals(node), totals(query_experiment(node))), ([(2, 3), (1, 1)],) * 2)
         path = Path(node.folder, "orders.csv")
         path.write_text("id,user_id,time\n" + "".join(f"{own},{own},{int(time.time()) - 9000}\n" for own in gone))
         self.assertEqual(node.read(f"event load {path} --event '{ORDER}' --backfill")["erased"], len(gone))
 
     def test_events_after_the_erasure_stay(self) -> None:
         self.node.run("unit erase --key u")
-        self.node.send([exposure("u", "b")])
+        send_events(self.node, [exposure("u", "b")])
         self.settle()
         self.assertEqual((self.count("exposures"), self.count()), (1, 0))
 
@@ -196,7 +210,7 @@ class Export(NodeTest):
         damaged.write_text("not Parquet")
         node.run("unit erase --key u")
         wait_for("the error", lambda: damaged.name in json.dumps(self.status()))
-        node.send(events=[event(ORDER, "v")])
+        send_events(node, events=[event(ORDER, "v")])
         wait_for("the export", lambda: self.status()["lagRecords"] == "0")
         self.assertEqual((self.count(), self.status()["pendingErasures"], self.status()["healthy"]), (0, "1", False))
         with self.assertRaisesRegex(RuntimeError, "cannot finish"):

@@ -6,40 +6,52 @@ import subprocess
 import time
 from datetime import datetime
 
-from local_cluster import wait_for
 from segment.analytics import Client
 
-from node import NodeTest, event, exposure, notes, totals
+from harness import wait_for
+from history.calls import (
+    NodeTest,
+    event,
+    exposure,
+    kill_and_restart,
+    live_totals,
+    notes,
+    query_experiment,
+    send_events,
+    served_variant,
+    start_experiment,
+    totals,
+)
 
 ORDER = "Order Completed"
 
 
 class Identity(NodeTest):
     def assert_counts(self, expected):
-        self.assertEqual(self.node.live(), expected)
-        result = self.node.query()
+        self.assertEqual(live_totals(self.node), expected)
+        result = query_experiment(self.node)
         self.assertEqual(totals(result), expected)
         self.assertTrue(result["agreesWithLedger"], notes(result))
 
     def wait_for_users(self, count):
-        wait_for("the exposures", lambda: sum(users for users, _ in self.node.live()) >= count)
+        wait_for("the exposures", lambda: sum(users for users, _ in live_totals(self.node)) >= count)
 
     def test_variant_and_orders_follow_a_sign_in_and_a_restart(self):
         node = self.node
-        node.start_experiment("--primary-metric orders")
-        seen = [node.evaluate(f"visitor-{n}") for n in range(60)]
-        self.assertEqual([node.evaluate(f"user-{n}", anonymousId=f"visitor-{n}") for n in range(60)], seen)
+        start_experiment(node, "--primary-metric orders")
+        seen = [served_variant(node, f"visitor-{n}") for n in range(60)]
+        self.assertEqual([served_variant(node, f"user-{n}", anonymousId=f"visitor-{n}") for n in range(60)], seen)
         self.wait_for_users(60)
-        node.send(events=[event(ORDER, f"user-{n}") for n in range(60)])
+        send_events(node, events=[event(ORDER, f"user-{n}") for n in range(60)])
         expected = [(seen.count(arm), seen.count(arm)) for arm in "ab"]
-        wait_for("the links", lambda: node.live() == expected)
-        node.kill_and_restart()
-        self.assertEqual([node.evaluate(f"user-{n}") for n in range(60)], seen)
+        wait_for("the links", lambda: live_totals(node) == expected)
+        kill_and_restart(node)
+        self.assertEqual([served_variant(node, f"user-{n}") for n in range(60)], seen)
         self.assert_counts(expected)
 
     def test_an_order_with_the_visits_receipt_and_a_link_counts_once(self):
         node = self.node
-        node.start_experiment("--primary-metric orders")
+        start_experiment(node, "--primary-metric orders")
         visit = {"environment": "production", "flag": "test"}
         seen = [
             node.call("EvaluationService/Evaluate", visit | {"context": {"targetingKey": f"visitor-{n}"}})
@@ -50,58 +62,62 @@ class Identity(NodeTest):
             event(ORDER, f"user-{n}", anonymousId=f"visitor-{n}") | {"receipt": answer["receipt"]}
             for n, answer in enumerate(seen)
         ]
-        self.assertEqual(node.send(events=orders), {"COUNTED": 80})
+        self.assertEqual(send_events(node, events=orders), {"COUNTED": 80})
         variants = [answer["variant"] for answer in seen]
         self.assert_counts([(variants.count(arm), variants.count(arm)) for arm in "ab"])
 
     def test_accounts_are_randomized_and_users_measured(self):
         node = self.node
-        node.start_experiment("--primary-metric orders --randomize-by accountId")
-        seen = [{node.evaluate(f"user-{team}-{n}", accountId=f"team-{team}") for n in range(3)} for team in range(20)]
+        start_experiment(node, "--primary-metric orders --randomize-by accountId")
+        seen = [
+            {served_variant(node, f"user-{team}-{n}", accountId=f"team-{team}") for n in range(3)} for team in range(20)
+        ]
         self.assertEqual({len(variants) for variants in seen}, {1})
         self.wait_for_users(20)
-        node.send(events=[event(ORDER, f"user-{team}-{n}") for team in range(20) for n in range(3)])
+        send_events(node, events=[event(ORDER, f"user-{team}-{n}") for team in range(20) for n in range(3)])
         expected = [(seen.count({arm}), 3 * seen.count({arm})) for arm in "ab"]
-        wait_for("the members", lambda: node.live() == expected)
+        wait_for("the members", lambda: live_totals(node) == expected)
         self.assert_counts(expected)
-        self.assertEqual(totals(node.query("--per-user")), [(orders, orders) for _, orders in expected])
+        self.assertEqual(totals(query_experiment(node, "--per-user")), [(orders, orders) for _, orders in expected])
 
     def test_a_link_cycle_counts_each_order_once(self):
-        self.node.start_experiment("--primary-metric orders")
+        start_experiment(self.node, "--primary-metric orders")
         cycle = [event(ORDER, user, anonymousId=device) for device, user in ("xy", "yz", "zx")]
-        self.node.send([exposure("x", "a"), exposure("other", "b")], cycle)
-        (_, orders), control = self.node.live()
+        send_events(self.node, [exposure("x", "a"), exposure("other", "b")], cycle)
+        (_, orders), control = live_totals(self.node)
         self.assertIn(orders, (2, 3))
         self.assertEqual(control, (1, 0))
         self.assert_counts([(1, orders), control])
 
     def test_one_device_does_not_take_ten_thousand_users_along(self):
         node, users = self.node, [f"user-{n}" for n in range(10_000)]
-        node.start_experiment("--primary-metric orders")
-        node.send(
-            [exposure("kiosk", "a"), exposure("other", "b")], [event("sign-in", u, anonymousId="kiosk") for u in users]
+        start_experiment(node, "--primary-metric orders")
+        send_events(
+            node,
+            [exposure("kiosk", "a"), exposure("other", "b")],
+            [event("sign-in", u, anonymousId="kiosk") for u in users],
         )
-        node.send(events=[event(ORDER, user) for user in users])
+        send_events(node, events=[event(ORDER, user) for user in users])
         self.assert_counts([(1, 1), (1, 0)])
         self.assertIn("shared_devices", node.run("experiment analyze test -o json"))
 
     def test_an_order_just_before_the_exposure_does_not_count(self):
-        self.node.start_experiment("--primary-metric orders")
+        start_experiment(self.node, "--primary-metric orders")
         at = int(time.time()) // 60 * 60 - 30
         orders = [event(ORDER, "early", at - 2), event(ORDER, "late", at + 2)]
-        verdicts = self.node.send([exposure("early", "a", at), exposure("late", "b", at)], orders)
+        verdicts = send_events(self.node, [exposure("early", "a", at), exposure("late", "b", at)], orders)
         self.assertEqual(verdicts["BEFORE_EXPOSURE"], 1)
         self.assert_counts([(1, 0), (1, 1)])
 
     def test_missing_and_mixed_values_are_reported_and_never_count_as_one(self):
         node = self.node
         node.run(f"metric set revenue --event '{ORDER}' --value total")
-        node.start_experiment("--primary-metric revenue --secondary-metric orders")
+        start_experiment(node, "--primary-metric revenue --secondary-metric orders")
         orders = [event(ORDER, "u", total=total) for total in (10, "2.5", "free", [1], None)] + [event("typo", "u")]
-        self.assertEqual(node.send([exposure("u", "a"), exposure("v", "b")], orders)["MISSING_VALUE"], 3)
+        self.assertEqual(send_events(node, [exposure("u", "a"), exposure("v", "b")], orders)["MISSING_VALUE"], 3)
         self.assert_counts([(1, 12.5), (1, 0)])
-        self.assertIn("missing_values", notes(node.query()))
-        self.assertEqual(totals(node.query("--metric orders"))[0], (1, 5))
+        self.assertIn("missing_values", notes(query_experiment(node)))
+        self.assertEqual(totals(query_experiment(node, "--metric orders"))[0], (1, 5))
         listed = {one["name"]: one for one in node.read("event list")["events"]}
         self.assertEqual([one["verdict"] for one in listed["typo"]["reasons"]], ["UNKNOWN_METRIC"])
         self.assertEqual((listed[ORDER]["received"], sorted(listed[ORDER]["metrics"])), ("5", ["orders", "revenue"]))
@@ -110,67 +126,67 @@ class Identity(NodeTest):
     def test_a_holdout_is_compared_with_everyone_else(self):
         node = self.node
         node.run("holdout set quarter --share 30% --everywhere true")
-        node.start_experiment("--primary-metric orders")
+        start_experiment(node, "--primary-metric orders")
         users = [f"user-{n}" for n in range(100)]
         for user in users:
-            node.evaluate(user)
+            served_variant(node, user)
 
         def counted():
             return totals(node.read("holdout query quarter --metric orders"))
 
         wait_for("the evaluations", lambda: sum(count for count, _ in counted()) == len(users))
-        node.send(events=[event(ORDER, user) for user in users])
-        enrolled = sum(count for count, _ in node.live())
+        send_events(node, events=[event(ORDER, user) for user in users])
+        enrolled = sum(count for count, _ in live_totals(node))
         self.assertEqual(counted(), [(100 - enrolled, 100 - enrolled), (enrolled, enrolled)])
 
     def test_a_holdout_is_measured_from_the_ship(self):
         node = self.node
         node.run("holdout set quarter --share 30% --everywhere true")
-        node.start_experiment("--primary-metric orders")
+        start_experiment(node, "--primary-metric orders")
         users = [f"user-{n}" for n in range(100)]
 
         def counted(options=""):
             return totals(node.read(f"holdout query quarter --metric orders {options}"))
 
         for user in users:
-            node.evaluate(user)
+            served_variant(node, user)
         wait_for("the evaluations", lambda: sum(count for count, _ in counted()) == len(users))
         sent = time.time()
-        node.send(events=[event(ORDER, user, sent) for user in users])
+        send_events(node, events=[event(ORDER, user, sent) for user in users])
         # The ship and the exposures get the cluster's time, which lags on a busy machine.
         clocks = (node.read(f"segment set clock-{n}")["updateTime"] for n in itertools.count())
         wait_for("the cluster's time", lambda: datetime.fromisoformat(next(clocks)).timestamp() > sent + 1)
         node.run("experiment stop test --ship b")
-        shipped = [user for user in users[:80] if node.evaluate(user) == "b"]
-        node.send(events=[event(ORDER, user) for user in shipped[:20]])
+        shipped = [user for user in users[:80] if served_variant(node, user) == "b"]
+        send_events(node, events=[event(ORDER, user) for user in shipped[:20]])
         expected = [(80 - len(shipped), 0), (len(shipped), 20)]
         wait_for("the users after the ship", lambda: counted() == expected)
         self.assertEqual(sum(count for count, _ in counted("--phase 1")), len(users))
 
     def test_a_holdout_leaves_out_earlier_experiments_and_measures_accounts_from_their_ship(self):
         node, users = self.node, [f"user-{n}" for n in range(100)]
-        node.start_experiment("--primary-metric orders", "earlier")
-        node.send([exposure(f"early-{n}", "ab"[n % 2], experiment="earlier") for n in range(40)])
+        start_experiment(node, "--primary-metric orders", "earlier")
+        send_events(node, [exposure(f"early-{n}", "ab"[n % 2], experiment="earlier") for n in range(40)])
         node.run("experiment stop earlier --ship b")
         node.wait_for_tick()
         node.run("holdout set quarter --share 30% --everywhere true")
         query = "holdout query quarter --metric orders"
         with self.assertRaisesRegex(RuntimeError, "no experiment has run"):
             node.run(query)
-        node.start_experiment("--primary-metric orders --randomize-by accountId")
+        start_experiment(node, "--primary-metric orders --randomize-by accountId")
         with self.assertRaisesRegex(RuntimeError, "only from their ship on"):
             node.run(query)
         node.run("experiment stop test --ship b")
-        shipped = [user for user in users if node.evaluate(user) == "b"]
-        node.send(events=[event(ORDER, user) for user in shipped[:20]])
+        shipped = [user for user in users if served_variant(node, user) == "b"]
+        send_events(node, events=[event(ORDER, user) for user in shipped[:20]])
         expected = [(100 - len(shipped), 0), (len(shipped), 20)]
         wait_for("the users after the ship", lambda: totals(node.read(query)) == expected)
 
     def test_segments_official_libraries(self):
         node, url, errors = self.node, f"http://{self.node.address}", []
         node.run(f"metric set revenue --event '{ORDER}' --value total")
-        node.start_experiment("--primary-metric revenue")
-        node.send([exposure("visitor-1", "a"), exposure("visitor-2", "b")])
+        start_experiment(node, "--primary-metric revenue")
+        send_events(node, [exposure("visitor-1", "a"), exposure("visitor-2", "b")])
         client = Client("any", host=url, gzip=True, on_error=lambda error, _: errors.append(error))
         client.alias("visitor-1", "python-user")
         client.screen("python-user", name="Cart")

@@ -3,16 +3,16 @@
 import time
 from contextlib import ExitStack
 
-import test_results
-from node import Node, event, exposure
-from surfaces import cell
+from history import test_results
+from history.calls import event, exposure, send_events, start_node
+from history.surfaces import cell
 
 DELAY_SECONDS = 90
 
 
 class LateExposures(test_results.OneNode):
     def test_the_history_counts_their_events_and_the_ledger_withholds_its_verdict(self) -> None:
-        with_history, without = self.node, Node(self.enterContext(ExitStack()))
+        with_history, without = self.node, start_node(self.enterContext(ExitStack()))
         without.run("history set --off")
         for self.node in (with_history, without):
             self.start("pay", "--kind proportion", "--min-duration 0s")
@@ -22,10 +22,10 @@ class LateExposures(test_results.OneNode):
         buyers = [(user, n < (600 if variant == "b" else 100)) for n, (user, variant) in enumerate(users[:800])]
         for is_prompt, wait in ((True, DELAY_SECONDS - 10), (False, 10)):
             for node in (with_history, without):
-                node.send(events=[event("pay", user, time.time()) for user, own in buyers if own == is_prompt])
+                send_events(node, events=[event("pay", user, time.time()) for user, own in buyers if own == is_prompt])
             time.sleep(wait)
         for node in (with_history, without):
-            node.send([exposure(user, variant, seen, "pay") for user, variant in users])
+            send_events(node, [exposure(user, variant, seen, "pay") for user, variant in users])
 
         result = without.read("experiment analyze pay")["result"]
         self.assert_reads(result, "BLOCKED", "blocked")

@@ -3,17 +3,27 @@
 import json
 import os
 import random
-import shlex
-import subprocess
 import time
 import unittest
 from pathlib import Path
 
 import pandas
-from local_cluster import wait_for
 
-from node import BINARY, NodeTest, event, exposure, notes, stamp, totals
-from surfaces import cell
+from harness import wait_for
+from history.calls import (
+    NodeTest,
+    event,
+    exposure,
+    history_files,
+    kill_and_restart,
+    notes,
+    query_experiment,
+    send_events,
+    stamp,
+    start_experiment,
+    totals,
+)
+from history.surfaces import cell
 
 SEEDS = range(*map(int, os.environ.get("LOAD_SEEDS", "0..2").split("..")))
 HOUR, DAY = 3_600, 86_400
@@ -33,25 +43,21 @@ class LoadTest(NodeTest):
         self.now = int(time.time())
         self.node.run(f"metric set revenue --event '{ORDER}' --kind mean --value total --window 1d")
 
-    def command(self, line, text=""):
-        words = [BINARY, "--server", self.node.address, *shlex.split(line)]
-        return subprocess.run(words, input=text, capture_output=True, text=True, check=False)
-
     def load(self, text, options=f"- --event '{ORDER}'"):
-        ended = self.command(f"event load {options} -o json", text)
+        ended = self.node.attempt(f"event load {options} -o json", stdin=text)
         self.assertEqual(ended.returncode, 0, ended.stdout + ended.stderr)
         return json.loads(ended.stdout)
 
     def refused(self, text, options=f"- --event '{ORDER}'"):
-        ended = self.command(f"event load {options}", text)
+        ended = self.node.attempt(f"event load {options}", stdin=text)
         self.assertNotIn(ended.returncode, (0, 1), ended.stdout + ended.stderr)
         return ended.stderr
 
     def enroll(self, hours_ago, key="test", options="--primary-metric revenue"):
         """Returns each user's variant and time of enrollment."""
-        self.node.start_experiment(options, key)
+        start_experiment(self.node, options, key)
         users = {f"{key}-{n}": ("ab"[n % 2], self.now - int(hours * HOUR)) for n, hours in enumerate(hours_ago)}
-        self.node.send([exposure(user, *own, experiment=key) for user, own in users.items()])
+        send_events(self.node, [exposure(user, *own, experiment=key) for user, own in users.items()])
         return users
 
     def result(self, key="test"):
@@ -72,11 +78,11 @@ class Generated(LoadTest):
             self.live |= {(row[0], row[2]): row[3] for row in rows if (row[0], row[2]) not in seen}
         if way == "api":
             sent = [event(name, user, at, total=total) | {"id": str(key)} for key, user, name, at, total in rows]
-            return len(rows) - self.node.send(events=sent)["DUPLICATE"]
+            return len(rows) - send_events(self.node, events=sent)["DUPLICATE"]
         if way == "send":
             frame.columns = ["id", "unit", "metric", "event_time", "attribute.total"]
             line = f"outcome send --file - --producer p{rng.random()} -o json"
-            summary = json.JSONDecoder().raw_decode(self.command(line, frame.to_csv(index=False)).stdout)[0]
+            summary = json.JSONDecoder().raw_decode(self.node.attempt(line, stdin=frame.to_csv(index=False)).stdout)[0]
             return len(rows) - summary["verdicts"].get("DUPLICATE", 0)
         if way == "serial":
             frame["time"] = (frame["time"] / DAY + 25_569).round(8)
@@ -91,7 +97,7 @@ class Generated(LoadTest):
         others = [key for key, at in self.live.items() if key not in keys and key[1] in names and first < at < last]
         # Serial dates are rounded, so the first and the last row may fall outside their own period.
         if len(others) > 2 and keys - seen:
-            self.assertIn("under other ids", self.command(f"event load {line}", text).stderr)
+            self.assertIn("under other ids", self.node.attempt(f"event load {line}", stdin=text).stderr)
         report = self.load(text, line + " --allow-overlap" * bool(self.live))
         self.assertEqual(report["loaded"] + report["repeated"], len(rows), report)
         return report["loaded"]
@@ -122,7 +128,9 @@ class Generated(LoadTest):
                 for row in part:
                     seen.setdefault((row[0], row[2]), row)
                 self.assertEqual(self.send(rng, part, before), len(seen) - len(before), seed)
-                rng.choice([lambda: None, lambda: self.node.run("history flush"), self.node.kill_and_restart])()
+                rng.choice(
+                    [lambda: None, lambda: self.node.run("history flush"), lambda: kill_and_restart(self.node)]
+                )()
             for metric, wanted in (("revenue", ORDER), ("refunds", "Refund")):
                 expected = {"a": 0, "b": 0}
                 for _, user, name, at, total in seen.values():
@@ -139,7 +147,7 @@ class Loads(LoadTest):
         users = self.enroll([30] * 100)
         self.assertEqual(self.load(self.orders(dict(list(users.items())[:90])))["loaded"], 90)
         self.node.run("history flush")
-        self.node.kill_and_restart(A_DAY_LATER)
+        kill_and_restart(self.node, A_DAY_LATER)
         # A dry run asks only the history, and not the table of recent ids.
         for options in ("--dry-run", ""):
             report = self.load(self.orders(users), f"- --event '{ORDER}' {options}")
@@ -153,7 +161,7 @@ class Loads(LoadTest):
         text = self.orders(self.enroll([30] * 10))
         self.load(text)
         self.node.run("history flush")
-        self.node.files("links")[-1].write_bytes(b"damaged")
+        history_files(self.node, "links")[-1].write_bytes(b"damaged")
         self.assertIn("cannot tell which events were loaded before", self.refused(text))
 
     def test_a_segment_message_and_a_row_with_its_id_are_one_event(self):
@@ -172,7 +180,9 @@ class Loads(LoadTest):
             self.load(text, f"- --event '{ORDER}' {options}")
             result = self.result()
             stale = [own for own in result.get("warnings", []) if own["id"] == "stale_load"]
-            complete = sum(row.get("users", 0) for row in self.node.query("--complete-windows").get("rows", []))
+            complete = sum(
+                row.get("users", 0) for row in query_experiment(self.node, "--complete-windows").get("rows", [])
+            )
             return result["reading"] == "EARLY", complete, bool(stale)
 
         self.assertEqual(users(f"--complete-until {self.now - 60 * HOUR}"), (True, 0, True))
@@ -201,25 +211,27 @@ class Loads(LoadTest):
         at = self.now - HOUR
         for row in (f"o1,test-0,{stamp(at)},1\n", f"o2,test-1,{stamp(at)},1\n"):
             self.assertEqual(self.load(HEADER + row)["loaded"], 1)
-        self.node.send(events=[event(ORDER, "test-0", at + 5, total=5)])
+        send_events(self.node, events=[event(ORDER, "test-0", at + 5, total=5)])
         rows = f"o1,test-0,{stamp(at)},1\no3,test-0,{stamp(at + 5)},5\n"
         self.assertIn("1 event of this name and period under other ids", self.refused(HEADER + rows))
 
     def test_a_user_id_from_a_column_of_floats_is_the_whole_number(self):
-        self.node.start_experiment("--primary-metric revenue")
-        self.node.send([exposure("1001", "a", self.now - 30 * HOUR), exposure("1002", "b", self.now - 30 * HOUR)])
+        start_experiment(self.node, "--primary-metric revenue")
+        send_events(
+            self.node, [exposure("1001", "a", self.now - 30 * HOUR), exposure("1002", "b", self.now - 30 * HOUR)]
+        )
         self.load(f"{HEADER}1.0,1001.0,{stamp(self.now - 29 * HOUR)},7\n")
-        self.assertEqual(totals(self.node.query()), [(1, 7), (1, 0)])
+        self.assertEqual(totals(query_experiment(self.node)), [(1, 7), (1, 0)])
 
     def test_a_load_after_the_final_result_changes_only_queries(self):
         users = self.enroll([30] * 100)
         self.load(self.orders(users))
         self.node.run("experiment stop test")
-        self.node.kill_and_restart([part.replace("+1d", "+4d") for part in A_DAY_LATER])
+        kill_and_restart(self.node, [part.replace("+1d", "+4d") for part in A_DAY_LATER])
         self.assertEqual(self.result_totals(), [500, 500])
         self.load(f"{HEADER}late,test-0,{stamp(self.now - 29 * HOUR)},7\n")
         self.assertEqual(self.result_totals(), [500, 500])
-        self.assertEqual(totals(self.node.query()), [(50, 507), (50, 500)])
+        self.assertEqual(totals(query_experiment(self.node)), [(50, 507), (50, 500)])
 
     def test_rows_that_are_left_out_are_reported(self):
         at, old = stamp(self.now - HOUR), stamp(self.now - 100 * DAY)
@@ -271,7 +283,7 @@ class Loads(LoadTest):
         path = Path(self.node.folder, "own.csv")
         rows = [f"test-0,{ORDER},{serial:.6f},3", f"test-1,{ORDER},{serial:.6f},4", *[f"test-1,order,{serial},9"] * 2]
         path.write_text("user_id,event,time,total\n" + "\n".join(rows))
-        result = self.node.query(f"--events {path}")
+        result = query_experiment(self.node, f"--events {path}")
         self.assertEqual(totals(result), [(1, 3), (1, 4)])
         self.assertIn("order. That leaves out 2 rows", notes(result)["unread_events"])
 

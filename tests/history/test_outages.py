@@ -6,10 +6,21 @@ import sys
 import urllib.request
 from contextlib import suppress
 
-from local_cluster import spawn, wait_for
-from node_process import free_address
-
-from node import Node, NodeTest, event, exposure, gaps, totals
+from harness import free_address, spawn, wait_for
+from history.calls import (
+    NodeTest,
+    event,
+    exposure,
+    gaps,
+    history_files,
+    kill_and_restart,
+    live_totals,
+    query_experiment,
+    send_events,
+    start_experiment,
+    start_node,
+    totals,
+)
 
 ORDER = "Order Completed"
 SMALL_DISK = """mkdir -p small && mount -t tmpfs -o size=256k small small && exec "$@" """
@@ -18,19 +29,18 @@ SMALL_DISK = """mkdir -p small && mount -t tmpfs -o size=256k small small && exe
 class Outages(NodeTest):
     def test_a_full_disk_loses_history_and_nothing_else(self):
         node, rng = self.node, random.Random(1)
-        node.kill_and_restart(prefix=["unshare", "--map-root-user", "--mount", "sh", "-c", SMALL_DISK, "sh"])
+        kill_and_restart(node, prefix=["unshare", "--map-root-user", "--mount", "sh", "-c", SMALL_DISK, "sh"])
         node.run(f"history set --url {node.folder}/small")
-        node.start_experiment("--primary-metric orders")
-        node.send([exposure("u", "a"), exposure("v", "b")])
+        start_experiment(node, "--primary-metric orders")
+        send_events(node, [exposure("u", "a"), exposure("v", "b")])
         node.run("history flush")
         orders = [event(ORDER, "u", value=rng.random(), weight=rng.random()) for _ in range(20_000)]
-        self.assertEqual(node.send(events=orders), {"COUNTED": 20_000})
+        self.assertEqual(send_events(node, events=orders), {"COUNTED": 20_000})
         node.run("history flush")
-        self.assertEqual(node.live(), [(1, 20_000), (1, 0)])
+        self.assertEqual(live_totals(node), [(1, 20_000), (1, 0)])
         self.assertEqual(node.read("history status")["lostEvents"], "20000")
-        self.assertIn("disk was nearly full", gaps(node.query()))
-        with urllib.request.urlopen(f"http://{node.address}/metrics") as response:
-            self.assertIn(b"featureops_history_lost_total 20000", response.read())
+        self.assertIn("disk was nearly full", gaps(query_experiment(node)))
+        self.assertIn("featureops_history_lost_total 20000", node.get("/metrics"))
 
     def test_s3_keeps_queries_and_erases(self):
         address = free_address()
@@ -42,14 +52,14 @@ class Outages(NodeTest):
 
         wait_for("the bucket", create_bucket)
         os.environ |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
-        node = Node(self.stack, "--set", f"warehouse.endpoint=http://{address}")
+        node = start_node(self.stack, "--set", f"warehouse.endpoint=http://{address}")
         node.run("history set --url s3://data/history")
         node.run(f"metric set orders --event '{ORDER}' --kind count")
-        node.start_experiment("--primary-metric orders")
-        node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        start_experiment(node, "--primary-metric orders")
+        send_events(node, [exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
         node.run("history flush")
-        self.assertEqual((totals(node.query()), node.files()), ([(1, 1), (1, 1)], []))
+        self.assertEqual((totals(query_experiment(node)), history_files(node)), ([(1, 1), (1, 1)], []))
         node.run("unit erase --key u")
         node.run("history flush")
-        result = node.query()
+        result = query_experiment(node)
         self.assertEqual((totals(result), result["complete"]), ([(0, 0), (1, 1)], True))

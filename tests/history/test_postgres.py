@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pandas as pd
 
-from node import BINARY
-from surfaces import cell
-from test_loads import DAY, HOUR, LoadTest
+from harness import BINARY
+from history.calls import kill_and_restart
+from history.surfaces import cell
+from history.test_loads import DAY, HOUR, LoadTest
 
 BIN = Path(os.environ["POSTGRES_BIN"])
 ORDERS = 600_000
@@ -73,7 +74,7 @@ class Nightly(LoadTest):
                 where n < 1000 and status = 'paid' group by n % 2 order by n % 2""")
             self.assertEqual(self.result_totals(), list(map(float, expected.split())))
             self.assertNotIn("gaps", self.node.read("history status"))
-            self.node.kill_and_restart()
+            kill_and_restart(self.node)
 
     def test_four_commands_give_the_means_of_pandas(self):
         (commands,) = (block for block in BLOCKS if "exposure load" in block)

@@ -17,7 +17,19 @@ import duckdb
 import pandas as pd
 from chdb.session import Session
 
-from node import Node, event, exposure, notes, totals
+from history.calls import (
+    error_of,
+    event,
+    exposure,
+    history_files,
+    live_totals,
+    notes,
+    query_experiment,
+    send_events,
+    start_experiment,
+    start_node,
+    totals,
+)
 
 ODD_TEXT = "x'); DROP TABLE events; -- \\ \"ü"
 METRICS = {
@@ -76,11 +88,11 @@ class ClickHouse(BaseHTTPRequestHandler):
 class Queries(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.node = node = Node(cls.enterClassContext(ExitStack()))
+        cls.node = node = start_node(cls.enterClassContext(ExitStack()))
         cls.users, events = traffic()
         node.run("metric set revenue --event order --value total")
         node.run("metric set bought --event order")
-        node.start_experiment("--primary-metric revenue --secondary-metric bought")
+        start_experiment(node, "--primary-metric revenue --secondary-metric bought")
         exposures = [
             exposure(
                 u.user, u.variant, u.exposed, plan=u.plan, **({} if pd.isna(u.country) else {"country": u.country})
@@ -88,9 +100,9 @@ class Queries(unittest.TestCase):
             for u in cls.users.itertuples()
         ]
         outcomes = [event(e.event, e.user, e.time, total=e.total, category=e.category) for e in events.itertuples()]
-        node.send(exposures, outcomes[:5_000])
+        send_events(node, exposures, outcomes[:5_000])
         node.run("history flush")
-        node.send(events=outcomes[5_000:])
+        send_events(node, events=outcomes[5_000:])
         node.run("experiment stop test")
         for key, options in METRICS.items():
             node.run(f"metric set {key} {options}")
@@ -114,32 +126,32 @@ class Queries(unittest.TestCase):
         return self.orders.groupby("user").total.sum()
 
     def test_declared_metrics_equal_the_live_results(self):
-        result = self.node.query()
+        result = query_experiment(self.node)
         self.assert_means(result, self.revenue())
-        self.assertEqual(totals(result), self.node.live())
+        self.assertEqual(totals(result), live_totals(self.node))
         self.assertTrue(result["agreesWithLedger"], notes(result))
         self.assertFalse(result.get("exploratory"))
 
     def test_a_new_filtered_metric_by_country(self):
         books = self.orders[self.orders.category == "books"].groupby("user").total.sum()
-        result = self.node.query("--metric books --by country")
+        result = query_experiment(self.node, "--metric books --by country")
         self.assert_means(result, books, by="country")
         self.assertTrue(result["exploratory"])
-        self.assert_means(self.node.query("--event-where 'category = \"books\"'"), books)
+        self.assert_means(query_experiment(self.node, "--event-where 'category = \"books\"'"), books)
 
     def test_a_funnel_needs_its_steps_in_order(self):
         carts = self.events[self.events.event == "cart"].groupby("user").time.min()
         finished = self.orders[self.orders.time >= self.orders.user.map(carts)]
-        result = self.node.query("--metric checkout")
+        result = query_experiment(self.node, "--metric checkout")
         self.assert_means(result, finished.groupby("user").size().clip(upper=1))
         self.assertEqual(sum(row["total"] for row in result["steps"] if row["step"] == "cart"), len(carts))
 
     def test_retention(self):
         later = self.events[(self.events.event == "cart") & (self.events.time // 60 >= self.events.exposed // 60 + 10)]
-        self.assert_means(self.node.query("--metric returned"), later.groupby("user").size().clip(upper=1))
+        self.assert_means(query_experiment(self.node, "--metric returned"), later.groupby("user").size().clip(upper=1))
 
     def test_event_mean_quantile_and_ratio(self):
-        rows = self.node.query("--metric basket --metric large-basket --metric per-buyer")["rows"]
+        rows = query_experiment(self.node, "--metric basket --metric large-basket --metric per-buyer")["rows"]
         self.assertEqual(len(rows), 6)
         for row in rows:
             own = self.orders[self.orders.variant == row["variant"]]
@@ -155,7 +167,7 @@ class Queries(unittest.TestCase):
         self.node.run("segment set staff")
         self.node.run(f"segment add staff --unit {' --unit '.join(staff)}")
         users = self.users[(self.users.plan == "pro") & ~self.users.user.isin(staff)]
-        result = self.node.query("--where 'plan = \"pro\"' --exclude-segment staff --cap 100")
+        result = query_experiment(self.node, "--where 'plan = \"pro\"' --exclude-segment staff --cap 100")
         self.assert_means(result, self.revenue().clip(upper=100), users)
 
     def test_a_cap_at_a_quantile(self) -> None:
@@ -170,7 +182,7 @@ class Queries(unittest.TestCase):
             self.assertIn(cause, answer["message"])
 
     def test_earlier_orders_reduce_the_variance_without_setup(self):
-        result = self.node.query()
+        result = query_experiment(self.node)
         self.assertGreater(result["rows"][1]["varianceReduction"], 0.1)
         self.assertEqual(sum(row["users"] for row in result["byDay"]), len(self.users))
         self.assertEqual({row["daysSinceExposure"] for row in result["byDaysSinceExposure"]}, {0})
@@ -179,14 +191,18 @@ class Queries(unittest.TestCase):
         refunds = pd.DataFrame({"user_id": ["user-1", "user-1", "user-20", "stranger"], "value": [2.5, 4, 10, 99]})
         path = Path(self.node.folder, "refunds.csv")
         refunds.to_csv(path, index=False, sep=";", decimal=",")
-        self.assert_means(self.node.query(f"--metric refunds --events {path}"), refunds.groupby("user_id").value.sum())
+        self.assert_means(
+            query_experiment(self.node, f"--metric refunds --events {path}"), refunds.groupby("user_id").value.sum()
+        )
         path.write_text("customer,value\nuser-1,3\n")
-        self.assertIn("no column user_id", self.node.error(f"experiment query test --metric refunds --events {path}"))
+        self.assertIn(
+            "no column user_id", error_of(self.node, f"experiment query test --metric refunds --events {path}")
+        )
 
     def test_hashes_join_the_files(self):
         self.node.run("history flush")
         (row,) = csv.DictReader(io.StringIO(self.node.run("unit hash user-5")))
-        files = [str(path) for path in self.node.files("exposures")]
+        files = [str(path) for path in history_files(self.node, "exposures")]
         found = duckdb.execute(
             "SELECT variant FROM read_parquet(?) WHERE user_hash = ?", [files, int(row["user_hash"])]
         )
@@ -194,7 +210,7 @@ class Queries(unittest.TestCase):
 
     def test_mistakes_name_their_cause(self):
         for options, cause in (("--by contry", "contry"), ("--metric nope", "metric set"), ("--phase 9", "last one")):
-            self.assertIn(cause, self.node.error(f"experiment query test {options}"))
+            self.assertIn(cause, error_of(self.node, f"experiment query test {options}"))
 
     def questions(self):
         yield from (f"--metric {key}" for key in ("revenue", "bought", *METRICS))
@@ -202,9 +218,9 @@ class Queries(unittest.TestCase):
 
     def test_printed_sql_gives_the_same_means(self):
         engines = {"duckdb": lambda sql: duckdb.sql(sql).df(), "clickhouse": lambda sql: chdb.query(sql, "DataFrame")}
-        self.assertGreater(self.node.query("--metric odd")["rows"][0]["total"], 0)
+        self.assertGreater(query_experiment(self.node, "--metric odd")["rows"][0]["total"], 0)
         for options in self.questions():
-            rows = self.node.query(options)["rows"]
+            rows = query_experiment(self.node, options)["rows"]
             for dialect, run in engines.items():
                 with self.subTest(options, dialect=dialect):
                     table = run(self.node.run(f"experiment query test {options} --sql {dialect}"))
@@ -226,13 +242,13 @@ class Queries(unittest.TestCase):
 
     def test_a_clickhouse_user_that_may_read_no_files_is_told_the_fix(self):
         self.use_clickhouse(readonly=1)
-        self.assertIn("give the user readonly = 2", self.node.error("experiment query test"))
+        self.assertIn("give the user readonly = 2", error_of(self.node, "experiment query test"))
 
     def test_a_configured_clickhouse_gives_the_same_intervals(self):
         self.use_clickhouse(readonly=2)
         for options in self.questions():
             with self.subTest(options):
-                remote, local = self.node.query(options), self.node.query(f"{options} --local")
+                remote, local = query_experiment(self.node, options), query_experiment(self.node, f"{options} --local")
                 self.assertEqual((remote["engine"], local["engine"]), ("clickhouse", "local"))
                 for one, other in zip(remote["rows"], local["rows"], strict=True):
                     for field in ("users", "mean", "lift"):

@@ -8,10 +8,19 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from statistics import fmean
 
-import generated
-from generated import HOUR, Experiment, Json
-from node import Node, event, exposure
-from surfaces import assert_all_agree, assert_prints, assert_same, cell, eventually, page, receive_webhooks
+from history import generated
+from history.calls import (
+    event,
+    exposure,
+    history_files,
+    query_experiment,
+    send_events,
+    served_variant,
+    start_experiment,
+    start_node,
+)
+from history.generated import HOUR, Experiment, Json
+from history.surfaces import assert_all_agree, assert_prints, assert_same, cell, eventually, page, receive_webhooks
 
 SEEDS = range(*map(int, os.environ.get("RESULT_SEEDS", "0..4").split("..")))
 # A user's key, variant and time of enrollment.
@@ -24,7 +33,7 @@ class OneNode(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
         cls.stack = cls.enterClassContext(ExitStack())
-        cls.node = Node(cls.stack)
+        cls.node = start_node(cls.stack)
 
     def setUp(self) -> None:
         self.rng = random.Random(self._testMethodName)
@@ -35,12 +44,12 @@ class OneNode(unittest.TestCase):
     def start(self, key: str, metric: str = "--kind proportion --window 1h", options: str = "") -> None:
         """The flag, the experiment and its primary metric have the same key."""
         self.node.run(f"metric set {key} {metric}")
-        self.node.start_experiment(f"--primary-metric {key} {options}", key)
+        start_experiment(self.node, f"--primary-metric {key} {options}", key)
 
     def enroll(self, key: str, hours_ago: Iterable[float]) -> list[User]:
         now = time.time()
         users = [(f"{key}-{n}", "ab"[n % 2], now - hours * HOUR) for n, hours in enumerate(hours_ago)]
-        self.node.send([exposure(*user, experiment=key) for user in users])
+        send_events(self.node, [exposure(*user, experiment=key) for user in users])
         return users
 
     def convert(self, name: str, users: list[User], rates: tuple[float, float], delay: float = 300) -> list[User]:
@@ -51,13 +60,13 @@ class OneNode(unittest.TestCase):
             for group, rate in zip(groups, rates, strict=True)
             for user in self.rng.sample(group, round(rate * len(group)))
         ]
-        self.node.send(events=[event(name, user, at + delay) for user, _, at in chosen])
+        send_events(self.node, events=[event(name, user, at + delay) for user, _, at in chosen])
         return chosen
 
     def spend(self, name: str, users: list[User], value: Callable[[str, str], float], delay: float = 300) -> float:
         """Sends each user's value unless it is 0, and returns the true lift."""
         values = [(user, variant, at, round(value(user, variant), 2)) for user, variant, at in users]
-        self.node.send(events=[event(name, user, at + delay, own) for user, _, at, own in values if own])
+        send_events(self.node, events=[event(name, user, at + delay, own) for user, _, at, own in values if own])
         control, treatment = (fmean(own for _, variant, _, own in values if variant == name) for name in "ab")
         return treatment / control - 1
 
@@ -69,7 +78,7 @@ class Agreement(OneNode):
     @classmethod
     def setUpClass(cls) -> None:
         super().setUpClass()
-        cls.nodes = {"HISTORY": cls.node, "LEDGER": Node(cls.stack)}
+        cls.nodes = {"HISTORY": cls.node, "LEDGER": start_node(cls.stack)}
         for node in cls.nodes.values():
             generated.define_metrics(node)
         cls.nodes["LEDGER"].run("history set --off")
@@ -202,7 +211,9 @@ class Cases(OneNode):
         self.convert("returned", users, (0.02, 0.15), delay=time.time() - users[0][2])
 
         def totals(options: str) -> list[float]:
-            return [row.get("total", 0) for row in node.query(f"--metric returned {options}", "returns")["rows"]]
+            return [
+                row.get("total", 0) for row in query_experiment(node, f"--metric returned {options}", "returns")["rows"]
+            ]
 
         self.assertEqual((totals(""), totals("--after-stop")), ([0, 0], [20, 150]))
         eventually(lambda: self.assertIn("returned", node.run("incident list --flag returns")))
@@ -214,11 +225,13 @@ class Cases(OneNode):
     def test_a_large_effect_among_few_accounts_gets_a_verdict(self) -> None:
         self.start("accounts", "--kind proportion", "--randomize-by accountId --min-duration 0s")
         members = [(f"member-{n}", "ab"[n % 2], time.time() - 60) for n in range(140)]
-        self.node.send([exposure(*user, experiment="accounts", accountId=f"team-{user[0]}") for user in members])
+        send_events(
+            self.node, [exposure(*user, experiment="accounts", accountId=f"team-{user[0]}") for user in members]
+        )
         self.convert("accounts", members, (0.6, 0.1), delay=30)
         self.assert_reads(self.result("accounts"), "WORSE", "kill")
         for options in ("", "--per-user"):
-            self.assertGreaterEqual(self.node.query(options, "accounts")["rows"][1]["liftLower"], -1)
+            self.assertGreaterEqual(query_experiment(self.node, options, "accounts")["rows"][1]["liftLower"], -1)
 
     def test_a_busy_first_day_gets_no_advice_from_a_size_that_nobody_chose(self) -> None:
         self.start("busy", "--kind proportion")
@@ -270,7 +283,7 @@ class Cases(OneNode):
         self.start("retention", options="--secondary-metric second-day")
         users = self.enroll("retention", [55] * 400 + [4] * 1_200)
         self.convert("visit", users[:400], (0.3, 0.5), delay=33 * HOUR)
-        rows = self.node.query("--metric second-day", "retention")["rows"]
+        rows = query_experiment(self.node, "--metric second-day", "retention")["rows"]
         cells = [cell(self.result("retention"), "second-day", variant) for variant in "ab"]
         for found in (rows, cells):
             self.assertEqual([(int(own["users"]), own["mean"]) for own in found], [(200, 0.3), (200, 0.5)])
@@ -281,8 +294,10 @@ class Cases(OneNode):
         self.node.run("metric set plans --event screen --where 'category = \"plans\"'")
         self.node.run("metric set onward --step screen --step plans")
         views = [(user, at + 60) for user, _, at in users] + [(user, at + 90) for user, _, at in users[:50]]
-        self.node.send(events=[event("screen", user, at, category="plans") for user, at in views])
-        self.assertEqual([row["mean"] for row in self.node.query("--metric onward", "funnel")["rows"]], [0.25, 0.25])
+        send_events(self.node, events=[event("screen", user, at, category="plans") for user, at in views])
+        self.assertEqual(
+            [row["mean"] for row in query_experiment(self.node, "--metric onward", "funnel")["rows"]], [0.25, 0.25]
+        )
 
     def test_a_healthy_experiment_that_some_users_never_reach_has_no_warning(self) -> None:
         def assert_no_warning() -> None:
@@ -293,7 +308,7 @@ class Cases(OneNode):
         self.start("partial")
         assert_no_warning()
         self.convert("partial", self.enroll("partial", [7] * 1_600), (0.2, 0.32))
-        self.node.send(events=[event("partial", f"elsewhere-{n}") for n in range(600)])
+        send_events(self.node, events=[event("partial", f"elsewhere-{n}") for n in range(600)])
         assert_no_warning()
         self.assert_reads(self.result("partial"), "BETTER", "ship")
         self.node.run("experiment stop partial --ship b")
@@ -330,12 +345,12 @@ class Cases(OneNode):
     def test_closed_enrollment_keeps_variants_and_finishes_windows(self) -> None:
         node = self.node
         self.start("closing", "--kind count --window 1d")
-        seen = {f"inside-{n}": node.evaluate(f"inside-{n}", "closing") for n in range(60)}
+        seen = {f"inside-{n}": served_variant(node, f"inside-{n}", "closing") for n in range(60)}
         eventually(lambda: self.assertEqual(self.result("closing").get("enrolledUsers"), "60"))
         node.run("experiment close closing")
-        self.assertEqual({user: node.evaluate(user, "closing") for user in seen}, seen)
-        self.assertEqual({node.evaluate(f"outside-{n}", "closing") for n in range(30)}, {"a"})
-        node.send(events=[event("closing", user) for user in [*seen, "outside-0"]])
+        self.assertEqual({user: served_variant(node, user, "closing") for user in seen}, seen)
+        self.assertEqual({served_variant(node, f"outside-{n}", "closing") for n in range(30)}, {"a"})
+        send_events(node, events=[event("closing", user) for user in [*seen, "outside-0"]])
         counts = [list(seen.values()).count(variant) for variant in "ab"]
         cells = self.result("closing")["metrics"][0]["cells"]
         self.assertEqual([(int(own["users"]), own["total"]) for own in cells], [(count, count) for count in counts])
@@ -344,7 +359,7 @@ class Cases(OneNode):
 class Sources(OneNode):
     def setUp(self) -> None:
         super().setUp()
-        self.node = Node(self.enterContext(ExitStack()))
+        self.node = start_node(self.enterContext(ExitStack()))
         self.start("test")
         self.users = self.enroll("test", [6] * 1_200)
         self.convert("test", self.users, (0.2, 0.4))
@@ -352,11 +367,11 @@ class Sources(OneNode):
 
     def test_an_unreadable_history_blocks_the_verdict_until_it_is_repaired(self) -> None:
         self.node.run("history flush")
-        contents = {path: path.read_bytes() for path in self.node.files("events")}
+        contents = {path: path.read_bytes() for path in history_files(self.node, "events")}
         self.assertTrue(contents)
         for path in contents:
             path.write_bytes(b"damaged")
-        self.node.send(events=[event("test", "somebody")])
+        send_events(self.node, events=[event("test", "somebody")])
         result = self.result("test")
         self.assert_reads(result, "BLOCKED", "blocked")
         self.assertTrue(any(own.get("blocks") and "history" in own["text"] for own in result["warnings"]), result)

@@ -14,15 +14,12 @@ import tempfile
 import threading
 import time
 import unittest
-import urllib.request
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from local_cluster import spawn, wait_for
-from node_process import free_address, start_node
-
-from node import BINARY, Node, event, exposure, gaps, totals
-from test_store import ORDER, doctor, hashes, outcome, users_in
+from harness import Cluster, free_address, spawn, wait_for
+from history.calls import error_of, event, exposure, gaps, send_events, start_experiment, start_node, totals
+from history.test_store import ORDER, doctor, hashes, outcome, users_in
 
 SEEDS = range(*map(int, os.environ.get("STORE_SEEDS", "0..1").split("..")))
 
@@ -58,71 +55,60 @@ class Bucket:
             self.client.delete_object(Bucket="data", Key=key)
 
 
-class World(Node):
+class World:
     """A cluster and its model: the variant and the orders of each user, by experiment."""
 
     def __init__(self, stack, store, seed):
-        self.binary, self.stack, self.store, self.rng = BINARY, stack, store, random.Random(seed)
-        self.folder = stack.enter_context(tempfile.TemporaryDirectory())
-        self.sequences, self.names = itertools.count(1), itertools.count(1)
-        self.nodes, self.lines, self.peer = {}, {}, free_address()
+        self.cluster, self.store, self.rng = Cluster(stack, size=0), store, random.Random(seed)
+        self.names = itertools.count(1)
         self.model, self.erased, self.saved, self.url, self.is_restored = {}, set(), None, "", set()
-        self.launch(1, f"--peer-listen {self.peer}")
-        self.run("history set --on", attempts=60)
-        self.run(f"metric set orders --event '{ORDER}' --kind count")
+        self.add_node()
+        self.cluster.run("history set --on", attempts=60)
+        self.cluster.run(f"metric set orders --event '{ORDER}' --kind count")
         self.new_experiment()
 
-    def launch(self, number, options=""):
-        if options:
-            self.lines[number] = [free_address(), *f"--data data/{number} --node {number} {options}".split()]
-        process = start_node(self.stack, BINARY, self.folder, *self.lines[number], *self.store.options)
-        self.nodes[number] = (self.lines[number][0], process)
-
-    def stop(self, number):
-        self.nodes[number][1].kill()
-        self.nodes[number][1].wait()
+    def add_node(self):
+        self.cluster.add(*self.store.options, data=f"data/{len(self.cluster.nodes) + 1}")
 
     def new_experiment(self):
         self.key = f"test-{next(self.names)}"
-        self.start_experiment("--primary-metric orders", key=self.key)
+        start_experiment(self.cluster, "--primary-metric orders", key=self.key)
         self.model[self.key] = {}
         # Nobody erases these two, so that both arms have a row.
         self.enroll({f"kept-{self.key}-{arm}": (arm, 1) for arm in "ab"})
 
     def enroll(self, users):
         exposures = [exposure(user, arm, experiment=self.key) for user, (arm, _) in users.items()]
-        self.send(exposures, [event(ORDER, user) for user, (_, orders) in users.items() for _ in range(orders)])
+        send_events(
+            self.cluster, exposures, [event(ORDER, user) for user, (_, orders) in users.items() for _ in range(orders)]
+        )
         self.model[self.key] |= users
 
     def traffic(self):
         self.enroll({f"user-{next(self.names)}": (self.rng.choice("ab"), self.rng.randrange(4)) for _ in range(20)})
 
     def flush(self):
-        self.run("history flush", attempts=5)
+        self.cluster.run("history flush", attempts=5)
 
     def kill(self):
         """Kills a node, most often the leader, while it may be writing, moving or erasing."""
 
         def flush():
             with suppress(OSError):
-                self.post("/featureops.v1.HistoryService/FlushHistory", {})
+                self.cluster.post("/featureops.v1.HistoryService/FlushHistory", {})
 
-        number = self.rng.choice([int(self.read("cluster status")["leader"]), self.rng.choice(list(self.nodes))])
+        number = self.rng.choice([self.cluster.leader(), self.rng.choice(list(self.cluster.nodes))])
         thread = threading.Thread(target=flush)
         thread.start()
         time.sleep(self.rng.uniform(0, 0.4))
-        self.stop(number)
-        self.launch(number)
+        self.cluster.nodes[number].kill()
+        self.cluster.nodes[number].start(wait=False)
         thread.join()
         self.wait_for_nodes()
 
     def wait_for_nodes(self):
-        for address, _ in self.nodes.values():
-            wait_for("the node", lambda address=address: self.answers(address))
-
-    def answers(self, address):
-        with suppress(OSError):
-            return urllib.request.urlopen(f"http://{address}/readyz", timeout=5).status == 200
+        for node in self.cluster.nodes.values():
+            node.wait_until_ready()
 
     def erase(self):
         known = sorted(user for users in self.model.values() for user in users if user.startswith("user"))
@@ -130,7 +116,7 @@ class World(Node):
 
     def forget(self, users):
         if users:
-            self.run("unit erase" + "".join(f" --key {user}" for user in users), attempts=5)
+            self.cluster.run("unit erase" + "".join(f" --key {user}" for user in users), attempts=5)
         self.erased |= set(users)
         self.model = {key: {u: own[u] for u in own if u not in self.erased} for key, own in self.model.items()}
 
@@ -139,21 +125,20 @@ class World(Node):
         self.url = f"{self.store.url}/{next(self.names)}"
         settings = {"enabled": True, "url": self.url}
         wait_for(
-            "the url", lambda: self.post("/featureops.v1.HistoryService/SetHistory", {"settings": settings})[0] == 200
+            "the url",
+            lambda: self.cluster.post("/featureops.v1.HistoryService/SetHistory", {"settings": settings})[0] == 200,
         )
 
     def grow(self):
-        number = len(self.nodes) + 1
-        if number <= 3:
-            self.launch(number, f"--peer-listen {free_address()} --join {self.peer}")
-            self.run(f"cluster promote {number}", attempts=60)
+        if len(self.cluster.nodes) < 3:
+            self.add_node()
             self.wait_for_nodes()
         if not self.url:
             self.move()
 
     def backup(self):
-        path = f"{self.folder}/{next(self.names)}.fobackup"
-        self.run(f"backup create {path} --with-unit-key", attempts=5)
+        path = f"{self.cluster.folder}/{next(self.names)}.fobackup"
+        self.cluster.run(f"backup create {path} --with-unit-key", attempts=5)
         self.saved = (path, copy.deepcopy(self.model))
 
     def restore(self):
@@ -162,35 +147,34 @@ class World(Node):
             self.backup()
             self.traffic()
         self.settle()
-        old_root, data = self.read("history status")["location"], Path(self.folder, "data")
-        for number in self.nodes:
-            self.stop(number)
+        old_root, data = self.cluster.read("history status")["location"], Path(self.cluster.folder, "data")
+        for node in self.cluster.nodes.values():
+            node.kill()
         before = self.store.files(old_root) if self.url else {}
         (path, self.model), self.saved = self.saved, None
         old = data.rename(data.with_name("old"))
-        self.run(f"restore {path} --data {data}/1")
+        self.cluster.run(f"restore {path} --data {data}/1")
         if not self.url:
             shutil.copytree(old / "1/history", data / "1/history", dirs_exist_ok=True)
         shutil.rmtree(old)
-        self.nodes = {}
-        self.launch(1)
-        self.wait_for_nodes()
+        self.cluster.nodes = {1: self.cluster.nodes[1]}
+        self.cluster.start()
         self.is_restored = set(self.model)
-        self.run(f"history set --url '{self.url}'")
+        self.cluster.run(f"history set --url '{self.url}'")
         self.forget(sorted(self.erased))
         self.flush()
-        outcome(self, "history check")
+        outcome(self.cluster, "history check")
         if self.url:
             assert self.store.files(old_root) == before, "the old cluster's files were changed"
             self.store.delete(old_root)
         self.new_experiment()
 
     def compare(self, is_settled=False):
-        for (key, users), number in itertools.product(self.model.items(), self.nodes):
+        for (key, users), number in itertools.product(self.model.items(), self.cluster.nodes):
             expected = [[orders for own, orders in users.values() if own == arm] for arm in "ab"]
             expected = [(len(orders), sum(orders)) for orders in expected]
             request = {"name": f"environments/production/experiments/{key}"}
-            status, result = self.post("/featureops.v1.HistoryService/QueryExperiment", request, node=number)
+            status, result = self.cluster.nodes[number].try_call("HistoryService/QueryExperiment", request)
             if status != 200:
                 assert not is_settled and "put back a copy" in str(result), result
             elif is_settled or result.get("complete"):
@@ -201,23 +185,25 @@ class World(Node):
 
     def settle(self):
         self.flush()
-        self.run("history check", attempts=3)
+        self.cluster.run("history check", attempts=3)
         self.compare(is_settled=True)
-        assert not (faults := [doctor(self, number) for number in self.nodes if doctor(self, number)]), faults
+        assert not (
+            faults := [doctor(self.cluster, number) for number in self.cluster.nodes if doctor(self.cluster, number)]
+        ), faults
         files = self.store.files(self.store.url)
-        for folder in Path(self.folder).glob("data/*/history"):
+        for folder in Path(self.cluster.folder).glob("data/*/history"):
             files |= Folders.files(None, folder)
         # A node that is killed while it tests a place leaves its test file, which holds no data.
         files = {name: content for name, content in files.items() if "/probe-" not in name}
         assert all(name.endswith(".parquet") for name in files), list(files)
         listed = [name for name in files if "/unlisted/" not in name]
-        assert len(listed) == int(self.read("history status")["files"]), listed
+        assert len(listed) == int(self.cluster.read("history status")["files"]), listed
         with tempfile.TemporaryDirectory() as copies:
             for number, content in enumerate(files.values()):
                 Path(copies, str(number)).write_bytes(content)
             found = users_in(list(Path(copies).iterdir()))
-        assert not found & hashes(self, self.erased), "an erased user is in a file"
-        assert found >= hashes(self, [user for users in self.model.values() for user in users])
+        assert not found & hashes(self.cluster, self.erased), "an erased user is in a file"
+        assert found >= hashes(self.cluster, [user for users in self.model.values() for user in users])
 
 
 class Sequences:
@@ -274,7 +260,7 @@ class Seaweed(unittest.TestCase):
 class S3(Sequences, Seaweed):
     def test_a_bucket_that_cannot_be_written_is_refused(self):
         with ExitStack() as stack:
-            node = Node(stack, *self.store(stack).options)
+            node = start_node(stack, *self.store(stack).options)
             # The client repeats a request that the store fails, so the probe may run out of time first.
-            self.assertRegex(node.error("history set --url s3://absent/history"), "test file|did not answer")
+            self.assertRegex(error_of(node, "history set --url s3://absent/history"), "test file|did not answer")
             self.assertNotIn("absent", str(node.read("history status")["settings"]))

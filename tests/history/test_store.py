@@ -2,14 +2,25 @@
 
 import json
 import shutil
-import subprocess
 from pathlib import Path
 
 import duckdb
-from local_cluster import LocalCluster, wait_for
-from node_process import free_addresses, start_node
 
-from node import BINARY, Node, NodeTest, event, exposure, gaps, totals
+from harness import Cluster, wait_for
+from history.calls import (
+    NodeTest,
+    error_of,
+    event,
+    exposure,
+    gaps,
+    history_files,
+    kill_and_restart,
+    query_experiment,
+    send_events,
+    start_and_flush,
+    start_experiment,
+    totals,
+)
 
 ORDER = "Order Completed"
 
@@ -29,9 +40,7 @@ def hashes(node, users):
 
 def outcome(node, line, number=None):
     """The exit code and the JSON of a command that may find a problem."""
-    address = node.nodes[number][0] if number else node.address
-    command = [BINARY, "--server", address, *line.split(), "-o", "json"]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    ended = (node.nodes[number] if number else node).attempt(f"{line} -o json")
     return ended.returncode, json.loads(ended.stdout)
 
 
@@ -44,24 +53,24 @@ def doctor(node, number=None):
 class Store(NodeTest):
     def setUp(self):
         super().setUp()
-        self.node.start_experiment("--primary-metric orders")
-        self.node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        start_experiment(self.node, "--primary-metric orders")
+        send_events(self.node, [exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
         self.node.run("history flush")
         self.folder = Path(self.node.folder)
 
     def assert_exact(self, expected=((1, 1), (1, 1))):
-        result = self.node.query()
+        result = query_experiment(self.node)
         self.assertEqual((totals(result), gaps(result)), (list(expected), ""))
 
     def test_a_url_that_cannot_be_written_is_refused(self):
         (self.folder / "file").touch()
-        self.assertIn("cannot write a test file", self.node.error(f"history set --url {self.folder}/file/below"))
+        self.assertIn("cannot write a test file", error_of(self.node, f"history set --url {self.folder}/file/below"))
         self.assertNotIn("url", self.node.read("history status")["settings"])
 
     def test_files_move_with_the_url_but_not_onto_themselves(self):
         node, first = self.node, self.folder / "first"
         node.run(f"history set --url {first}")
-        self.assertEqual((len(parquet(first)), node.files()), (2, []))
+        self.assertEqual((len(parquet(first)), history_files(node)), (2, []))
         (self.folder / "link").symlink_to(first)
         node.run(f"history set --url {self.folder}/link")
         self.assertEqual(len(parquet(first)), 2)
@@ -71,7 +80,7 @@ class Store(NodeTest):
         node.run(f"history set --url {self.folder}/second")
         self.assert_exact()
         node.run("history set --url ''")
-        self.assertEqual((parquet(self.folder / "second"), len(node.files()), doctor(node)), ([], 2, ""))
+        self.assertEqual((parquet(self.folder / "second"), len(history_files(node)), doctor(node)), ([], 2, ""))
 
     def test_an_erasure_waits_for_a_folder_that_is_away(self):
         node, home = self.node, self.folder / "data/history"
@@ -83,22 +92,22 @@ class Store(NodeTest):
         away.rename(home)
         node.run("history check")
         node.run("history flush")
-        self.assertEqual((users_in(node.files()), doctor(node)), (hashes(node, "v"), ""))
+        self.assertEqual((users_in(history_files(node)), doctor(node)), (hashes(node, "v"), ""))
 
     def test_a_lost_file_is_given_up_and_stays_gone(self):
-        node, (path,) = self.node, self.node.files("events")
+        node, (path,) = self.node, history_files(self.node, "events")
         away = path.rename(self.folder / "away")
         node.run("unit erase --key u")
         self.assertIn(path.name, outcome(node, "history check")[1]["checkProblems"][0])
         node.run("history check --give-up")
         node.run("history flush")
-        self.assertIn("was lost", gaps(node.query()))
+        self.assertIn("was lost", gaps(query_experiment(node)))
         away.rename(path)
         node.run("history check")
         self.assertEqual(users_in(parquet(self.folder)), hashes(node, "v"))
 
     def test_a_copy_from_before_an_erasure_is_reported(self):
-        node, (path,) = self.node, self.node.files("events")
+        node, (path,) = self.node, history_files(self.node, "events")
         old = path.read_bytes()
         node.run("unit erase --key u")
         node.run("history flush")
@@ -106,13 +115,13 @@ class Store(NodeTest):
         self.assertIn("before an erasure", outcome(node, "history check")[1]["problem"])
 
     def test_leftovers_go_at_the_start_and_foreign_files_stay(self):
-        node, (path,) = self.node, self.node.files("events")
+        node, (path,) = self.node, history_files(self.node, "events")
         expired = self.folder / "data/history/events/date=2001-09-09/1000000000000-000000000001.parquet"
         expired.parent.mkdir()
         unfinished, foreign = Path(f"{path}#1"), path.with_name("notes.txt")
         for copy in (expired, unfinished, foreign):
             shutil.copy(path, copy)
-        node.kill_and_restart()
+        kill_and_restart(node)
         wait_for("the report", lambda: "notes.txt" in str(node.read("history status").get("checkNotes")))
         self.assertEqual([one.exists() for one in (expired, unfinished, foreign)], [False, False, True])
         self.assert_exact()
@@ -120,16 +129,14 @@ class Store(NodeTest):
     def test_files_from_after_the_backup_are_set_aside_and_erased(self):
         node, data = self.node, self.folder / "data"
         node.run(f"backup create {self.folder}/one.fobackup --with-unit-key")
-        node.send([exposure("w", "a"), exposure("x", "a")], [event(ORDER, "w")])
+        send_events(node, [exposure("w", "a"), exposure("x", "a")], [event(ORDER, "w")])
         node.run("history flush")
-        address, process = node.nodes[1]
-        process.kill()
-        process.wait()
+        node.kill()
         old = data.rename(self.folder / "old")
         node.run(f"restore {self.folder}/one.fobackup --data {data}")
         shutil.copytree(old / "history", data / "history", dirs_exist_ok=True)
-        node.start(address)
-        self.assertEqual(users_in(node.files()), hashes(node, "uv"))
+        start_and_flush(node)
+        self.assertEqual(users_in(history_files(node)), hashes(node, "uv"))
         self.assertEqual(users_in(parquet(data / "history/unlisted")), hashes(node, "wx"))
         node.run("unit erase --key w")
         node.run("history flush")
@@ -137,19 +144,19 @@ class Store(NodeTest):
 
     def test_unwanted_numbers_stay_out_of_the_files(self):
         node = self.node
-        self.assertIn("always kept", node.error("history set --no-keep country"))
+        self.assertIn("always kept", error_of(node, "history set --no-keep country"))
         node.run("history set --no-keep salary")
-        node.send(events=[event(ORDER, "u", salary=71_000, birthdate=19_800_101, items=3)])
+        send_events(node, events=[event(ORDER, "u", salary=71_000, birthdate=19_800_101, items=3)])
         node.run("history set --keep salary")
-        node.send(events=[event(ORDER, "u", salary=72_000)])
+        send_events(node, events=[event(ORDER, "u", salary=72_000)])
         node.run("history flush")
-        stored = str(duckdb.execute("FROM read_parquet(?)", [list(map(str, node.files("events")))]).fetchall())
+        stored = str(duckdb.execute("FROM read_parquet(?)", [list(map(str, history_files(node, "events")))]).fetchall())
         self.assertIn('{"birthdate":null,"items":3,"salary":null}', stored)
         self.assertIn('{"salary":72000}', stored)
 
     def test_many_users_are_erased_from_a_file(self):
         node, users = self.node, [f"user-{n}" for n in range(200)]
-        node.send([exposure(user, "a") for user in users], [event(ORDER, user) for user in users])
+        send_events(node, [exposure(user, "a") for user in users], [event(ORDER, user) for user in users])
         node.run("history flush")
         (self.folder / "keys.csv").write_text("\n".join(["user_id", *users, "user-0", "nobody"]))
         self.assertIn(
@@ -157,36 +164,26 @@ class Store(NodeTest):
         )
         self.assert_exact()
         node.run("history flush")
-        self.assertEqual(users_in(node.files()), hashes(node, "uv"))
+        self.assertEqual(users_in(history_files(node)), hashes(node, "uv"))
 
 
 class Nodes(NodeTest):
     def test_every_node_must_share_the_folder(self):
-        node = self.node
-        LocalCluster.__init__(node, BINARY, self.stack, size=1)
+        node = Cluster(self.stack)
         node.run(f"metric set orders --event '{ORDER}' --kind count")
         node.run("history set --on")
-        Node.start_experiment(node, "--primary-metric orders")
-        node.send([exposure("u", "a"), exposure("v", "b")])
+        start_experiment(node, "--primary-metric orders")
+        send_events(node, [exposure("u", "a"), exposure("v", "b")])
         node.run("history flush")
         elsewhere = Path(node.folder, "elsewhere")
         elsewhere.mkdir()
-        join(node, 2, elsewhere)
+        node.add(folder=elsewhere)
         # Each node resolves this path to a folder of its own.
         unshared = "/proc/self/cwd/shared"
-        self.assertIn("node 2 does not see", node.error(f"history set --url {unshared}"))
+        self.assertIn("node 2 does not see", error_of(node, f"history set --url {unshared}"))
         (elsewhere / "shared").symlink_to(Path(node.folder, "shared"))
         node.run(f"history set --url {unshared}")
         self.assertEqual((len(parquet(Path(node.folder, "shared"))), parquet(Path(node.folder, "1"))), (1, []))
         wait_for("both nodes", lambda: not doctor(node, 1) + doctor(node, 2))
         (elsewhere / "shared").unlink()
         wait_for("the fault", lambda: "node 2 cannot use the history" in doctor(node, 1))
-
-
-def join(node, number, folder):
-    """Adds a voter, which runs in `folder`."""
-    peer = node.read("cluster status")["members"][0]["address"]
-    address, own_peer = free_addresses(2)
-    options = f"--data {number} --node {number} --peer-listen {own_peer} --join {peer}".split()
-    node.nodes[number] = (address, start_node(node.stack, BINARY, folder, address, *options))
-    node.run(f"cluster promote {number}", attempts=60)

@@ -16,9 +16,10 @@ from pathlib import Path
 
 import duckdb
 
-import test_sequences
-from node import BINARY, stamp, totals
-from surfaces import cell
+from harness import BINARY
+from history import test_sequences
+from history.calls import error_of, stamp, totals
+from history.surfaces import cell
 
 SEEDS = range(*map(int, os.environ.get("TABLE_SEEDS", "0..1").split("..")))
 DAY = 86_400
@@ -34,14 +35,16 @@ class Tables(test_sequences.World):
         self.now = int(time.time()) // 60 * 60
         self.start = self.now - DAYS * DAY
         self.tables, self.loaded, self.kept = {"event": [], "exposure": []}, {"event": [], "exposure": []}, None
-        self.run("metric set paid --event order --kind mean --value total --where 'status = \"paid\"' --window 3d")
+        self.cluster.run(
+            "metric set paid --event order --kind mean --value total --where 'status = \"paid\"' --window 3d"
+        )
         # A result counts a user once their window has closed.
         self.ends = {"exposure": self.now - WINDOW - DAY, "event": self.now}
         for kind, rows in (("exposure", 400), ("event", 1_500)):
             self.tables[kind] = [self.row(kind, self.start, self.ends[kind]) for _ in range(rows)]
         # The first loads are plain ones, whose rows a replacing load takes over too.
-        self.run(f"exposure load {self.export('exposure')} --experiment past --metric paid --control a")
-        self.run(f"event load {self.export('event')} --event order")
+        self.cluster.run(f"exposure load {self.export('exposure')} --experiment past --metric paid --control a")
+        self.cluster.run(f"event load {self.export('event')} --event order")
         self.loaded = copy.deepcopy(self.tables)
 
     def row(self, kind, start, end):
@@ -55,7 +58,7 @@ class Tables(test_sequences.World):
         rows = sorted((row for row in self.tables[kind] if start <= row["time"] < end), key=lambda row: row["time"])
         names = list(self.tables[kind][0])
         lines = [",".join(stamp(row[name]) if name == "time" else str(row[name]) for name in names) for row in rows]
-        path = Path(self.folder, f"{kind}.csv")
+        path = Path(self.cluster.folder, f"{kind}.csv")
         path.write_text("\n".join([",".join(names), *lines, ""]))
         return path
 
@@ -82,7 +85,7 @@ class Tables(test_sequences.World):
 
     def replace(self, kind="event"):
         period = self.edit(kind)
-        self.run(self.line(kind, *period) + " --allow-removal", attempts=5)
+        self.cluster.run(self.line(kind, *period) + " --allow-removal", attempts=5)
         self.take(kind, *period)
 
     def replace_exposures(self):
@@ -98,26 +101,26 @@ class Tables(test_sequences.World):
             row | {"time": self.rng.randrange(start, end, 60)} if row["id"] in moved else row
             for row in self.tables["event"]
         ]
-        refusal = " ".join(self.error(self.line("event", start, end) + " --allow-removal").split())
+        refusal = " ".join(error_of(self.cluster, self.line("event", start, end) + " --allow-removal").split())
         self.check_result()
         named = re.search(r"period from (\S+) until (\S+),", refusal).groups()
         period = [int(datetime.fromisoformat(text).timestamp()) for text in named]
-        self.run(self.line("event", *period) + " --allow-removal", attempts=5)
+        self.cluster.run(self.line("event", *period) + " --allow-removal", attempts=5)
         self.take("event", *period)
 
     def repeat_exposures(self):
         """An added load of exposures that the cluster has already is refused."""
-        self.error(f"exposure load {self.export('exposure')} --experiment past")
+        error_of(self.cluster, f"exposure load {self.export('exposure')} --experiment past")
 
     def truncate(self):
-        line, path = self.line("event", self.start, self.now), Path(self.folder, "event.csv")
+        line, path = self.line("event", self.start, self.now), Path(self.cluster.folder, "event.csv")
         header, *rows = path.read_text().splitlines(keepends=True)
         if self.rng.random() < 0.5:
             self.rng.shuffle(rows)
         text = "".join([header, *rows])
         cut = self.rng.randrange(len(text) // 10, len(text) * 8 // 10)
         path.write_text(text[: text.rindex("\n", 0, cut) + 1] if self.rng.random() < 0.5 else text[:cut])
-        self.error(line)
+        error_of(self.cluster, line)
 
     def kill_in_load(self):
         """The load either takes effect whole, or fails and is repeated."""
@@ -125,26 +128,26 @@ class Tables(test_sequences.World):
         # Enough rows of users outside the experiment for the kill to meet the load.
         filler = [self.row("event", start, end) | {"user_id": "other"} for _ in range(30_000)]
         self.tables["event"] += filler
-        line, leader = self.line("event", start, end) + " --allow-removal", int(self.read("cluster status")["leader"])
+        line, leader = self.line("event", start, end) + " --allow-removal", self.cluster.leader()
         self.tables["event"] = self.tables["event"][: -len(filler)]
-        servers, received = ",".join(address for address, _ in self.nodes.values()), self.received()
+        servers, received = ",".join(node.address for node in self.cluster.nodes.values()), self.received()
         with subprocess.Popen([BINARY, "--server", servers, *line.split()], stdout=subprocess.DEVNULL) as load:
             while load.poll() is None and self.received() == received:
                 time.sleep(0.01)
-            self.stop(leader)
+            self.cluster.nodes[leader].kill()
             is_abandoned = self.rng.random() < 0.5 and load.poll() is None
             if is_abandoned:
                 load.kill()
-            self.launch(leader)
+            self.cluster.nodes[leader].start(wait=False)
         self.wait_for_nodes()
         before = self.expected()
         self.take("event", start, end)
         if load.returncode != 0:
-            assert totals(self.read("experiment query past")) in (before, self.expected()), "half a load counts"
-            self.run(line, attempts=5)
+            assert totals(self.cluster.read("experiment query past")) in (before, self.expected()), "half a load counts"
+            self.cluster.run(line, attempts=5)
 
     def received(self):
-        listed = self.call("HistoryService/ListEvents", {"parent": "environments/production"})["events"]
+        listed = self.cluster.call("HistoryService/ListEvents", {"parent": "environments/production"})["events"]
         return next(own["received"] for own in listed if own["name"] == "order")
 
     def erase(self):
@@ -175,13 +178,15 @@ class Tables(test_sequences.World):
 
     def check_result(self):
         expected = self.expected()
-        answer = self.read("experiment query past")
+        answer = self.cluster.read("experiment query past")
         assert (totals(answer), answer.get("gaps")) == (expected, None), (totals(answer), expected, answer.get("gaps"))
-        result = self.read("experiment analyze past")["result"]
+        result = self.cluster.read("experiment analyze past")["result"]
         assert [cell(result, "paid", variant).get("total", 0) for variant in "ab"] == [own for _, own in expected]
 
     def check_sql(self):
-        rows = duckdb.sql(self.run("experiment query past --sql duckdb", attempts=5)).df().sort_values("variant")
+        rows = (
+            duckdb.sql(self.cluster.run("experiment query past --sql duckdb", attempts=5)).df().sort_values("variant")
+        )
         assert list(zip(rows.users, rows.sum_y, strict=True)) == self.expected()
 
 

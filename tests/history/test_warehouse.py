@@ -9,11 +9,24 @@ from pathlib import Path
 import chdb
 import duckdb
 import pandas as pd
-from local_cluster import wait_for
 
-from node import event, exposure, notes, stamp, totals
-from surfaces import assert_all_agree, cell, page
-from test_loads import DAY, HOUR, ORDER, LoadTest
+from harness import wait_for
+from history.calls import (
+    error_of,
+    event,
+    exposure,
+    kill_and_restart,
+    live_totals,
+    notes,
+    query_experiment,
+    send_events,
+    served_variant,
+    stamp,
+    start_experiment,
+    totals,
+)
+from history.surfaces import assert_all_agree, cell, page
+from history.test_loads import DAY, HOUR, ORDER, LoadTest
 
 ENGINES = {"duckdb": lambda sql: duckdb.sql(sql).df(), "clickhouse": lambda sql: chdb.query(sql, "DataFrame")}
 
@@ -42,7 +55,7 @@ class TableTest(LoadTest):
         ]
 
     def assert_sql_agrees(self, options="", key="test"):
-        expected = totals(self.node.query(options, key))
+        expected = totals(query_experiment(self.node, options, key))
         for dialect, run in ENGINES.items():
             rows = run(self.node.run(f"experiment query {key} {options} --sql {dialect}")).sort_values("variant")
             self.assertEqual(list(zip(rows.users, rows.sum_y, strict=True)), expected, f"{dialect} {options}")
@@ -60,7 +73,7 @@ class Corrections(TableTest):
         self.assertRegex(report["warnings"][0], "10 rows changed .* line 3.*--replace")
         self.assertEqual(self.replace(rows)["replaced"], 40)
         self.assertEqual(self.result_totals(metric="paid"), [200, 200])
-        self.assertNotIn("ledger", notes(self.node.query()))
+        self.assertNotIn("ledger", notes(query_experiment(self.node)))
         self.assert_sql_agrees()
         self.assertIn("--replace", self.refused("", f"{self.file(rows)} --event '{ORDER}' --allow-overlap"))
         self.assertIn("replaced event Order Completed", json.dumps(self.node.read("audit list")))
@@ -107,7 +120,7 @@ class Corrections(TableTest):
         early = self.orders(self.enroll([30] * 8))
         self.replace(early + [row | {"id": 100 + row["id"], "time": stamp(self.now - HOUR)} for row in early])
         self.replace(early, f"--complete-until {self.now - 5 * HOUR}", "return")
-        self.assertEqual([row["mean"] for row in self.node.query("--metric rate")["rows"]], [1, 1])
+        self.assertEqual([row["mean"] for row in query_experiment(self.node, "--metric rate")["rows"]], [1, 1])
         for dialect, run in ENGINES.items():
             self.assertEqual(
                 list(run(self.node.run(f"experiment query test --metric rate --sql {dialect}"))["mean"]), [1, 1]
@@ -115,7 +128,7 @@ class Corrections(TableTest):
 
     def test_live_events_stay_and_are_not_counted_twice_unasked(self):
         users = self.enroll([5] * 2)
-        self.node.send(events=[event(ORDER, "test-0", self.now - HOUR, total=3)])
+        send_events(self.node, events=[event(ORDER, "test-0", self.now - HOUR, total=3)])
         self.assertIn("arrived live", self.refused("", self.replacing(self.orders(users))))
         self.replace(self.orders(users), "--allow-overlap")
         self.assertEqual(self.result_totals(), [13, 10])
@@ -129,7 +142,7 @@ class Corrections(TableTest):
         self.node.call(
             "FactService/ReportOutcomes", batch | {"outcomes": [event(ORDER, "test-1", self.now - HOUR, total=8)]}
         )
-        self.node.send(events=[event("other", "test-1")])
+        send_events(self.node, events=[event("other", "test-1")])
         status, answer = self.node.post(
             "/featureops.v1.LoadService/CommitReplacement", body | {"load": load, "rows": 2}
         )
@@ -145,7 +158,7 @@ class Corrections(TableTest):
         rows = self.orders(self.enroll([30] * 4))
         self.node.run("unit erase --key test-1")
         self.assertEqual(self.load("", f"{self.file(rows)} --event '{ORDER}'")["erased"], 1)
-        self.node.send([exposure("test-1", "b", self.now - 31 * HOUR)])
+        send_events(self.node, [exposure("test-1", "b", self.now - 31 * HOUR)])
         self.assertEqual(self.result_totals(), [20, 10])
 
     def test_neither_a_load_nor_a_waiting_request_brings_back_an_erased_user(self):
@@ -178,7 +191,7 @@ class Corrections(TableTest):
         self.node.run("experiment create steer --flag steer --arm a --arm b --established b --primary-metric revenue")
         self.node.run("experiment start steer --autonomy a4")
         steered = {f"steer-{n}": ("ab"[n % 2], self.now - 30 * HOUR) for n in range(600)}
-        self.node.send([exposure(user, *own, experiment="steer") for user, own in steered.items()])
+        send_events(self.node, [exposure(user, *own, experiment="steer") for user, own in steered.items()])
         users = self.enroll([30] * 600, options="--primary-metric revenue --guardrail refunds")
         self.replace([row | {"total": 5 + row["id"] % 7 + 4 * (row["id"] % 2)} for row in self.orders(steered)])
         self.replace([row for row in self.orders(users) if row["id"] % 4 == 1 or row["id"] % 100 == 0], name="refund")
@@ -262,7 +275,7 @@ class Spellings(TableTest):
                 saved = save(frame)
                 path.write_text(saved) if isinstance(saved, str) else duckdb.from_df(saved).to_parquet(str(path))
                 self.node.run(f"{line} {options}")
-            answer = self.node.query("--by country", f"saved-{at}")
+            answer = query_experiment(self.node, "--by country", f"saved-{at}")
             self.assertEqual((totals(answer), answer["rows"][0]["segment"]), ([(10, 12_345), (10, 22.5)], "NO"), name)
 
     def test_a_total_is_the_value_of_a_metric_that_names_none(self):
@@ -287,7 +300,7 @@ class Spellings(TableTest):
             self.replace(rows)
             for condition, count in filters.items():
                 options = f"--metric orders --event-where '{condition}'"
-                self.assertEqual(totals(self.node.query(options)), [(4, count)] * 2, (other, condition))
+                self.assertEqual(totals(query_experiment(self.node, options)), [(4, count)] * 2, (other, condition))
                 self.assert_sql_agrees(options)
             self.assertEqual(self.result_totals(metric="large"), [3, 3])
 
@@ -297,8 +310,10 @@ class Spellings(TableTest):
         users = self.enroll([30] * 4, options="--primary-metric shoes")
         hat, shoe = {"category": "hats", "price": 9}, {"category": "shoes", "price": 80}
         carts = zip(users, ([hat], [hat, shoe], [shoe, shoe], []), strict=True)
-        self.node.send(events=[event(ORDER, user, self.now - HOUR, products=cart) for user, cart in carts])
-        self.assertEqual((self.node.live(), self.node.query()["agreesWithLedger"]), ([(2, 1), (2, 1)], True))
+        send_events(self.node, events=[event(ORDER, user, self.now - HOUR, products=cart) for user, cart in carts])
+        self.assertEqual(
+            (live_totals(self.node), query_experiment(self.node)["agreesWithLedger"]), ([(2, 1), (2, 1)], True)
+        )
         rules = {
             'category != "hats"': [1, 1],
             "price > 50": [1, 1],
@@ -307,7 +322,7 @@ class Spellings(TableTest):
         }
         for rule, expected in (rules | {'category ends_with "oes"': [1, 1], "price > 80": [0, 0]}).items():
             options = f"--metric orders --event-where 'products.{rule}'"
-            self.assertEqual([total for _, total in totals(self.node.query(options))], expected, rule)
+            self.assertEqual([total for _, total in totals(query_experiment(self.node, options))], expected, rule)
             self.assert_sql_agrees(options)
         rows = self.orders(users, products=json.dumps([hat, shoe]))
         self.load("", f"{self.file(rows)} --event '{ORDER}'")
@@ -337,7 +352,7 @@ class Exposures(TableTest):
         self.replace(orders)
         self.load_exposures(exposures, "--metric revenue --secondary orders --hypothesis 'A shorter form sells more'")
         again = f"exposure load {self.file(exposures[:100])} --experiment past"
-        self.assertRegex(self.node.error(again), r"(?s)already has .* exposures.*--replace")
+        self.assertRegex(error_of(self.node, again), r"(?s)already has .* exposures.*--replace")
         self.load_exposures([exposures[0] | {"time": stamp(self.now - HOUR)}], "")
         result = assert_all_agree(self.node, "past")
         means = [sum(row["total"] for row in orders if row["user_id"] % 2 == arm) / 1_000 for arm in (0, 1)]
@@ -349,14 +364,14 @@ class Exposures(TableTest):
             page(self.node, path)
         self.assertEqual(self.node.read("flag list").get("flags", []), [])
         for command in ("pause past", "stop past --ship new", "close past"):
-            self.assertIn("another system", self.node.error(f"experiment {command}"))
+            self.assertIn("another system", error_of(self.node, f"experiment {command}"))
         self.assertNotIn("--ship", self.node.run("experiment analyze past"))
         self.node.run("metric set complaints --event complaint --direction lower")
         self.load_exposures(exposures, "--metric revenue --guardrail complaints", "guarded")
         self.assertIn("no load has brought the events of complaints", json.dumps(self.result("guarded")))
         self.node.run("metric set basket --kind ratio --numerator revenue --denominator orders")
         self.node.run(f"experiment query past --metric basket --events {self.file(orders)}")
-        self.node.kill_and_restart()
+        kill_and_restart(self.node)
         self.node.run("doctor", attempts=20)
         self.node.run("experiment stop past")
         wait_for("the summary", lambda: "past" in self.node.run("experiment summary list"))
@@ -372,7 +387,8 @@ class Exposures(TableTest):
         self.load_exposures(uneven, "--metric revenue --share new=33.3", "stated")
         self.assertEqual(warnings(self.result("stated")), {})
         self.assertIn(
-            "another --control", self.node.error(f"exposure load {self.file(uneven)} --experiment past --control new")
+            "another --control",
+            error_of(self.node, f"exposure load {self.file(uneven)} --experiment past --control new"),
         )
         crossed = [row | {"variant": "new"} if at % 20 == 1 else row for at, row in enumerate(exposures)]
         self.load_exposures(crossed, key="crossed")
@@ -385,11 +401,11 @@ class Exposures(TableTest):
         self.replace([{"user_id": n, "time": stamp(start + HOUR), "total": 5} for n in range(40)])
         sign_ins = [{"user_id": n, "anonymous_id": f"v{n}", "time": stamp(start + 60)} for n in range(20)]
         self.replace(sign_ins, "--keep-unmatched", "sign-in")
-        self.assertEqual(totals(self.node.query("", "past")), [(20, 50), (20, 50)])
+        self.assertEqual(totals(query_experiment(self.node, "", "past")), [(20, 50), (20, 50)])
         self.assert_sql_agrees(key="past")
 
         self.replace(sign_ins[:10], "--keep-unmatched --allow-removal", "sign-in")
-        self.assertEqual(totals(self.node.query("", "past")), [(20, 25), (20, 25)])
+        self.assertEqual(totals(query_experiment(self.node, "", "past")), [(20, 25), (20, 25)])
         self.assert_sql_agrees(key="past")
 
     def test_its_end_ends_the_follow_up(self):
@@ -399,38 +415,43 @@ class Exposures(TableTest):
         ]
         self.replace([{"user_id": n, "time": end + later, "total": 5} for n in range(6) for later in (-60, 3 * HOUR)])
         self.assertIn("2 rows from after", self.load_exposures(rows, f"--metric revenue --ended {end}")["warnings"][0])
-        self.assertEqual(totals(self.node.query(key="past")), [(2, 10), (2, 10)])
+        self.assertEqual(totals(query_experiment(self.node, key="past")), [(2, 10), (2, 10)])
 
 
 class Questions(TableTest):
     def test_a_breakdown_by_a_table_of_users(self):
         users = self.enroll([30] * 40)
         self.replace(self.orders(users))
-        self.assertIn("--users", self.node.error("experiment query test --by signup_channel"))
+        self.assertIn("--users", error_of(self.node, "experiment query test --by signup_channel"))
         rows = [
             {"User_ID": f"test-{n}", "Signup_Channel": "ads" if n < 10 else "search", "created_at": "x"}
             for n in range(36)
         ]
-        answer = self.node.query(f"--users {self.file(rows)} --by signup_channel")
+        answer = query_experiment(self.node, f"--users {self.file(rows)} --by signup_channel")
         found = [(row["segment"], row["users"], row["total"]) for row in answer["rows"] if row["variant"] == "b"]
         self.assertEqual(found, [("(none)", 2, 20), ("ads", 5, 50), ("search", 13, 130)])
         self.assertEqual(
-            totals(self.node.query(f"--users {self.file(rows)} --where 'signup_channel = \"ads\"'")), [(5, 50)] * 2
+            totals(query_experiment(self.node, f"--users {self.file(rows)} --where 'signup_channel = \"ads\"'")),
+            [(5, 50)] * 2,
         )
         twice = self.file([*rows, rows[0] | {"Signup_Channel": "mail"}])
-        self.assertIn("other values", self.node.error(f"experiment query test --users {twice} --by signup_channel"))
+        self.assertIn("other values", error_of(self.node, f"experiment query test --users {twice} --by signup_channel"))
 
     def test_only_users_who_reached_an_activation_event(self):
         users = self.enroll([30] * 400)
         self.replace(self.orders(users))
         after, before = self.now - 29 * HOUR, self.now - 31 * HOUR
-        self.node.send(events=[event("checkout", f"test-{n}", after if n < 100 else before) for n in range(200)])
-        self.node.send(events=[event("banner", f"test-{n}", after) for n in range(400) if n % 2 or n % 8 == 0])
-        answer = self.node.query("--activated-by checkout")
+        send_events(
+            self.node, events=[event("checkout", f"test-{n}", after if n < 100 else before) for n in range(200)]
+        )
+        send_events(self.node, events=[event("banner", f"test-{n}", after) for n in range(400) if n % 2 or n % 8 == 0])
+        answer = query_experiment(self.node, "--activated-by checkout")
         self.assertEqual((totals(answer), "sample_ratio" in notes(answer)), ([(50, 500)] * 2, False))
-        self.assertIn("the variant affects", notes(self.node.query("--activated-by banner"))["sample_ratio"])
         self.assertIn(
-            "no user had the event 'chekout'", self.node.error("experiment query test --activated-by chekout")
+            "the variant affects", notes(query_experiment(self.node, "--activated-by banner"))["sample_ratio"]
+        )
+        self.assertIn(
+            "no user had the event 'chekout'", error_of(self.node, "experiment query test --activated-by chekout")
         )
 
     def test_variants_that_differed_before_are_reported(self):
@@ -452,26 +473,26 @@ class Questions(TableTest):
             rows = totals(node.read(f"holdout query quarter --metric brief {options}"))
             return [sum(column) for column in zip(*rows, strict=True)]
 
-        node.start_experiment("--primary-metric brief")
+        start_experiment(node, "--primary-metric brief")
         node.run("experiment stop test --ship b")
         node.wait_for_tick()
         for user in users:
-            node.evaluate(user)
+            served_variant(node, user)
         wait_for("the users", lambda: counted()[:1] == [60])
-        node.send(events=[event(ORDER, user) for user in users])
+        send_events(node, events=[event(ORDER, user) for user in users])
         node.wait_for_tick()
-        node.start_experiment("--primary-metric brief", "second")
+        start_experiment(node, "--primary-metric brief", "second")
         node.run("experiment stop second --ship b")
         # Beyond the metric's window, and within the time by which a sender's clock may be ahead.
-        node.send(events=[event(ORDER, user, time.time() + 200) for user in users[:20]])
+        send_events(node, events=[event(ORDER, user, time.time() + 200) for user in users[:20]])
         self.assertEqual((counted(), counted("--since second")), ([60, 80], [60, 20]))
         self.assertEqual((counted("--last 1h"), counted(f"--since {self.now - DAY}")), ([60, 80], [60, 80]))
-        self.assertIn("neither a time nor", node.error("holdout query quarter --metric brief --since third"))
+        self.assertIn("neither a time nor", error_of(node, "holdout query quarter --metric brief --since third"))
 
     def test_a_holdout_leaves_out_users_who_came_after_the_last_load(self):
         node = self.node
         node.run("holdout set quarter --share 30% --everywhere true")
-        node.start_experiment("--primary-metric revenue")
+        start_experiment(node, "--primary-metric revenue")
         node.run("experiment stop test --ship b")
 
         def counted(metric):
@@ -483,7 +504,7 @@ class Questions(TableTest):
         order = {"id": 1, "user_id": "early", "time": stamp(self.now - HOUR), "total": 5}
         self.replace([order], f"--complete-until {self.now - 60}")
         for number in range(30):
-            node.evaluate(f"late-{number}")
+            served_variant(node, f"late-{number}")
         wait_for("the users", lambda: counted("visits") == 30)
         self.assertEqual(counted("revenue"), 0)
         self.assertIn("loaded", notes(node.read("holdout query quarter --metric revenue")))

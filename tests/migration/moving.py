@@ -6,7 +6,7 @@ import unittest
 from contextlib import ExitStack
 from pathlib import Path
 
-from session import Node
+from changes.session import start_node
 
 
 class MovingTest(unittest.TestCase):
@@ -14,20 +14,16 @@ class MovingTest(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls):
-        cls.node = Node(cls.enterClassContext(ExitStack()))
+        cls.node = start_node(cls.enterClassContext(ExitStack()))
 
     def setUp(self):
         self.environment = self._testMethodName.replace("_", "-")[5:60].strip("-")
         self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def command(self, line):
-        return self.node.command(f"--environment {self.environment} {line}")
-
-    def ok(self, line):
-        return self.node.ok(f"--environment {self.environment} {line}")
-
-    def json(self, line):
-        return json.loads(self.ok(f"-o json {line}"))
+    @property
+    def client(self):
+        """Runs commands in the test's environment."""
+        return self.node.in_environment(self.environment)
 
     def file(self, content):
         path = self.folder / "flags"

@@ -2,9 +2,8 @@
 
 import time
 
-from session import soon
-
-from moving import MovingTest
+from changes.session import soon
+from migration.moving import MovingTest
 
 
 class Advice(MovingTest):
@@ -15,13 +14,13 @@ class Advice(MovingTest):
 
     def test_impact_replays_what_the_flags_own_callers_sent(self):
         for key in ("site", "phone"):
-            self.ok(f"flag create {key} --here")
+            self.client.run(f"flag create {key} --here")
         for number in range(200):
             self.read("site", targetingKey=f"u{number}", platform="desktop")
             self.read("phone", targetingKey=f"u{number}", platform="android", plan="pro")
 
         def share(flag, rule):
-            stages = self.json(f"impact assess {flag} --rule '{rule} -> on'").get("stages", [{}])
+            stages = self.client.read(f"impact assess {flag} --rule '{rule} -> on'").get("stages", [{}])
             return stages[-1].get("affectedShare", {}).get("estimate", 0)
 
         shares = [
@@ -30,12 +29,12 @@ class Advice(MovingTest):
             share("site", 'plan = "pro"'),
         ]
         self.assertEqual([round(own, 1) for own in shares], [1, 0, 0])
-        self.assertNotIn("chance", self.ok("impact assess site --default on"))
-        single = self.json("""impact assess site --rule 'targetingKey = "u7" -> on'""")
+        self.assertNotIn("chance", self.client.run("impact assess site --default on"))
+        single = self.client.read("""impact assess site --rule 'targetingKey = "u7" -> on'""")
         self.assertEqual((single["riskLevel"], single["recommendedStages"]), ("low", [{"share": 1}]))
 
     def test_keyless_requests_and_later_times_are_never_no_risk(self):
-        self.ok("flag create banner --here")
+        self.client.run("flag create banner --here")
         for number in range(320):
             self.read("banner", targetingKey=f"u{number}", plan="pro")
             self.read("banner", plan="guest")
@@ -44,43 +43,45 @@ class Advice(MovingTest):
             ("""--rule 'plan = "guest" -> on'""", "without a targeting key"),
             (f"--targeting '{later}'", "time"),
         ):
-            assessed = self.json(f"impact assess banner {draft}")
+            assessed = self.client.read(f"impact assess banner {draft}")
             self.assertEqual(assessed["riskLevel"], "unknown", assessed)
             self.assertIn(reason, assessed["unknownReason"])
-        self.assertEqual(self.json("""impact assess banner --rule 'plan = "none" -> on'""")["riskLevel"], "none")
+        self.assertEqual(self.client.read("""impact assess banner --rule 'plan = "none" -> on'""")["riskLevel"], "none")
 
     def test_a_removal_is_refused_for_another_environment_a_schedule_or_a_kill_switch(self):
         for key in ("split", "timed", "switch", "harmful", "done"):
-            self.ok(f"flag create {key} --here")
-            self.ok(f"flag on {key}")
+            self.client.run(f"flag create {key} --here")
+            self.client.run(f"flag on {key}")
             (self.folder / f"{key}.py").write_text(
                 f'if client.get_boolean_value("{key}", False):\n    new()\nelse:\n    old()\n'
             )
-        self.node.ok("--environment asia flag create split --here")
-        self.ok(f"flag off timed --at {soon(3_600)}")
-        self.ok("flag set switch --update --purpose operational")
-        self.ok("trip harmful --reason test")
+        self.node.run("--environment asia flag create split --here")
+        self.client.run(f"flag off timed --at {soon(3_600)}")
+        self.client.run("flag set switch --update --purpose operational")
+        self.client.run("trip harmful --reason test")
         reasons = {"split": "another value in asia", "timed": "scheduled", "switch": "operational"}
         for key, reason in {**reasons, "harmful": "tripped"}.items():
-            ended = self.command(f"stale remove {self.folder} --flag {key}")
+            ended = self.client.attempt(f"stale remove {self.folder} --flag {key}")
             self.assertEqual((ended.returncode, reason in ended.stderr, ended.stdout), (4, True, ""))
-            self.assertIn("-    old()", self.ok(f"stale remove {self.folder} --flag {key} --value true --force"))
-        self.assertIn("-    old()", self.ok(f"stale remove {self.folder} --flag done"))
+            self.assertIn(
+                "-    old()", self.client.run(f"stale remove {self.folder} --flag {key} --value true --force")
+            )
+        self.assertIn("-    old()", self.client.run(f"stale remove {self.folder} --flag done"))
 
     def test_archiving_a_used_flag_warns(self):
-        self.ok("flag create busy --here")
+        self.client.run("flag create busy --here")
         for number in range(3):
             self.read("busy", targetingKey=f"u{number}")
-        ended = self.command("flag archive busy")
+        ended = self.client.attempt("flag archive busy")
         self.assertEqual((ended.returncode, "3 evaluations" in ended.stderr), (0, True))
 
     def test_the_inbox_offers_the_removal_after_a_rollout(self):
-        self.ok("flag create shipped --here")
-        self.ok("rollout start shipped --by-time --stages 50,100")
-        while self.json("rollout status shipped")["state"] != "COMPLETED":
-            self.assertNotIn("can be removed", self.ok("status"))
-            self.ok("rollout advance shipped")
+        self.client.run("flag create shipped --here")
+        self.client.run("rollout start shipped --by-time --stages 50,100")
+        while self.client.read("rollout status shipped")["state"] != "COMPLETED":
+            self.assertNotIn("can be removed", self.client.run("status"))
+            self.client.run("rollout advance shipped")
             time.sleep(0.1)
-        self.assertIn("shipped can be removed", self.ok("status"))
-        self.ok("flag set shipped --update --purpose operational")
-        self.assertNotIn("can be removed", self.ok("status"))
+        self.assertIn("shipped can be removed", self.client.run("status"))
+        self.client.run("flag set shipped --update --purpose operational")
+        self.assertNotIn("can be removed", self.client.run("status"))

@@ -2,10 +2,9 @@
 
 import random
 
-from session import SEEDS
-
-import vendors
-from moving import MovingTest
+from changes.session import SEEDS
+from migration import vendors
+from migration.moving import MovingTest
 
 
 class ChangedDefaults(MovingTest):
@@ -14,8 +13,8 @@ class ChangedDefaults(MovingTest):
         for seed in SEEDS:
             self.environment = f"{name}-{seed}"
             export, _ = generate(random.Random(seed))
-            self.ok(f"flag import {self.file(export)} --strict")
-            imported = {flag["name"].rpartition("/")[2]: flag for flag in self.json("flag list")["flags"]}
+            self.client.run(f"flag import {self.file(export)} --strict")
+            imported = {flag["name"].rpartition("/")[2]: flag for flag in self.client.read("flag list")["flags"]}
             for key, flag in imported.items():
                 if is_compared(key):
                     edit_here(key, flag)
@@ -56,7 +55,7 @@ class ChangedDefaults(MovingTest):
 
         def here(key, flag):
             if "defaultVariant" in flag:
-                self.ok(f"flag set {key} --update --default {max(flag['variants'])}")
+                self.client.run(f"flag set {key} --update --default {max(flag['variants'])}")
             else:
                 self.serve_everyone_else(flag, max(flag["variants"]))
 
@@ -68,7 +67,7 @@ class ChangedDefaults(MovingTest):
                 state["enabled"] = not state["enabled"]
 
         def here(key, flag):
-            self.ok(f"flag set {key} --update --default {'on' if flag['defaultVariant'] == 'off' else 'off'}")
+            self.client.run(f"flag set {key} --update --default {'on' if flag['defaultVariant'] == 'off' else 'off'}")
 
         self.agrees(vendors.flagsmith, there, here, lambda key: not key.endswith(".value"))
 
@@ -80,7 +79,7 @@ class ChangedDefaults(MovingTest):
         def is_boolean(key):
             return int(key.removeprefix("flag-")) % 2 == 1
 
-        self.agrees(vendors.flipt, there, lambda key, _: self.ok(f"flag on {key}"), is_boolean)
+        self.agrees(vendors.flipt, there, lambda key, _: self.client.run(f"flag on {key}"), is_boolean)
 
     def test_unleash(self):
         """Unleash has no default. A flag is released by a strategy for everyone."""
@@ -91,6 +90,6 @@ class ChangedDefaults(MovingTest):
 
         def here(key, flag):
             if not flag.get("disabled"):
-                self.ok(f"flag on {key}")
+                self.client.run(f"flag on {key}")
 
         self.agrees(vendors.unleash, there, here, lambda key: "." not in key)

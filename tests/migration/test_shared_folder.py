@@ -8,10 +8,11 @@ from pathlib import Path
 
 import jsonschema
 import yaml
-from session import SEEDS
 
-import vendors
-from moving import MovingTest
+from changes.session import SEEDS
+from harness import BINARY
+from migration import vendors
+from migration.moving import MovingTest
 
 SCHEMA = json.loads(Path("docs/reference/flags.schema.json").read_text())
 WORKFLOW = yaml.safe_load(Path("nodes/deploy/ci/github-flags.yml").read_text())
@@ -46,13 +47,13 @@ flags:
 
 class SharedFolder(MovingTest):
     def run_in(self, environment, line):
-        return self.node.command(f"--environment {environment} {line}")
+        return self.node.attempt(f"--environment {environment} {line}")
 
     def edit(self, rng, environment):
         """One change as a person would make it. It may be refused, for example for a flag that others need."""
         flags = [
             flag["name"].rpartition("/")[2]
-            for flag in self.node.json(f"--environment {environment} flag list").get("flags", [])
+            for flag in self.node.read(f"--environment {environment} flag list").get("flags", [])
         ]
         key, name = rng.choice(flags or ["none"]), f"new-{rng.randrange(4)}"
         country = f"""'country = "{rng.choice(["DE", "no", "0123"])}"'"""
@@ -82,7 +83,7 @@ class SharedFolder(MovingTest):
             self.assertEqual([note for note in json.loads(ended.stdout)["notes"] if "lacks" in note], [], seed)
             said = yaml.safe_load((folder / "flags.yaml").read_text())["flags"]
             in_file = {key for key, flag in said.items() if flag.get("environments", {}).get(environment) != "absent"}
-            self.assertEqual(in_file, set(self.node.json(f"--environment {environment} export")["flags"]), seed)
+            self.assertEqual(in_file, set(self.node.read(f"--environment {environment} export")["flags"]), seed)
 
     def test_an_export_of_a_generated_cluster_plans_no_change_also_after_drift(self):
         for seed in SEEDS:
@@ -90,47 +91,47 @@ class SharedFolder(MovingTest):
             environments = [f"staging-{seed}", f"live-{seed}"]
             export, _ = rng.choice(GENERATORS)(rng)
             for environment in environments:
-                self.node.ok(f"--environment {environment} flag import {self.file(export)}")
-                self.node.ok(f"--environment {environment} metric set failed --kind proportion --direction lower")
+                self.node.run(f"--environment {environment} flag import {self.file(export)}")
+                self.node.run(f"--environment {environment} metric set failed --kind proportion --direction lower")
                 for _ in range(rng.randrange(8)):
                     self.edit(rng, environment)
-            self.node.ok(f"export --into {folder} --environments {','.join(environments)}")
+            self.node.run(f"export --into {folder} --environments {','.join(environments)}")
             self.assert_in_sync(folder, environments, seed)
 
             for environment in environments:
-                self.node.ok(f"--environment {environment} apply {folder} --prune")
+                self.node.run(f"--environment {environment} apply {folder} --prune")
                 for _ in range(rng.randrange(1, 6)):
                     self.edit(rng, environment)
-            self.node.ok(f"export --into {folder}")
+            self.node.run(f"export --into {folder}")
             self.assert_in_sync(folder, environments, seed)
 
     def test_a_copy_of_drift_never_undoes_a_later_change_but_a_later_edit_of_the_file_applies(self):
-        self.ok("flag create pay --here")
-        self.ok("flag on pay")
-        self.ok("flag off pay")
+        self.client.run("flag create pay --here")
+        self.client.run("flag on pay")
+        self.client.run("flag off pay")
         folder = self.folder / "flags"
-        self.ok(f"export --into {folder}")
-        self.ok(f"apply {folder}")
+        self.client.run(f"export --into {folder}")
+        self.client.run(f"apply {folder}")
 
-        self.ok("flag on pay")
-        self.ok(f"export --into {folder}")
-        self.ok("flag off pay")
+        self.client.run("flag on pay")
+        self.client.run(f"export --into {folder}")
+        self.client.run("flag off pay")
         for _ in range(2):
-            self.assertEqual(len(self.json(f"apply {folder}")["drift"]), 1)
+            self.assertEqual(len(self.client.read(f"apply {folder}")["drift"]), 1)
             self.assertIs(self.values({})["pay"], False)
 
-        self.ok(f"export --into {folder}")
-        self.ok(f"apply {folder}")
+        self.client.run(f"export --into {folder}")
+        self.client.run(f"apply {folder}")
         switched_off = (folder / "flags.yaml").read_text()
         for text, value in [(switched_off.replace("disabled: true", "disabled: false"), True), (switched_off, False)]:
             (folder / "flags.yaml").write_text(text)
-            self.ok(f"apply {folder}")
+            self.client.run(f"apply {folder}")
             self.assertIs(self.values({})["pay"], value)
 
     def workflow(self, name):
         """Runs a step of the supplied workflow's job `apply`."""
         (step,) = [step for step in WORKFLOW["jobs"]["apply"]["steps"] if step.get("name") == name]
-        path = f"{Path(self.node.binary).parent}:{os.environ['PATH']}"
+        path = f"{Path(BINARY).parent}:{os.environ['PATH']}"
         variables = os.environ | {"PATH": path, "FEATUREOPS_SERVER": self.node.address}
         command = ["bash", "-ec", step["run"]]
         return subprocess.run(command, cwd=self.folder, env=variables, capture_output=True, check=False).returncode
@@ -141,15 +142,15 @@ class SharedFolder(MovingTest):
         file.parent.mkdir()
         file.write_text(HANDWRITTEN)
         self.assertEqual((self.workflow("Apply"), self.workflow("Check for drift")), (0, 0))
-        self.assertIn("is up to date", self.ok(f"export --into {file.parent}"))
+        self.assertIn("is up to date", self.client.run(f"export --into {file.parent}"))
 
-        self.ok("""flag off cart --for 'country = "AT"'""")
+        self.client.run("""flag off cart --for 'country = "AT"'""")
         for environment in ("staging", "production"):
-            self.node.ok(f"--environment {environment} flag archive old-menu")
-        self.ok("flag create wishlist --here")
+            self.node.run(f"--environment {environment} flag archive old-menu")
+        self.client.run("flag create wishlist --here")
         self.assertEqual(self.workflow("Check for drift"), 1)
         file.write_text(HANDWRITTEN.replace("owner: checkout ", "owner: payments "))
-        self.ok(f"export --into {file.parent}")
+        self.client.run(f"export --into {file.parent}")
         text = file.read_text()
         untouched = [line for line in HANDWRITTEN.splitlines() if "#" in line or "search" in line]
         self.assertEqual(
@@ -162,8 +163,8 @@ class SharedFolder(MovingTest):
         self.assertEqual((self.workflow("Apply"), self.workflow("Check for drift")), (0, 0))
         self.assertIs(self.values({"country": "AT", "plan": "pro"})["cart"], False)
 
-        self.ok("rollout start search --by-time")
+        self.client.run("rollout start search --by-time")
         file.write_text(text.replace("search: {", """search: {rules: ['country = "DE" -> off'], """))
         self.assertEqual(self.workflow("Apply"), 1)
-        self.ok(f"export --into {file.parent}")
+        self.client.run(f"export --into {file.parent}")
         self.assertIn("search: {rules: [", file.read_text())

@@ -5,8 +5,8 @@ import os
 import random
 from pathlib import Path
 
-import vendors
-from moving import MovingTest
+from migration import vendors
+from migration.moving import MovingTest
 
 USERS = int(os.environ.get("MIGRATION_USERS", "250"))
 SPECIFICATION = Path("target/migration/node_modules/@unleash/client-specification/specifications")
@@ -19,8 +19,10 @@ class Vendors(MovingTest):
         if isinstance(answers, vendors.FliptAnswers):
             answers.start(f"http://{self.node.address}")
             self.addCleanup(answers.client.close)
-        done = self.json(f"flag import {self.file(export)} --strict")
-        self.assertEqual([flag["name"] for flag in self.json("flag list")["flags"] if "targeting" in flag], [], done)
+        done = self.client.read(f"flag import {self.file(export)} --strict")
+        self.assertEqual(
+            [flag["name"] for flag in self.client.read("flag list")["flags"] if "targeting" in flag], [], done
+        )
         served = set()
         for number in range(USERS):
             fields = vendors.user(rng, number)
@@ -32,7 +34,7 @@ class Vendors(MovingTest):
             )
             served |= set(theirs.items())
         self.assertGreater(len(served), 1.5 * vendors.FLAGS)
-        self.assertEqual(self.json(f"flag import {self.file(export)}").get("changed", []), [])
+        self.assertEqual(self.client.read(f"flag import {self.file(export)}").get("changed", []), [])
 
     def test_launchdarkly(self):
         self.agrees(vendors.launchdarkly)
@@ -53,7 +55,7 @@ class Vendors(MovingTest):
         agreed, refused, wrong = 0, 0, []
         for number, name in enumerate(json.loads((SPECIFICATION / "index.json").read_text())):
             suite, self.environment = json.loads((SPECIFICATION / name).read_text()), f"suite-{number}"
-            ended = self.command(f"flag import {self.file(suite['state'])}")
+            ended = self.client.attempt(f"flag import {self.file(suite['state'])}")
             said = ended.stdout + ended.stderr
             for case in suite.get("tests", []) + suite.get("variantTests", []):
                 key, expected, context = case["toggleName"], case["expectedResult"], dict(case["context"])

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-import jobs
-from areas import AREAS
-from times import Report, longest_first
+from pool import jobs
+from pool.areas import AREAS
+from pool.times import Report, longest_first
 
 # Most tests wait much of the time.
 WORKERS_PER_CORE = 2
@@ -37,7 +37,15 @@ def main() -> int:
     os.environ["POOL_JOBS"] = " ".join(longest_first(selected, workers))
     report = Report()
     scheduling = [f"--numprocesses={workers}", "--maxschedchunk=1", "--max-worker-restart=0"]
-    output = ["--quiet", "-rN", "-o", "console_output_style=classic", "-p", "no:cacheprovider"]
+    output = [
+        "--quiet",
+        "-rN",
+        "-o",
+        "console_output_style=classic",
+        "-p",
+        "no:cacheprovider",
+        "--import-mode=importlib",
+    ]
     exit_code = pytest.main([str(Path(__file__).with_name("worker.py")), *scheduling, *output], plugins=[report])
     if options.record:
         report.record()

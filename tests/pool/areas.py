@@ -10,11 +10,13 @@ ROOT = Path(__file__).resolve().parents[2]
 @dataclass(frozen=True)
 class Area:
     tests: Sequence[str] = ()
-    """Modules or classes of unittest. Each of their tests runs in a process of its own."""
+    """Modules or classes of unittest, within `package`. Each of their tests runs in a process of its own."""
     scripts: Mapping[str, str] = field(default_factory=dict)
     """Shell commands by name. They run in the repository's root, and `$PYTHON` is the area's interpreter."""
+    package: str = ""
+    """The package under `tests` that holds the tests, if it is not named after the area."""
     imports: Sequence[str] = ()
-    """The folders on PYTHONPATH, before `tests/e2e`."""
+    """The folders of product code on PYTHONPATH, after `tests`."""
     venv: str = "target/clients/venv"
 
 
@@ -22,8 +24,8 @@ def modules(folder: str, pattern: str = "test_*.py") -> list[str]:
     return sorted(path.stem for path in (ROOT / folder).glob(pattern))
 
 
-def end_to_end(script: str, arguments: str = "") -> str:
-    return f'"$PYTHON" tests/e2e/{script}.py "$FEATUREOPS_BIN" {arguments}'
+def program(module: str, arguments: str = "") -> str:
+    return f'"$PYTHON" -m {module} {arguments}'
 
 
 NODE_TEST = "node --test --test-reporter=spec"
@@ -37,37 +39,33 @@ AREAS = {
     ),
     "api": Area(scripts={"released": ".ci/checks/api"}),
     "docs": Area(scripts={"manual": ".ci/checks/docs"}),
-    "pool": Area(tests=["test_pool"], imports=["tests/pool"]),
+    "pool": Area(tests=["test_pool"]),
     "files": Area(
         scripts={
-            "bandits": end_to_end("bandit_commands"),
-            "detection": '"$PYTHON" tests/e2e/detection_files.py',
+            "bandits": program("files.bandit_commands"),
+            "detection": program("files.detection_files"),
             "reference": '"$PYTHON" tests/reference/generate.py --check',
         },
     ),
     "ask": Area(
         tests=["test_scenarios", "test_models", "test_recorded", "test_memory", "test_search_model", "test_prompts"],
-        imports=["tests/ask"],
     ),
     "assistant": Area(
         tests=["test_assistant"],
-        scripts={"memory": end_to_end("memory")},
-        imports=["tests/connectors", "tests/assistant"],
+        scripts={"memory": program("ask.memory")},
+        package="ask",
     ),
-    "changes": Area(tests=modules("tests/changes"), imports=["tests/changes"]),
+    "changes": Area(tests=modules("tests/changes")),
     "clients": Area(scripts={"examples": 'python3 tests/clients examples --no-rust --binary "$FEATUREOPS_BIN"'}),
-    "connectors": Area(
-        tests=["test_single_node", "test_keys_and_floats", "test_one_event"], imports=["tests/connectors"]
-    ),
+    "connectors": Area(tests=["test_single_node", "test_keys_and_floats", "test_one_event"]),
     "console": Area(scripts={name: f"{NODE_TEST} target/console/out/{name}.test.js" for name in CONSOLE_TESTS}),
     "delivery": Area(scripts={"trips": ".ci/checks/delivery"}),
-    "demo": Area(scripts={"texts": end_to_end("texts")}),
+    "demo": Area(scripts={"texts": program("demo.texts")}),
     "deploy": Area(
         tests=["test_anonymous", "test_audit", "test_connections", "test_operations", "test_proxy", "test_tokens"],
         scripts={"files": ".ci/deploy"},
-        imports=["tests/deploy", "tests/history", "tests/relay"],
     ),
-    "guardrails": Area(scripts={name: end_to_end("guardrail_evidence", name) for name in GUARDRAIL_SCENARIOS}),
+    "guardrails": Area(scripts={name: program("guardrails.evidence", name) for name in GUARDRAIL_SCENARIOS}),
     "history": Area(
         tests=[
             "test_advice",
@@ -82,14 +80,11 @@ AREAS = {
             "test_tables.Folder",
             "test_warehouse",
         ],
-        imports=["tests/history"],
     ),
-    "migration": Area(
-        tests=modules("tests/migration"), imports=["tests/migration", "tests/changes"], venv="target/migration/venv"
-    ),
+    "migration": Area(tests=modules("tests/migration"), venv="target/migration/venv"),
     # The shop's environment has the providers that the guides import.
-    "relay": Area(tests=modules("tests/relay"), imports=["tests/relay", "nodes/sdk/python"], venv="target/shop"),
-    "rollouts": Area(tests=modules("tests/rollouts"), imports=["tests/rollouts", "tests/changes"]),
+    "relay": Area(tests=modules("tests/relay"), imports=["nodes/sdk/python"], venv="target/shop"),
+    "rollouts": Area(tests=modules("tests/rollouts")),
     "sdk": Area(
         tests=[*modules("tests/sdk/python"), "agreement", "outage_agreement"],
         scripts={
@@ -100,11 +95,11 @@ AREAS = {
             "next": f"{NODE_TEST} target/sdk/typescript/next.js",
             "counts": 'cd target/sdk && node run.mjs "$FEATUREOPS_BIN" "${SDK_NODES:-1}" "$PYTHON"',
         },
-        imports=["tests/sdk/python"],
+        package="sdk.python",
         venv="target/sdk/venv",
     ),
-    "shop": Area(scripts={"smoke": '"$PYTHON" tests/shop/scenario.py "$FEATUREOPS_BIN" --smoke'}, venv="target/shop"),
-    "telemetry": Area(scripts={"receivers": end_to_end("telemetry"), "webhooks": end_to_end("webhooks")}),
+    "shop": Area(scripts={"smoke": program("shop.scenario", "--smoke")}, venv="target/shop"),
+    "telemetry": Area(scripts={"receivers": program("telemetry.receivers"), "webhooks": program("telemetry.webhooks")}),
 }
 
 if __name__ == "__main__":

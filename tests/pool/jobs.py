@@ -8,7 +8,7 @@ import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
 
-from areas import AREAS, ROOT, Area
+from pool.areas import AREAS, ROOT, Area
 
 LIMIT_SECONDS = 3_600
 # A node computes results and trains models at niceness 19. Jobs at the usual priority would starve those threads.
@@ -30,20 +30,26 @@ class Outcome:
 def variables(area: Area) -> dict[str, str]:
     return os.environ | {
         "PYTHON": str(ROOT / area.venv / "bin/python"),
-        "PYTHONPATH": os.pathsep.join(str(ROOT / folder) for folder in [*area.imports, "tests/e2e"]),
+        "PYTHONPATH": os.pathsep.join(str(ROOT / folder) for folder in ["tests", *area.imports]),
         "PYTHONUNBUFFERED": "1",
     }
 
 
-def discover(area: Area, tests: list[str]) -> list[str]:
+def package(area_name: str) -> str:
+    return AREAS[area_name].package or area_name
+
+
+def discover(area_name: str, tests: list[str]) -> list[str]:
+    """The jobs of these tests. Both are named without their package."""
     if not tests:
         return []
-    environment = variables(area)
-    command = [environment["PYTHON"], "-P", "tests/pool/discover.py", *tests]
+    environment = variables(AREAS[area_name])
+    prefix = f"{package(area_name)}."
+    command = [environment["PYTHON"], "-P", "-m", "pool.discover", *(prefix + test for test in tests)]
     listed = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     if listed.returncode != 0:
         raise SelectionError(listed.stderr)
-    return listed.stdout.split()
+    return [job.removeprefix(prefix) for job in listed.stdout.split()]
 
 
 def select(name: str) -> list[str]:
@@ -54,7 +60,7 @@ def select(name: str) -> list[str]:
     area = AREAS[area_name]
     if part in area.scripts:
         return [name]
-    parts = discover(area, [part]) if part else [*area.scripts, *discover(area, list(area.tests))]
+    parts = discover(area_name, [part]) if part else [*area.scripts, *discover(area_name, list(area.tests))]
     return [f"{area_name}/{part}" for part in dict.fromkeys(parts)]
 
 
@@ -66,7 +72,7 @@ def children_seconds() -> float:
 def run(job: str) -> Outcome:
     area_name, _, part = job.partition("/")
     area = AREAS[area_name]
-    script = area.scripts.get(part, f'"$PYTHON" -m unittest --verbose {part}')
+    script = area.scripts.get(part, f'"$PYTHON" -m unittest --verbose {package(area_name)}.{part}')
     command = ["timeout", "--verbose", str(LIMIT_SECONDS), "nice", f"-n{NICENESS}", "bash", "-euc", script]
     seconds_before = children_seconds()
     # A pipe would stay open for as long as a forgotten server lives.

@@ -5,9 +5,9 @@ import unittest
 from pathlib import Path
 from unittest.mock import patch
 
-import jobs
-from areas import AREAS, Area
-from times import longest_first
+from pool import jobs
+from pool.areas import AREAS, Area
+from pool.times import longest_first
 
 SAMPLE = """
 import unittest
@@ -26,9 +26,10 @@ class Together(unittest.TestCase):
 
 class Pool(unittest.TestCase):
     def setUp(self):
-        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()), "area")
+        self.folder.mkdir()
         (self.folder / "sample.py").write_text(SAMPLE)
-        area = Area(tests=["sample"], scripts={"script": "exit 3"}, imports=[str(self.folder)])
+        area = Area(tests=["sample"], scripts={"script": "exit 3"}, imports=[str(self.folder.parent)])
         self.enterContext(patch.dict(AREAS, {"area": area}))
 
     def test_every_test_is_in_one_job_that_reports_its_outcome(self):

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-import jobs
-from areas import ROOT
+from pool import jobs
+from pool.areas import ROOT
 
 JOBS = os.environ.pop("POOL_JOBS").split()
 # What unittest and the Rust tests print for a test that did not run.

@@ -1,6 +1,6 @@
 """Programs run experiments on a node, and through a relay while three nodes stop and the relay is killed.
 
-Usage: outage.py SECONDS NAME=COMMAND... Each command takes the input that `examples/go/main.go` describes.
+Usage: python -m relay.outage SECONDS NAME=COMMAND... Each command takes the input that `examples/go/main.go` describes.
 """
 
 import os
@@ -11,9 +11,9 @@ import time
 from collections import Counter
 
 import duckdb
-from local_cluster import wait_for
 
-from deployment import Deployment, Server
+from harness import Cluster, Node, wait_for
+from relay.deployment import empty_cluster, evaluate_flag, received_count, relay_metric, start_cluster, start_relay
 
 ROUNDS = 20
 NEW_USERS = 10
@@ -24,13 +24,13 @@ RELEASES = {"launched": "", "partial": "--share 30%"}
 
 
 class Program:
-    def __init__(self, cluster: Deployment, server: Server, name: str, command: str) -> None:
+    def __init__(self, cluster: Cluster, server: Node, name: str, command: str) -> None:
         self.name, self.flag, self.event = name, f"checkout-{name}", f"purchase-{name}"
-        variables = os.environ | {"FEATUREOPS_SERVER": server.url, "FEATUREOPS_TOKEN": cluster.secrets["shop"]}
+        variables = os.environ | {"FEATUREOPS_SERVER": server.url, "FEATUREOPS_TOKEN": cluster.tokens["shop"]}
         pipe = subprocess.PIPE
         self.process = subprocess.Popen(shlex.split(command), env=variables, stdin=pipe, stdout=pipe, text=True)
-        cluster.enter_context(self.process)
-        cluster.callback(self.process.kill)
+        cluster.stack.enter_context(self.process)
+        cluster.stack.callback(self.process.kill)
         self.current_answers = 0
         self.users: list[str] = []
         self.values: dict[tuple[str, str], bool] = {}
@@ -75,7 +75,7 @@ class Program:
         self.process.communicate(timeout=120)
         assert self.process.returncode == 0, f"the server did not acknowledge all events of {self.name}"
 
-    def check(self, cluster: Deployment) -> None:
+    def check(self, cluster: Cluster) -> None:
         assert self.current_answers, "every answer was stale"
         variants = {user: "on" if self.values[self.flag, user] else "off" for user in self.users}
         revenue = Counter[str]()
@@ -96,12 +96,12 @@ class Program:
 
         # This comes last, because it records exposures.
         for (flag, user), value in self.values.items():
-            assert cluster.nodes[0].evaluate(flag, user, cluster.secrets["shop"])["value"] == value, (flag, user)
+            assert evaluate_flag(cluster.nodes[1], flag, user, cluster.tokens["shop"])["value"] == value, (flag, user)
         print(f"{self.name}: users {users}, {len(rows)} events counted once, {len(self.values)} values as on a node")
         print(f"{self.name}: no event's time is more than {delay:.1f} s late")
 
 
-def kill_amid_events(relay: Server, programs: list[Program]) -> None:
+def kill_amid_events(relay: Node, programs: list[Program]) -> None:
     # Exposures are not acknowledged, so they get a moment to reach the disk.
     time.sleep(2)
     for number in range(100):
@@ -112,13 +112,12 @@ def kill_amid_events(relay: Server, programs: list[Program]) -> None:
         time.sleep(0.005)
     time.sleep(3)
     relay.start()
-    relay.wait_until_ready()
 
 
-def main(cluster: Deployment, seconds: float, commands: dict[str, str]) -> None:
-    cluster.start(3)
+def main(cluster: Cluster, seconds: float, commands: dict[str, str]) -> None:
+    start_cluster(cluster, 3)
     cluster.run(f"history set --on --url {cluster.folder}/history")
-    cluster.token("shop", "--role evaluate --role track --in production")
+    cluster.create_token("shop", "--role evaluate --role track --in production")
     for flag, options in RELEASES.items():
         cluster.run(f"flag create {flag}")
         cluster.run(f"flag on {flag} {options}")
@@ -127,46 +126,53 @@ def main(cluster: Deployment, seconds: float, commands: dict[str, str]) -> None:
         cluster.run(f"flag create checkout-{name}")
         cluster.run(f"experiment run checkout-{name} --metric purchase-{name} --secondary purchase-{name}:revenue")
 
-    direct_programs = [Program(cluster, cluster.nodes[0], name, command) for name, command in direct_commands.items()]
+    direct_programs = [Program(cluster, cluster.nodes[1], name, command) for name, command in direct_commands.items()]
     for program in direct_programs:
         for _ in range(3):
             program.round(stale=False)
         program.finish()
 
-    relay = cluster.relay()
-    wait_for("a current relay", lambda: relay.metric("current") == 1)
+    relay = start_relay(cluster)
+    wait_for("a current relay", lambda: relay_metric(relay, "current") == 1)
     programs = [Program(cluster, relay, name, command) for name, command in commands.items()]
     for program in programs:
         program.round(stale=False)
 
-    cluster.stop_nodes()
+    cluster.stop()
     stopped = time.monotonic()
-    wait_for("a stale relay", lambda: relay.metric("current") == 0)
+    wait_for("a stale relay", lambda: relay_metric(relay, "current") == 0)
     for number in range(1, ROUNDS + 1):
         for program in programs:
             program.round(stale=True)
         if number in (ROUNDS // 3, 2 * ROUNDS // 3):
             kill_amid_events(relay, programs)
         time.sleep(max(0, stopped + seconds * number / ROUNDS - time.monotonic()))
-    print(f"the cluster was down for {time.monotonic() - stopped:.0f} s; {relay.metric('queued_bytes'):.0f} bytes wait")
+    print(
+        f"the cluster was down for {time.monotonic() - stopped:.0f} s; "
+        f"{relay_metric(relay, 'queued_bytes'):.0f} bytes wait"
+    )
 
-    cluster.start_nodes()
+    cluster.start()
     started = time.monotonic()
-    wait_for("an empty queue", lambda: relay.metric("current") == 1 and relay.metric("queued_bytes") == 0, seconds=300)
+    wait_for(
+        "an empty queue",
+        lambda: relay_metric(relay, "current") == 1 and relay_metric(relay, "queued_bytes") == 0,
+        seconds=300,
+    )
     print(f"the queue was empty {time.monotonic() - started:.0f} s after the nodes were ready")
     for program in programs:
         program.round(stale=False)
         program.finish()
-    wait_for("all events", lambda: all(cluster.received(own.event) >= len(own.buyers) for own in programs))
-    wait_for("an empty queue", lambda: relay.metric("queued_bytes") == 0)
+    wait_for("all events", lambda: all(received_count(cluster, own.event) >= len(own.buyers) for own in programs))
+    wait_for("an empty queue", lambda: relay_metric(relay, "queued_bytes") == 0)
     # A repeated event would have arrived by now.
     time.sleep(3)
     cluster.run("history flush")
-    assert relay.metric("dropped_events_total") == 0
+    assert relay_metric(relay, "dropped_events_total") == 0
     for program in direct_programs + programs:
         program.check(cluster)
 
 
 if __name__ == "__main__":
-    with Deployment() as deployment:
-        main(deployment, float(sys.argv[1]), dict(word.split("=", 1) for word in sys.argv[2:]))
+    with empty_cluster() as cluster:
+        main(cluster, float(sys.argv[1]), dict(word.split("=", 1) for word in sys.argv[2:]))

@@ -1,16 +1,24 @@
 """A relay never serves more than its caller's token allows, and protects its port and its folder."""
 
 import json
+import shlex
 import shutil
-import ssl
 import struct
 import subprocess
 import unittest
 
-from local_cluster import wait_for
-from node_process import free_addresses
-
-from deployment import BINARY, ROOT, Deployment, Server
+from harness import ROOT, Client, Cluster, Node, wait_for
+from relay.deployment import (
+    empty_cluster,
+    evaluate_flag,
+    new_relay,
+    received_count,
+    relay_metric,
+    relay_options,
+    report_events,
+    start_cluster,
+    start_relay,
+)
 
 CONTEXT = {"context": {"targetingKey": "user-1"}}
 FLAGS = {"shop-public", "shop-hidden", "billing", "staging-only"}
@@ -20,7 +28,7 @@ UNKNOWN = (401, 429)
 PURCHASE = [{"metric": "purchase", "unit": "user-1"}]
 
 
-def first_sync_message(server: Server, token: str, headers: dict[str, str], skip: int = 0) -> str:
+def first_sync_message(server: Node, token: str, headers: dict[str, str], skip: int = 0) -> str:
     message = b'{"providerId":"featureops-sdk"}'
     headers = {"content-type": "application/connect+json", **headers}
     body = struct.pack(">BI", 0, len(message)) + message
@@ -36,26 +44,26 @@ def first_sync_message(server: Server, token: str, headers: dict[str, str], skip
 
 
 class Access(unittest.TestCase):
-    cluster: Deployment
-    relay: Server
+    cluster: Cluster
+    relay: Node
 
     @classmethod
     def setUpClass(cls) -> None:
-        cluster = cls.cluster = cls.enterClassContext(Deployment())
-        cluster.start()
+        cluster = cls.cluster = cls.enterClassContext(empty_cluster())
+        start_cluster(cluster)
         cluster.run("environment set staging")
         cluster.run("flag create shop-public --client")
         cluster.run("flag create shop-hidden")
         cluster.run("flag create billing")
         cluster.run("--environment staging flag create staging-only --here")
-        cluster.token("service", "--role evaluate --role track --in production")
-        cluster.token("everywhere", "--role evaluate --role track")
-        cluster.token("staging", "--role evaluate --role track --in staging")
-        cluster.token("prefix", "--role evaluate --flags shop-")
-        cluster.token("page", "--role browser --client-flags --in production")
-        cluster.token("tracker", "--role track")
-        cluster.token("viewer", "--role view")
-        cls.relay = cluster.relay()
+        cluster.create_token("service", "--role evaluate --role track --in production")
+        cluster.create_token("everywhere", "--role evaluate --role track")
+        cluster.create_token("staging", "--role evaluate --role track --in staging")
+        cluster.create_token("prefix", "--role evaluate --flags shop-")
+        cluster.create_token("page", "--role browser --client-flags --in production")
+        cluster.create_token("tracker", "--role track")
+        cluster.create_token("viewer", "--role view")
+        cls.relay = start_relay(cluster)
 
     def visible(self, token: str, headers: dict[str, str] | None = None) -> tuple[set[str], set[str]]:
         """The flags that the token can evaluate, and those whose rules it gets. All protocols must agree."""
@@ -64,7 +72,7 @@ class Access(unittest.TestCase):
             return {flag for flag in FLAGS if flag in text}
 
         def call(path: str, body: object) -> str:
-            status, text = self.relay.call(path, body, token, headers)
+            status, text = self.relay.request(path, body, token, headers)
             self.assertLess(status, 500, text)
             return text if status == 200 else ""
 
@@ -97,69 +105,65 @@ class Access(unittest.TestCase):
         }
         for name, flags in expected.items():
             with self.subTest(name):
-                self.assertEqual(self.visible(self.cluster.secrets[name]), flags)
+                self.assertEqual(self.visible(self.cluster.tokens[name]), flags)
 
     def test_another_environment_is_not_answered_from_this_one(self) -> None:
         for name in ("everywhere", "staging"):
             with self.subTest(name):
-                token = self.cluster.secrets[name]
+                token = self.cluster.tokens[name]
                 self.assertEqual(self.visible(token, STAGING), (set(), set()))
-                self.assertIn(self.relay.report(PURCHASE, token, environment="staging")[0], range(400, 500))
+                self.assertIn(report_events(self.relay, PURCHASE, token, environment="staging")[0], range(400, 500))
 
     def test_a_missing_or_unknown_token_is_refused(self) -> None:
-        service = self.cluster.secrets["service"]
+        service = self.cluster.tokens["service"]
         for token in ("", service[:-8] + "00000000"):
             self.assertEqual(self.visible(token), (set(), set()))
-            self.assertIn(self.relay.call("/ofrep/v1/check", {}, token)[0], UNKNOWN)
-            self.assertIn(self.relay.report(PURCHASE, token)[0], UNKNOWN)
-        self.assertEqual(self.relay.call("/ofrep/v1/check", {}, service)[0], 200)
+            self.assertIn(self.relay.request("/ofrep/v1/check", {}, token)[0], UNKNOWN)
+            self.assertIn(report_events(self.relay, PURCHASE, token)[0], UNKNOWN)
+        self.assertEqual(self.relay.request("/ofrep/v1/check", {}, service)[0], 200)
 
     def test_a_new_token_works_until_it_is_revoked(self) -> None:
-        token = self.cluster.token("brief", "--role evaluate --role track")
-        wait_for("the new token", lambda: self.relay.call("/ofrep/v1/check", {}, token)[0] == 200)
+        token = self.cluster.create_token("brief", "--role evaluate --role track")
+        wait_for("the new token", lambda: self.relay.request("/ofrep/v1/check", {}, token)[0] == 200)
         self.assertIn("billing", self.visible(token)[0])
         self.cluster.run("token revoke brief")
-        wait_for("the revocation", lambda: self.relay.call("/ofrep/v1/check", {}, token)[0] in UNKNOWN)
+        wait_for("the revocation", lambda: self.relay.request("/ofrep/v1/check", {}, token)[0] in UNKNOWN)
         self.assertEqual(self.visible(token), (set(), set()))
-        self.assertIn(self.relay.report(PURCHASE, token)[0], UNKNOWN)
+        self.assertIn(report_events(self.relay, PURCHASE, token)[0], UNKNOWN)
 
     def test_tracking_needs_the_role_and_the_environment(self) -> None:
         # A relay is not told of other environments' tokens.
         for name, statuses in (("prefix", (403,)), ("staging", UNKNOWN), ("tracker", (200,)), ("page", (200,))):
-            answer = self.relay.report(PURCHASE, self.cluster.secrets[name], environment="production")
+            answer = report_events(self.relay, PURCHASE, self.cluster.tokens[name], environment="production")
             self.assertIn(answer[0], statuses, (name, answer))
-        wait_for("the queue to empty", lambda: self.relay.metric("queued_bytes") == 0)
-        self.assertEqual(self.cluster.received("purchase"), 2)
+        wait_for("the queue to empty", lambda: relay_metric(self.relay, "queued_bytes") == 0)
+        self.assertEqual(received_count(self.cluster, "purchase"), 2)
 
     def test_an_admin_cannot_manage_the_cluster_through_it(self) -> None:
         for line in ("flag list", "flag on billing", "token list", "flag explain billing --unit user-1"):
             self.assertNotEqual(self.cluster.attempt(f"--server {self.relay.url} {line}").returncode, 0, line)
 
     def refusal(self, data: str, listen: str) -> str:
-        command = [BINARY, *self.cluster.relay_arguments(data, listen)]
-        ended = subprocess.run(
-            command, cwd=self.cluster.folder, capture_output=True, text=True, check=False, timeout=30
-        )
-        self.assertNotEqual(ended.returncode, 0)
-        return ended.stderr
+        operator = Client(cwd=self.cluster.folder)
+        operator.command_seconds = 30
+        return operator.refused(shlex.join(["relay", *relay_options(self.cluster, data), "--listen", listen]))
 
     def test_a_folder_takes_one_relay(self) -> None:
         self.assertRegex(self.refusal("relay", "127.0.0.1:0"), "in use|another")
-        self.assertEqual(self.relay.call("/readyz")[0], 200)
+        self.assertEqual(self.relay.request("/readyz")[0], 200)
 
     def test_it_listens_beyond_loopback_only_with_tls(self) -> None:
         self.assertIn("--tls-cert", self.refusal("open", "0.0.0.0:0"))
 
         script = shutil.copy(ROOT / "nodes/deploy/compose/certificates.sh", self.cluster.folder)
         subprocess.run([script], check=True, capture_output=True)
-        (address,) = free_addresses(1)
-        arguments = self.cluster.relay_arguments("open", address.replace("127.0.0.1", "0.0.0.0"))
-        arguments += ["--tls-cert", "certificates/relay.pem", "--tls-key", "certificates/relay.key"]
-        relay = Server(self.cluster, self.cluster.folder / "open.log", f"https://{address}", arguments)
-        relay.tls = ssl.create_default_context(cafile=self.cluster.folder / "certificates/ca.pem")
-        relay.wait_until_ready()
-        self.assertIs(relay.evaluate("billing", "user-1", self.cluster.secrets["service"])["value"], False)
-        status, text = relay.call("/ofrep/v1/evaluate/flags/billing", CONTEXT)
+        tls = ["--tls-cert", "certificates/relay.pem", "--tls-key", "certificates/relay.key"]
+        relay = new_relay(self.cluster, "open", *tls)
+        relay.listen = relay.address.replace("127.0.0.1", "0.0.0.0")
+        relay.ca_cert = self.cluster.folder / "certificates/ca.pem"
+        relay.start()
+        self.assertIs(evaluate_flag(relay, "billing", "user-1", self.cluster.tokens["service"])["value"], False)
+        status, text = relay.request("/ofrep/v1/evaluate/flags/billing", CONTEXT)
         self.assertEqual((status, "value" in json.loads(text)), (401, False))
-        self.assertEqual(relay.call("/metrics")[0], 401)
-        self.assertEqual(relay.call("/metrics", token=self.cluster.secrets["viewer"])[0], 200)
+        self.assertEqual(relay.request("/metrics")[0], 401)
+        self.assertEqual(relay.request("/metrics", token=self.cluster.tokens["viewer"])[0], 200)

@@ -9,10 +9,8 @@ import unittest
 from contextlib import suppress
 from pathlib import Path
 
-from local_cluster import wait_for
-from node_process import free_addresses
-
-from deployment import BINARY, ROOT, Deployment, Server
+from harness import BINARY, ROOT, Node, free_address, wait_for
+from relay.deployment import empty_cluster, evaluate_flag, received_count, report_events, start_cluster, start_relay
 
 
 def blocks(page: str, language: str) -> list[str]:
@@ -22,7 +20,7 @@ def blocks(page: str, language: str) -> list[str]:
 
 class Guides(unittest.TestCase):
     def setUp(self) -> None:
-        self.cluster = self.enterContext(Deployment())
+        self.cluster = self.enterContext(empty_cluster())
         self.variables = os.environ | {"PATH": f"{Path(BINARY).parent}:{os.environ['PATH']}"}
 
     def shell(self, script: str) -> subprocess.Popen[str]:
@@ -30,8 +28,8 @@ class Guides(unittest.TestCase):
         command = ["bash", "-euo", "pipefail", "-c", script + "\nexit"]
         folder, pipe = self.cluster.folder, subprocess.PIPE
         shell = subprocess.Popen(command, cwd=folder, env=self.variables, stdout=pipe, text=True, process_group=0)
-        self.cluster.enter_context(shell)
-        self.cluster.callback(self.end, shell.pid)
+        self.cluster.stack.enter_context(shell)
+        self.cluster.stack.callback(self.end, shell.pid)
         return shell
 
     @staticmethod
@@ -46,12 +44,12 @@ class Guides(unittest.TestCase):
 
     def test_a_relay_starts_evaluates_and_tracks(self) -> None:
         cluster = self.cluster
-        cluster.start()
+        start_cluster(cluster)
         cluster.run("flag create checkout")
         cluster.run("experiment run checkout --metric purchase")
-        node, (address,) = cluster.nodes[0].url, free_addresses(1)
-        self.variables |= {"FEATUREOPS_SERVER": node, "FEATUREOPS_TOKEN": cluster.secrets["root"]}
-        self.variables["TOKEN"] = cluster.token("shop", "--role evaluate --role track --in production")
+        node, address = cluster.nodes[1].url, free_address()
+        self.variables |= {"FEATUREOPS_SERVER": node, "FEATUREOPS_TOKEN": cluster.tokens["root"]}
+        self.variables["TOKEN"] = cluster.create_token("shop", "--role evaluate --role track --in production")
         start, evaluate, track = (
             block.replace("http://127.0.0.1:7400", node).replace("127.0.0.1:7410", address)
             for block in blocks("relay.md", "sh")
@@ -66,38 +64,38 @@ class Guides(unittest.TestCase):
             return [arm["metrics"][0]["total"] for arm in arms if "total" in arm["metrics"][0]]
 
         wait_for("the purchase to count", lambda: purchases() == [1])
-        self.assertEqual(cluster.received("purchase"), 1)
+        self.assertEqual(received_count(cluster, "purchase"), 1)
 
     def test_a_region_takes_over_from_its_non_voting_node(self) -> None:
         cluster = self.cluster
-        cluster.start(2, promote=False)
-        home, distant = cluster.nodes
-        token = cluster.token("shop", "--role evaluate --role track --in production")
+        start_cluster(cluster, 2, promote=False)
+        home, distant = cluster.nodes.values()
+        token = cluster.create_token("shop", "--role evaluate --role track --in production")
         cluster.run("flag create checkout")
         cluster.run("flag on checkout")
         cluster.run("flag create risky")
         cluster.run("flag on risky")
         cluster.run("flag set risky --update --stale-after 5s")
-        relay = cluster.relay()
-        wait_for("the node to catch up", lambda: distant.call("/ofrep/v1/check", {}, token)[0] == 200)
+        relay = start_relay(cluster)
+        wait_for("the node to catch up", lambda: distant.request("/ofrep/v1/check", {}, token)[0] == 200)
         cluster.run(f"--server {distant.url} token list")
         cluster.run(f"--server {distant.url} backup create {cluster.folder}/earlier.fobackup --local")
         wait_for("the backup's audit record", lambda: "cluster.stream_backup" in cluster.run("audit list"))
         home.kill()
         for server in (relay, distant):
             server.kill()
-            server.start()
+            server.start(wait=False)
         relay.wait_until_ready()
 
-        def serves(server: Server, flag: str, value: bool) -> bool:
+        def serves(server: Node, flag: str, value: bool) -> bool:
             with suppress(OSError, AssertionError):
-                return server.evaluate(flag, "user-1", token)["value"] is value
+                return evaluate_flag(server, flag, "user-1", token)["value"] is value
             return False
 
         wait_for("the flag", lambda: serves(relay, "checkout", True) and serves(distant, "checkout", True))
         wait_for("the safe variant", lambda: serves(relay, "risky", False))
-        self.assertIs(relay.evaluate("checkout", "user-1", token)["metadata"]["featureopsStale"], True)
-        self.assertEqual(relay.report([{"metric": "purchase", "unit": "user-1"}], token)[0], 200)
+        self.assertIs(evaluate_flag(relay, "checkout", "user-1", token)["metadata"]["featureopsStale"], True)
+        self.assertEqual(report_events(relay, [{"metric": "purchase", "unit": "user-1"}], token)[0], 200)
 
         backup = cluster.folder / "last.fobackup"
         cluster.run(f"--server {distant.url} backup create {backup} --local --with-history --with-unit-key")
@@ -106,18 +104,17 @@ class Guides(unittest.TestCase):
         wait_for("the node's warning", lambda: "audit log may lack the request" in distant.log.read_text())
         distant.kill()
         cluster.run(f"restore {backup} --data {cluster.folder}/restored")
-        address, peer = free_addresses(2)
-        line = f"--data restored --peer-listen {peer}"
-        cluster.nodes = [Server(cluster, cluster.folder / "restored.log", f"http://{address}", line.split())]
-        cluster.nodes[0].wait_until_ready()
+        options = ["--data", "restored", "--peer-listen", free_address()]
+        restored = Node(cluster.stack, *options, folder=cluster.folder, log=cluster.folder / "restored.log")
+        cluster.nodes = {1: restored.start()}
         relay.kill()
-        relay = cluster.relay()
-        wait_for("the queued event", lambda: cluster.received("purchase") == 1)
+        relay = start_relay(cluster)
+        wait_for("the queued event", lambda: received_count(cluster, "purchase") == 1)
         cluster.run("flag off checkout")
         wait_for("the change", lambda: serves(relay, "checkout", False))
 
     def test_each_way_to_test_an_application(self) -> None:
-        address, peer = free_addresses(2)
+        address, peer = free_address(), free_address()
         self.variables |= {"FEATUREOPS_SERVER": f"http://{address}", "TMPDIR": str(self.cluster.folder)}
         self.variables |= {"FEATUREOPS_LISTEN": address, "FEATUREOPS_PEER_LISTEN": peer}
         export, serve = blocks("testing.md", "sh")

@@ -7,20 +7,27 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
-from local_cluster import wait_for
-
-from deployment import Deployment, Server
+from harness import Node, wait_for
+from relay.deployment import (
+    empty_cluster,
+    evaluate_flag,
+    received_count,
+    relay_metric,
+    report_events,
+    start_cluster,
+    start_relay,
+)
 
 
 class Queue(unittest.TestCase):
     def setUp(self) -> None:
-        self.cluster = self.enterContext(Deployment())
-        self.cluster.start()
-        self.service = self.cluster.token("service", "--role evaluate --role track --in production")
+        self.cluster = self.enterContext(empty_cluster())
+        start_cluster(self.cluster)
+        self.service = self.cluster.create_token("service", "--role evaluate --role track --in production")
 
     def test_queued_events_keep_their_rights_and_time_but_no_secret(self) -> None:
         cluster = self.cluster
-        senders = {"page": cluster.token("page", "--role browser --in production"), "service": self.service}
+        senders = {"page": cluster.create_token("page", "--role browser --in production"), "service": self.service}
         cluster.run("history set --on")
         cluster.run("metric set sale --kind proportion")
         for flag in senders:
@@ -29,34 +36,37 @@ class Queue(unittest.TestCase):
             arms = "--arm off --arm on --established on --policy fixed --primary-metric sale"
             cluster.run(f"experiment create {flag} --flag {flag} {arms} --guardrail crash-{flag}:per-user")
             cluster.run(f"experiment start {flag}")
-        relay = cluster.relay()
+        relay = start_relay(cluster)
         users = [f"user-{number}" for number in range(150)]
         crashed = {
-            flag: [user for user in users if relay.evaluate(flag, user, token)["value"] or user.endswith("0")]
+            flag: [user for user in users if evaluate_flag(relay, flag, user, token)["value"] or user.endswith("0")]
             for flag, token in senders.items()
         }
-        wait_for("the exposures", lambda: all(cluster.received(f"(exposure) {flag}") >= len(users) for flag in senders))
-        cluster.stop_nodes()
+        wait_for(
+            "the exposures",
+            lambda: all(received_count(cluster, f"(exposure) {flag}") >= len(users) for flag in senders),
+        )
+        cluster.stop()
 
         first = time.time()
         for flag, token in senders.items():
             outcomes = [{"metric": f"crash-{flag}", "unit": user} for user in crashed[flag]]
             # The second is a retry.
             for _ in range(2):
-                self.assertEqual(relay.report(outcomes, token, batchId=f"one-batch-of-the-{flag}")[0], 200)
+                self.assertEqual(report_events(relay, outcomes, token, batchId=f"one-batch-of-the-{flag}")[0], 200)
         relay.kill()
 
         files = [path for path in (cluster.folder / "relay").rglob("*") if path.is_file()]
         stored = b"".join(path.read_bytes() for path in files)
         self.assertIn(b"user-140", stored)
-        for name, secret in cluster.secrets.items():
+        for name, secret in cluster.tokens.items():
             self.assertNotIn(secret[-20:].encode(), stored + relay.log.read_bytes(), name)
         self.assertEqual((cluster.folder / "relay").stat().st_mode & 0o077, 0)
 
         # The time of delivery must differ visibly from the time of arrival.
         time.sleep(2)
-        cluster.start_nodes()
-        relay.start()
+        cluster.start()
+        relay.start(wait=False)
 
         def trips(flag: str) -> list[str]:
             decisions = cluster.read(f"decision list --flag {flag}").get("decisions", [])
@@ -65,7 +75,7 @@ class Queue(unittest.TestCase):
         wait_for("a decision on both flags", lambda: all(map(trips, senders)))
         self.assertEqual({flag: trips(flag) for flag in senders}, {"page": ["PROPOSED"], "service": ["APPLIED"]})
         for flag in senders:
-            self.assertEqual(cluster.received(f"crash-{flag}"), len(crashed[flag]))
+            self.assertEqual(received_count(cluster, f"crash-{flag}"), len(crashed[flag]))
         events = [own for own in cluster.read("event tail")["events"] if "crash" in own["name"]]
         self.assertTrue(events)
         for event in events:
@@ -76,40 +86,40 @@ class Queue(unittest.TestCase):
         cluster, limit = self.cluster, 65_536
         cluster.run("flag create checkout")
         cluster.run("experiment run checkout --metric purchase")
-        relay = cluster.relay("--queue-bytes", str(limit))
-        cluster.stop_nodes()
-        wait_for("the relay to notice", lambda: relay.metric("current") == 0)
+        relay = start_relay(cluster, "--queue-bytes", str(limit))
+        cluster.stop()
+        wait_for("the relay to notice", lambda: relay_metric(relay, "current") == 0)
 
         acknowledged = 0
         for size in (100, 1):
             for _ in range(200):
-                status, text = relay.report([{"metric": "purchase", "unit": "buyer"}] * size, self.service)
+                status, text = report_events(relay, [{"metric": "purchase", "unit": "buyer"}] * size, self.service)
                 if status != 200:
                     break
                 acknowledged += size
             self.assertIn(status, (429, 503), text)
             self.assertRegex(text, "full")
         self.assertGreater(acknowledged, 0)
-        self.assertEqual(relay.metric("refused_events_total"), 100 + 1)
+        self.assertEqual(relay_metric(relay, "refused_events_total"), 100 + 1)
 
         users = 200
         for number in range(users):
-            self.assertIn(relay.evaluate("checkout", f"user-{number}", self.service)["variant"], ("on", "off"))
-        wait_for("a reported drop", lambda: relay.metric("dropped_events_total") > 0)
-        self.assertLessEqual(relay.metric("queued_bytes"), limit)
+            self.assertIn(evaluate_flag(relay, "checkout", f"user-{number}", self.service)["variant"], ("on", "off"))
+        wait_for("a reported drop", lambda: relay_metric(relay, "dropped_events_total") > 0)
+        self.assertLessEqual(relay_metric(relay, "queued_bytes"), limit)
         self.assertRegex(relay.log.read_text(), "full")
 
-        cluster.start_nodes()
-        wait_for("the queue to empty", lambda: relay.metric("queued_bytes") == 0)
-        self.assertEqual(cluster.received("purchase"), acknowledged)
+        cluster.start()
+        wait_for("the queue to empty", lambda: relay_metric(relay, "queued_bytes") == 0)
+        self.assertEqual(received_count(cluster, "purchase"), acknowledged)
 
         def accounted() -> float:
             enrolled = int(cluster.read("experiment status checkout-test").get("exposedUnits", 0))
-            return enrolled + relay.metric("dropped_events_total")
+            return enrolled + relay_metric(relay, "dropped_events_total")
 
         wait_for("each exposure to be counted or reported", lambda: accounted() >= users)
         self.assertEqual(accounted(), users)
-        self.assertEqual(relay.report([{"metric": "purchase", "unit": "buyer"}], self.service)[0], 200)
+        self.assertEqual(report_events(relay, [{"metric": "purchase", "unit": "buyer"}], self.service)[0], 200)
 
     def start_experiment(self, flag: str) -> None:
         self.cluster.run(f"flag create {flag}")
@@ -117,20 +127,20 @@ class Queue(unittest.TestCase):
 
     def test_a_user_who_signs_in_at_once_keeps_the_visitors_variant(self) -> None:
         self.start_experiment("menu")
-        relay = self.cluster.relay()
+        relay = start_relay(self.cluster)
         for number in range(20):
-            seen = relay.evaluate("menu", f"device-{number}", self.service)["value"]
+            seen = evaluate_flag(relay, "menu", f"device-{number}", self.service)["value"]
             context = {"targetingKey": f"member-{number}", "anonymousId": f"device-{number}"}
-            text = relay.call("/ofrep/v1/evaluate/flags/menu", {"context": context}, self.service)[1]
+            text = relay.request("/ofrep/v1/evaluate/flags/menu", {"context": context}, self.service)[1]
             self.assertEqual(json.loads(text)["value"], seen, number)
 
-    def moved_visitors(self, relay: Server) -> list[int]:
+    def moved_visitors(self, relay: Node) -> list[int]:
         """Lets 24 visitors sign in at the same time."""
 
         def is_moved(number: int) -> bool:
-            seen = relay.evaluate("menu", f"device-{number}", self.service)["value"]
+            seen = evaluate_flag(relay, "menu", f"device-{number}", self.service)["value"]
             context = {"targetingKey": f"member-{number}", "anonymousId": f"device-{number}"}
-            text = relay.call("/ofrep/v1/evaluate/flags/menu", {"context": context}, self.service)[1]
+            text = relay.request("/ofrep/v1/evaluate/flags/menu", {"context": context}, self.service)[1]
             return json.loads(text)["value"] != seen
 
         with ThreadPoolExecutor(24) as pool:
@@ -138,37 +148,39 @@ class Queue(unittest.TestCase):
 
     def test_visitors_keep_their_variant_before_the_relay_notices_a_full_disk(self) -> None:
         self.start_experiment("menu")
-        relay = self.cluster.relay()
-        for node in self.cluster.nodes:
+        relay = start_relay(self.cluster)
+        for node in self.cluster.nodes.values():
             resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (1, resource.RLIM_INFINITY))
         self.assertEqual(self.moved_visitors(relay), [])
 
     def test_returning_users_keep_the_visitors_variant_in_an_outage(self) -> None:
         self.start_experiment("menu")
-        relay = self.cluster.relay()
+        relay = start_relay(self.cluster)
         for number in range(24):
-            relay.evaluate("menu", f"member-{number}", self.service)
-        self.cluster.stop_nodes()
+            evaluate_flag(relay, "menu", f"member-{number}", self.service)
+        self.cluster.stop()
         self.assertEqual(self.moved_visitors(relay), [])
 
     def test_a_page_can_report_what_it_showed_during_an_outage(self) -> None:
         self.start_experiment("menu")
         self.cluster.run("flag create plain")
-        relay = self.cluster.relay()
-        self.cluster.stop_nodes()
+        relay = start_relay(self.cluster)
+        self.cluster.stop()
         for number in range(10):
             context = {"targetingKey": f"reader-{number}"}
-            flags = json.loads(relay.call("/ofrep/v1/evaluate/flags", {"context": context}, self.service)[1])["flags"]
+            flags = json.loads(relay.request("/ofrep/v1/evaluate/flags", {"context": context}, self.service)[1])[
+                "flags"
+            ]
             (shown,) = (own for own in flags if own.get("metadata", {}).get("featureopsExperiment"))
             evaluations = [{"flag": shown["key"], "variant": shown["variant"], "context": context}]
-            self.assertEqual(relay.report([], self.service, evaluations=evaluations)[0], 200)
-        self.cluster.start_nodes()
+            self.assertEqual(report_events(relay, [], self.service, evaluations=evaluations)[0], 200)
+        self.cluster.start()
         wait_for("the exposures", lambda: self.cluster.read("experiment status menu-test").get("exposedUnits") == "10")
 
     def test_reads_that_share_a_call_get_their_own_answers(self) -> None:
         self.start_experiment("menu")
-        relay, users = self.cluster.relay(), [f"user-{number}" for number in range(200)]
+        relay, users = start_relay(self.cluster), [f"user-{number}" for number in range(200)]
         with ThreadPoolExecutor(32) as pool:
-            answers = list(pool.map(lambda user: relay.evaluate("menu", user, self.service), users))
-        expected = [self.cluster.nodes[0].evaluate("menu", user, self.service)["value"] for user in users]
+            answers = list(pool.map(lambda user: evaluate_flag(relay, "menu", user, self.service), users))
+        expected = [evaluate_flag(self.cluster.nodes[1], "menu", user, self.service)["value"] for user in users]
         self.assertEqual([own["value"] for own in answers], expected)

@@ -5,9 +5,8 @@ import random
 import time
 from contextlib import suppress
 
-from local_cluster import wait_for
-
-from world import WorldTest, ramp
+from harness import CommandError, wait_for
+from rollouts.world import WorldTest, ramp
 
 SEEDS = [int(seed) for seed in os.environ.get("TESTED_SEEDS", "1").split()]
 GUARDRAILS = [
@@ -54,7 +53,9 @@ class Agreement(WorldTest):
 
     def check_readings(self, world):
         """Only after the traffic has stopped do all three count the same requests."""
-        report = world.call("TelemetryService/GetTelemetry", parent=world.parent, flag="f", metric="server_spans.error")
+        report = world.client.call(
+            "TelemetryService/GetTelemetry", parent=world.parent, flag="f", metric="server_spans.error"
+        )
         shown = {own["variant"]: (own["count"], own.get("sum", 0)) for own in report.get("series", [])}
         self.assertEqual(shown, {name: (count, world.failures[name]) for name, count in world.requests.items()})
         (reading,) = world.guard()["readings"]
@@ -92,7 +93,7 @@ class Agreement(WorldTest):
         self.worlds.clear()
 
         def agrees(world):
-            with suppress(AssertionError, KeyError, ValueError):
+            with suppress(AssertionError, CommandError, KeyError, ValueError):
                 self.check_readings(world)
                 return True
 

@@ -7,10 +7,8 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from local_cluster import spawn
-from node_process import free_address
-
-from world import WorldTest
+from harness import free_address, spawn
+from rollouts.world import WorldTest
 
 
 class Queries(WorldTest):
@@ -73,7 +71,7 @@ class Queries(WorldTest):
         self.until("the server", lambda: good.rollout()["basisPoints"] == 5_000)
         good.run("flag create g")
         for query, code, text in (("sum(", 8, "cannot parse this query"), ("absent_series", 0, "matches no series")):
-            started = good.command(f"rollout start g --guardrail 'errors:max=1%,query={query}'")
+            started = good.client.attempt(f"rollout start g --guardrail 'errors:max=1%,query={query}'")
             self.assertEqual((started.returncode, text in started.stderr), (code, True), started.stderr)
         slow = self.guarded("slow", "vector(0)", f"http://{self.own}/slow --header 'X-Key: secret'")
         self.assertNotIn("secret", slow.run("-o json guardrail prometheus"))

@@ -2,7 +2,7 @@
 
 import time
 
-from world import WorldTest, ramp
+from rollouts.world import WorldTest, ramp
 
 SPLIT = "always -> split on=40%,off=60%"
 
@@ -38,7 +38,8 @@ class Requests(WorldTest):
         world = self.world(name, traffic, **more)
         for flag in world.shares:
             self.until(
-                "a guardrail", lambda flag=flag: world.command(f"guardrail set {flag} {guardrail}").returncode == 0
+                "a guardrail",
+                lambda flag=flag: world.client.attempt(f"guardrail set {flag} {guardrail}").returncode == 0,
             )
             world.serve(rule, flag)
         return world
@@ -123,7 +124,7 @@ class Requests(WorldTest):
 
         world = self.world("shop", each(30, send, among=200))
         receiver = self.receiver(world, "--event incident --console-url https://flags.example.com/")
-        self.until("telemetry", lambda: world.command("rollout start f --stages 40,100").returncode == 0)
+        self.until("telemetry", lambda: world.client.attempt("rollout start f --stages 40,100").returncode == 0)
         last = self.until(
             "recovery", lambda: [own for own in receiver.of("incident.updated") if "has recovered" in own["summary"]]
         )[0]

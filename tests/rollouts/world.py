@@ -2,10 +2,8 @@
 
 import hashlib
 import json
-import os
 import random
 import shlex
-import subprocess
 import threading
 import time
 import unittest
@@ -14,9 +12,8 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from local_cluster import LocalCluster
+from harness import Cluster
 
-BINARY = os.environ["TESTED_BINARY"]
 BOOLEAN = {"type": "VALUE_TYPE_BOOLEAN", "variants": {"on": True, "off": False}}
 
 
@@ -38,40 +35,31 @@ class World:
     def __init__(self, cluster, name, traffic, flags=("f",), seed=0):
         self.cluster, self.name, self.traffic, self.rng = cluster, name, traffic, random.Random(f"{name}/{seed}")
         self.parent, self.shares, self.sent, self.end = f"environments/{name}", dict.fromkeys(flags, 0.0), 0, 0
+        self.client = cluster.in_environment(name)
         # Spans by service and node, and what the application itself has counted by variant.
         self.spans, self.requests, self.failures = defaultdict(list), Counter(), Counter()
         for key in flags:
             flag = {"name": f"{self.parent}/flags/{key}", **BOOLEAN, "defaultVariant": "off", "safeVariant": "off"}
-            self.call("FlagService/SetFlag", flag=flag)
-
-    def command(self, line):
-        words = [self.cluster.binary, "--server", self.cluster.address, "--environment", self.name, *shlex.split(line)]
-        return subprocess.run(words, capture_output=True, text=True, check=False)
+            self.client.call("FlagService/SetFlag", flag=flag)
 
     def run(self, line):
-        ended = self.command(line)
-        assert ended.returncode == 0, f"{line}: {ended.stdout}{ended.stderr}"
-        return " ".join(ended.stdout.split())
-
-    def call(self, method, **body):
-        status, answer = self.cluster.post(f"/featureops.v1.{method}", body)
-        assert status == 200, (method, answer)
-        return answer
+        """The output of a command in this environment, on one line."""
+        return " ".join(self.client.run(line).split())
 
     def serve(self, rule, flag="f"):
         self.run(f"flag set {flag} --update --rule {shlex.quote(rule)}")
 
     def flag(self, key="f"):
-        return self.call("FlagService/GetFlag", name=f"{self.parent}/flags/{key}")
+        return self.client.call("FlagService/GetFlag", name=f"{self.parent}/flags/{key}")
 
     def guard(self, key="f"):
-        return self.call("GuardrailService/GetGuard", name=f"{self.parent}/guards/{key}")["status"]
+        return self.client.call("GuardrailService/GetGuard", name=f"{self.parent}/guards/{key}")["status"]
 
     def rollout(self, key="f"):
-        return self.call("RolloutService/GetRollout", name=f"{self.parent}/rollouts/{key}")
+        return self.client.call("RolloutService/GetRollout", name=f"{self.parent}/rollouts/{key}")
 
     def listed(self, kind):
-        return self.call(f"{kind}Service/List{kind}s", parent=self.parent).get(f"{kind.lower()}s", [])[::-1]
+        return self.client.call(f"{kind}Service/List{kind}s", parent=self.parent).get(f"{kind.lower()}s", [])[::-1]
 
     def reductions(self):
         """The decisions that take traffic from a variant, or propose to."""
@@ -148,7 +136,7 @@ class World:
             labels = {"service.name": service, "service.version": "1"}
             resource = {"resource": {"attributes": pairs(labels)}, "scopeSpans": [{"spans": spans}]}
             headers = {"featureops-environment": self.name}
-            status, answer = self.cluster.post("/v1/traces", {"resourceSpans": [resource]}, headers, node)
+            status, answer = self.cluster.nodes[node].post("/v1/traces", {"resourceSpans": [resource]}, headers)
             assert status == 200, answer
         self.spans.clear()
 
@@ -183,7 +171,7 @@ class WorldTest(unittest.TestCase):
 
     def setUp(self):
         self.stack = self.enterContext(ExitStack())
-        self.cluster = LocalCluster(BINARY, self.stack, self.nodes)
+        self.cluster = Cluster(self.stack, self.nodes)
         self.cluster.run("telemetry configure --period 1s")
         self.worlds, self.problems, stop = [], [], threading.Event()
 

@@ -9,13 +9,12 @@ import signal
 import sys
 import time
 from math import isclose
-from pathlib import Path
 from typing import Any
 
 import pandas as pd
 
-from deployment import Deployment, deploy
-from traffic import Traffic, describe
+from shop.deployment import Deployment, deploy
+from shop.traffic import Traffic, describe
 
 WINNER, MIXED = "free-shipping", "tea-sample"
 PRODUCTS = {WINNER: "coffee", MIXED: "tea"}
@@ -35,7 +34,7 @@ class Run:
         self.started = time.monotonic()
 
     def start(self) -> None:
-        run = self.deployment.run
+        run = self.deployment.cluster.run
         run(f"history set --on --url {self.deployment.folder / 'history'}")
         run("holdout set year --share 15% --everywhere true")
         for flag in PRODUCTS:
@@ -50,7 +49,9 @@ class Run:
         traffic.returning.clear()
         traffic.returning[day] = returning if day == RETURN_DAY else []
         with deployment.open_shop(OTEL_SDK_DISABLED="true"):
-            counts = traffic.run_day(day, arrivals, None if day else lambda: print("killed", deployment.kill_leader()))
+            counts = traffic.run_day(
+                day, arrivals, None if day else lambda: print("killed node", deployment.cluster.kill_leader())
+            )
         self.first_days += [day] * counts["new"]
         time.sleep(DECISION_SECONDS)
         print(f"day {day} ({time.monotonic() - self.started:.0f} s): {describe(counts)}")
@@ -59,13 +60,13 @@ class Run:
         assert "warnings" not in self.result(WINNER), self.result(WINNER)["warnings"]
 
     def state(self, flag: str) -> str:
-        return str(self.deployment.read(f"experiment get {flag}-test")["state"])
+        return str(self.deployment.cluster.read(f"experiment get {flag}-test")["state"])
 
     def result(self, flag: str) -> Any:
-        return self.deployment.read(f"experiment analyze {flag}-test")["result"]
+        return self.deployment.cluster.read(f"experiment analyze {flag}-test")["result"]
 
     def promotions(self, flag: str) -> list[str]:
-        decisions = self.deployment.read(f"decision list --flag {flag} --limit 1000").get("decisions", [])
+        decisions = self.deployment.cluster.read(f"decision list --flag {flag} --limit 1000").get("decisions", [])
         return [decision["status"] for decision in decisions if decision["action"] == "PROMOTE"]
 
     def record(self) -> pd.DataFrame:
@@ -126,14 +127,14 @@ def check(deployment: Deployment, seed: int) -> None:
 
     # The record visits every page, so the holdout is read before.
     query = "holdout query year --metric purchase --metric purchase-revenue"
-    since_ship = deployment.read(query)["result"]
-    print(deployment.run(query))
+    since_ship = deployment.cluster.read(query)["result"]
+    print(deployment.cluster.run(query))
     visitors = run.record()
     held_out = visitors[visitors["held_out"]]
     assert 0.12 < len(held_out) / len(visitors) < 0.18 and set(held_out["variant"]) == {"off"}, held_out.describe()
     for flag in PRODUCTS:
         compare_experiment(run, flag, visitors)
-    holdout = deployment.read(f"{query} --phase 1")["result"]
+    holdout = deployment.cluster.read(f"{query} --phase 1")["result"]
     compare("holdout", holdout, visitors.assign(group=~visitors["held_out"]), is_fixed=True)
     # Those who came for coffee after the ship show the winner alone: 80% against 20%.
     after = visitors[(visitors["day"] > day) & (visitors["product"] == "coffee")].groupby("held_out")["purchase"].mean()
@@ -149,11 +150,10 @@ def check(deployment: Deployment, seed: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="the featureops binary")
     parser.add_argument("--seed", type=int, default=1, help="seed of the visitors' behavior")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    with deploy(options.binary, size=3, balanced=False) as deployment:
+    with deploy(size=3, balanced=False) as deployment:
         check(deployment, options.seed)
 
 

@@ -1,25 +1,19 @@
 """Runs featureops nodes and the shop on loopback, with clocks moved forward by whole days."""
 
-import json
 import os
-import random
 import secrets
-import shlex
-import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Any
+
+from harness import Cluster, free_address, spawn, temporary_folder, wait_for
 
 TIMEOUT_SECONDS = 120
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("FEATUREOPS_", "OTEL_"))}
-ENVIRONMENT |= {"no_proxy": "127.0.0.1", "NO_PROXY": "127.0.0.1", "PYTHONDONTWRITEBYTECODE": "1"}
+ENVIRONMENT = os.environ | {"PYTHONDONTWRITEBYTECODE": "1"}
 HAPROXY = """\
 global
   maxconn 100
@@ -37,22 +31,8 @@ listen featureops
 """
 
 
-def wait_for(what: str, done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not done():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {TIMEOUT_SECONDS} s for {what}")
-        time.sleep(0.1)
-
-
-def free_addresses() -> Iterator[str]:
-    """Ports below the ephemeral range, so that no outgoing connection takes one while its server is down."""
-    for port in random.sample(range(20_000, 30_000), 1_000):
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        yield f"127.0.0.1:{port}"
+def wait_until(what: str, done: Callable[[], object]) -> None:
+    wait_for(what, done, seconds=TIMEOUT_SECONDS, pause=0.1)
 
 
 def clock(day: int) -> dict[str, str]:
@@ -69,29 +49,27 @@ def clock(day: int) -> dict[str, str]:
     }
 
 
+def kill_and_clean_up(process: subprocess.Popen[bytes]) -> None:
+    """libfaketime leaves files behind when its process is killed or replaced by another program."""
+    process.kill()
+    process.wait()
+    for leftover in (f"faketime_shm_{process.pid}", f"sem.faketime_sem_{process.pid}"):
+        Path("/dev/shm", leftover).unlink(missing_ok=True)
+
+
 class Deployment:
-    """The shop and its nodes. With several nodes, HAProxy stands between them unless `balanced` is false."""
+    """The shop and its services around a cluster. With several nodes and `balanced`, HAProxy stands between them."""
 
-    def __init__(self, binary: Path, folder: Path, size: int, balanced: bool) -> None:
-        self.binary, self.folder = binary.resolve(), folder
-        addresses = free_addresses()
-        self.nodes = {f"node-{number}": next(addresses) for number in range(1, size + 1)}
-        self.peers = {node: next(addresses) for node in self.nodes}
-        self.shop = next(addresses)
-        self.balanced = balanced and size > 1
-        self.entry = next(addresses) if self.balanced else self.nodes["node-1"]
+    def __init__(self, stack: ExitStack, cluster: Cluster, balanced: bool) -> None:
+        self.stack, self.cluster, self.folder = stack, cluster, cluster.folder
+        self.shop = free_address()
+        self.balanced = balanced and len(cluster.nodes) > 1
+        self.entry = free_address() if self.balanced else cluster.address
         self.secret_key = secrets.token_hex()
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.services: dict[str, subprocess.Popen[bytes]] = {}
         self.clock = clock(0)
-
-    def start(self) -> None:
-        for node in self.nodes:
-            self.start_node(node, join=[] if node == "node-1" else [self.peers["node-1"]])
-            self.wait_until_ready(node)
-            if node != "node-1":
-                self.run(f"cluster promote {node.removeprefix('node-')}", attempts=20)
         if self.balanced:
-            servers = "".join(f"  server {node} {address}\n" for node, address in self.nodes.items())
+            servers = "".join(f"  server node-{number} {node.address}\n" for number, node in cluster.nodes.items())
             (self.folder / "haproxy.cfg").write_text(HAPROXY.format(address=self.entry) + servers)
             self.spawn("haproxy", ["haproxy", "-db", "-f", "haproxy.cfg"], {})
             self.wait_until_serving("haproxy", self.entry, "/readyz")
@@ -101,26 +79,27 @@ class Deployment:
 
         The nodes are killed, because a graceful stop waits seconds for another node to take over.
         """
-        self.kill(*self.running_nodes())
+        self.cluster.kill()
         self.clock = clock(day)
         self.restart()
 
     def restart(self) -> None:
-        """Starts all nodes again after they were killed."""
-        for node in self.nodes:
-            self.start_node(node, join=[peer for other, peer in self.peers.items() if other != node])
-        for node in self.nodes:
-            self.wait_until_ready(node)
-
-    def start_node(self, node: str, join: list[str]) -> None:
-        options = f"--data {node} --node {node.removeprefix('node-')} --listen {self.nodes[node]}"
-        options += f" --peer-listen {self.peers[node]}" + (f" --join {','.join(join)}" if join else "")
-        self.spawn(node, [str(self.binary), "serve", *options.split()], self.clock)
+        """Starts all nodes again after they were killed. Each may join through any of the others."""
+        self.cluster.variables = ENVIRONMENT | self.clock
+        for number, node in self.cluster.nodes.items():
+            node.variables = self.cluster.variables
+            if "--join" in node.options:
+                del node.options[node.options.index("--join") :]
+            if others := [peer for other, peer in self.cluster.peers.items() if other != number]:
+                node.options += ["--join", ",".join(others)]
+        self.cluster.start()
+        for node in self.cluster.nodes.values():
+            self.stack.callback(kill_and_clean_up, node.process)
 
     @contextmanager
     def open_shop(self, **more: str) -> Iterator[None]:
         """Runs the shop as the tutorial does, with `more` variables. Afterwards the nodes have all of its events."""
-        entries = [self.entry] if self.balanced else list(self.nodes.values())
+        entries = [self.entry] if self.balanced else [node.address for node in self.cluster.nodes.values()]
         settings = {
             "SHOP_SECRET_KEY": self.secret_key,
             "SHOP_FLAGS_URL": ",".join(f"http://{one}" for one in entries),
@@ -130,8 +109,8 @@ class Deployment:
         }
         self.start_service("shop", "app.py", self.shop, settings | more)
         yield
-        self.processes["shop"].terminate()
-        if status := self.reap("shop"):
+        self.services["shop"].terminate()
+        if status := self.services["shop"].wait(TIMEOUT_SECONDS):
             raise RuntimeError(f"the shop exited with status {status}")
 
     def start_service(self, name: str, source: str, address: str, variables: dict[str, str]) -> None:
@@ -143,76 +122,43 @@ class Deployment:
 
     def start_even_split(self, flag: str, options: str) -> None:
         """Creates a boolean flag and starts an experiment of the same name, with fixed and equal weights."""
-        self.run(f"flag set {flag} --type boolean --variant on=true --variant off=false --default off --safe off")
-        self.run(f"experiment create {flag} --flag {flag} --arm off --arm on --established on --policy fixed {options}")
-        self.run(f"experiment start {flag}")
-
-    def kill_leader(self) -> str:
-        node = f"node-{self.read('cluster status')['leader']}"
-        self.kill(node)
-        return node
-
-    def running_nodes(self) -> list[str]:
-        return [node for node in self.nodes if node in self.processes]
-
-    def run(self, line: str, attempts: int = 1) -> str:
-        command = [str(self.binary), "--server", self.nodes[self.running_nodes()[0]], *shlex.split(line)]
-        for _ in range(attempts):
-            ended = subprocess.run(command, env=ENVIRONMENT | self.clock, capture_output=True, text=True, check=False)
-            if ended.returncode == 0:
-                return ended.stdout
-            time.sleep(0.5)
-        raise RuntimeError(f"featureops {line}: {ended.stdout}{ended.stderr}")
-
-    def read(self, line: str) -> Any:
-        return json.loads(self.run(f"{line} -o json", attempts=10))
+        self.cluster.run(
+            f"flag set {flag} --type boolean --variant on=true --variant off=false --default off --safe off"
+        )
+        self.cluster.run(
+            f"experiment create {flag} --flag {flag} --arm off --arm on --established on --policy fixed {options}"
+        )
+        self.cluster.run(f"experiment start {flag}")
 
     def spawn(self, name: str, command: list[str], variables: dict[str, str]) -> None:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            self.processes[name] = subprocess.Popen(
-                command, cwd=self.folder, env=ENVIRONMENT | variables, stdout=log, stderr=log
-            )
+        """Starts a service, which logs to `NAME.log`."""
+        log = self.folder / f"{name}.log"
+        self.services[name] = spawn(self.stack, command, self.folder, variables=ENVIRONMENT | variables, log=log)
+        self.stack.callback(kill_and_clean_up, self.services[name])
 
-    def kill(self, *names: str) -> None:
-        for name in names:
-            self.processes[name].kill()
-        for name in names:
-            self.reap(name)
-
-    def reap(self, name: str) -> int:
-        status = self.processes[name].wait(TIMEOUT_SECONDS)
-        pid = self.processes.pop(name).pid
-        # libfaketime leaves these behind when its process is killed or replaced by another program.
-        for leftover in (f"faketime_shm_{pid}", f"sem.faketime_sem_{pid}"):
-            Path("/dev/shm", leftover).unlink(missing_ok=True)
-        return status
-
-    def wait_until_ready(self, node: str) -> None:
-        self.wait_until_serving(node, self.nodes[node], "/readyz")
+    def kill_service(self, name: str) -> None:
+        kill_and_clean_up(self.services.pop(name))
 
     def wait_until_serving(self, name: str, address: str, path: str) -> None:
         def answers() -> bool:
-            if (status := self.processes[name].poll()) is not None:
+            if (status := self.services[name].poll()) is not None:
                 raise RuntimeError(f"{name} exited with status {status}")
             with suppress(OSError), closing(HTTPConnection(address, timeout=10)) as connection:
                 connection.request("GET", path)
                 return connection.getresponse().status == HTTPStatus.OK
             return False
 
-        wait_for(f"{name} to serve {path}", answers)
+        wait_until(f"{name} to serve {path}", answers)
 
 
 @contextmanager
-def deploy(binary: Path, size: int, balanced: bool = True) -> Iterator[Deployment]:
+def deploy(size: int, balanced: bool = True) -> Iterator[Deployment]:
     """Starts the nodes, prints the end of each log after an error, and leaves no process behind."""
-    with TemporaryDirectory() as folder:
-        deployment = Deployment(binary, Path(folder), size, balanced)
+    with ExitStack() as stack:
+        folder = temporary_folder(stack)
         try:
-            deployment.start()
-            yield deployment
+            yield Deployment(stack, Cluster(stack, size, folder=folder, variables=ENVIRONMENT, logs=True), balanced)
         except Exception:
-            for log in sorted(deployment.folder.glob("*.log")):
+            for log in sorted(folder.glob("*.log")):
                 print(f"-- {log.name}", *log.read_text().splitlines()[-20:], sep="\n", file=sys.stderr)
             raise
-        finally:
-            deployment.kill(*deployment.processes)

@@ -5,11 +5,11 @@ import json
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Any
 
-from deployment import HAPROXY, Deployment, deploy, free_addresses, wait_for
-from traffic import Traffic
+from harness import free_address
+from shop.deployment import HAPROXY, Deployment, deploy, wait_until
+from shop.traffic import Traffic
 
 FLAG = "address-check"
 PERIOD_SECONDS = 2
@@ -22,7 +22,7 @@ BAD_RELEASES = {
 
 class Rollout:
     def __init__(self, deployment: Deployment) -> None:
-        self.deployment, self.run = deployment, deployment.run
+        self.deployment, self.run = deployment, deployment.cluster.run
         self.traffic, self.day = Traffic(deployment.shop, seed=1), 0
 
     def visit_until(self, what: str, done: Callable[[], object]) -> None:
@@ -31,18 +31,18 @@ class Rollout:
             self.traffic.run_day(self.day, {"coffee": 60})
             return done()
 
-        wait_for(what, step)
+        wait_until(what, step)
 
     def visit_for(self, periods: int) -> None:
         end = time.monotonic() + periods * PERIOD_SECONDS
         self.visit_until("the time to pass", lambda: time.monotonic() > end)
 
     def flag(self) -> Any:
-        return self.deployment.read(f"flag get {FLAG}")
+        return self.deployment.cluster.read(f"flag get {FLAG}")
 
     def incident(self) -> Any:
         """The open incident whose rollback was applied."""
-        incidents = self.deployment.read("incident list").get("incidents", [])
+        incidents = self.deployment.cluster.read("incident list").get("incidents", [])
         done = {"action": "GUARD_ACTION_ROLLBACK", "status": "applied"}.items()
         stopped = (one for one in incidents if any(done <= action.items() for action in one.get("actions", [])))
         return next((one for one in stopped if one["state"] == "OPEN"), None)
@@ -67,10 +67,10 @@ class Rollout:
         self.run(f"flag set {FLAG} --update --rule '{rule}'")
         self.visit_for(8)
         assert "ramp" in self.flag()["rules"][0]
-        self.deployment.kill(collector)
+        self.deployment.kill_service(collector)
         self.visit_until("the hold", lambda: "split" in self.flag()["rules"][0])
-        wait_for("the state", lambda: "no data" in self.run("guardrail list"))
-        print(f"without the {collector}: {self.deployment.read('decision list')['decisions'][0]['reason']}")
+        wait_until("the state", lambda: "no data" in self.run("guardrail list"))
+        print(f"without the {collector}: {self.deployment.cluster.read('decision list')['decisions'][0]['reason']}")
 
 
 def start_collector(deployment: Deployment, address: str) -> None:
@@ -93,13 +93,13 @@ def start_prometheus(deployment: Deployment, address: str) -> None:
     deployment.spawn("prometheus", ["prometheus", *options.split()], {})
 
 
-def check(binary: Path, collector: str) -> None:
-    with deploy(binary, 1) as deployment:
-        deployment.run(f"telemetry configure --period {PERIOD_SECONDS}s")
-        deployment.run("flag set free-shipping --type boolean --variant on=true --default on")
+def check(collector: str) -> None:
+    with deploy(1) as deployment:
+        deployment.cluster.run(f"telemetry configure --period {PERIOD_SECONDS}s")
+        deployment.cluster.run("flag set free-shipping --type boolean --variant on=true --default on")
         variants = "--variant on=true --variant off=false --variant plain=false"
-        deployment.run(f"flag set {FLAG} --type boolean {variants} --default off --safe off")
-        address = next(free_addresses())
+        deployment.cluster.run(f"flag set {FLAG} --type boolean {variants} --default off --safe off")
+        address = free_address()
         if collector == "collector":
             start_collector(deployment, address)
             settings = {"OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{address}", "OTEL_BSP_SCHEDULE_DELAY": "500"}
@@ -108,8 +108,10 @@ def check(binary: Path, collector: str) -> None:
             settings = {"OTEL_SDK_DISABLED": "true"}
         with deployment.open_shop(OTEL_EXPORTER_OTLP_TIMEOUT="1", **settings):
             rollout = Rollout(deployment)
-            rollout.visit_until("telemetry", lambda: ".error" in deployment.run(f"telemetry show --flag {FLAG}"))
-            print(deployment.run(f"guardrail set {FLAG} --suggested"))
+            rollout.visit_until(
+                "telemetry", lambda: ".error" in deployment.cluster.run(f"telemetry show --flag {FLAG}")
+            )
+            print(deployment.cluster.run(f"guardrail set {FLAG} --suggested"))
             for name, rule in BAD_RELEASES.items():
                 rollout.release(name, rule)
             rollout.ramp_without(collector)
@@ -117,11 +119,10 @@ def check(binary: Path, collector: str) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path)
     parser.add_argument("--only", choices=["collector", "prometheus"])
     options = parser.parse_args()
     for collector in [options.only] if options.only else ["collector", "prometheus"]:
-        check(options.binary, collector)
+        check(collector)
 
 
 if __name__ == "__main__":

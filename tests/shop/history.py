@@ -1,22 +1,21 @@
 """Asks new questions about an ended experiment, and compares the answers with pandas on the visitors' record."""
 
 import argparse
-from pathlib import Path
 
 import pandas as pd
 
-from deployment import Deployment, deploy
-from traffic import Traffic
+from shop.deployment import Deployment, deploy
+from shop.traffic import Traffic
 
 FLAG = "free-shipping"
 VARIANTS = {"plain": "off", "free shipping": "on"}
 
 
 def run_experiment(deployment: Deployment, seed: int) -> Traffic:
-    deployment.run("history set --on")
-    deployment.run("metric set purchase --kind proportion --direction higher")
+    deployment.cluster.run("history set --on")
+    deployment.cluster.run("metric set purchase --kind proportion --direction higher")
     # The faulty address check fails half of the checkouts, so that the funnel loses visitors at each step.
-    deployment.run("flag set address-check --type boolean --variant on=true --default on")
+    deployment.cluster.run("flag set address-check --type boolean --variant on=true --default on")
     deployment.start_even_split(FLAG, "--primary-metric purchase")
     # The history orders a funnel's steps by the second.
     traffic = Traffic(deployment.shop, seed, concurrency=48, seconds_in_cart=1)
@@ -25,7 +24,7 @@ def run_experiment(deployment: Deployment, seed: int) -> Traffic:
         # Everyone who would come back does so at once, for second orders. Those for a grinder are in no experiment.
         traffic.returning[1] = [one for day in sorted(traffic.returning) for one in traffic.returning.pop(day)]
         traffic.run_day(1, {})
-    deployment.run(f"experiment stop {FLAG}")
+    deployment.cluster.run(f"experiment stop {FLAG}")
     return traffic
 
 
@@ -52,7 +51,7 @@ def record(traffic: Traffic) -> pd.DataFrame:
 
 def compare(deployment: Deployment, users: pd.DataFrame, metric: str, by: str = "all") -> None:
     options = f"--metric {metric}" + ("" if by == "all" else f" --by {by}")
-    result = deployment.read(f"experiment query {FLAG} {options}")
+    result = deployment.cluster.read(f"experiment query {FLAG} {options}")
     assert result["complete"], result.get("gaps")
     rows = pd.DataFrame(result["rows"]).fillna({"mean": 0}).set_index(["segment", "variant"]).sort_index()
     expected = users.groupby([by, "variant"]).agg(users=(metric, "size"), mean=(metric, "mean"))
@@ -62,20 +61,19 @@ def compare(deployment: Deployment, users: pd.DataFrame, metric: str, by: str = 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="the featureops binary")
     parser.add_argument("--seed", type=int, default=1, help="seed of the visitors' behavior")
     options = parser.parse_args()
-    with deploy(options.binary, size=1) as deployment:
+    with deploy(size=1) as deployment:
         users = record(run_experiment(deployment, options.seed))
         assert 0 < users["members"].sum() < users["revenue"].sum(), "the filter must leave out some orders"
         assert 0 < users["checkout"].sum() < users["cart"].sum() < len(users), "each step must lose visitors"
 
-        deployment.run("metric set revenue --kind mean --event purchase")
-        deployment.run("metric set members --kind mean --event purchase --where 'signedIn = true'")
-        deployment.run("metric set checkout --step add_to_cart --step purchase")
+        deployment.cluster.run("metric set revenue --kind mean --event purchase")
+        deployment.cluster.run("metric set members --kind mean --event purchase --where 'signedIn = true'")
+        deployment.cluster.run("metric set checkout --step add_to_cart --step purchase")
         compare(deployment, users, "members")
         compare(deployment, users, "checkout")
-        steps = deployment.read(f"experiment query {FLAG} --metric checkout")["steps"]
+        steps = deployment.cluster.read(f"experiment query {FLAG} --metric checkout")["steps"]
         carts = {row["variant"]: row["total"] for row in steps if row["step"] == "add_to_cart"}
         assert carts == users.groupby("variant")["cart"].sum().to_dict(), steps
         compare(deployment, users, "purchase", by="country")

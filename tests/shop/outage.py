@@ -5,10 +5,9 @@ Every visitor must keep their variant, and afterwards the users and the revenue 
 
 import argparse
 from contextlib import suppress
-from pathlib import Path
 
-from deployment import Deployment, deploy, wait_for
-from traffic import Traffic, Visitor
+from shop.deployment import Deployment, deploy, wait_until
+from shop.traffic import Traffic, Visitor
 
 FLAG = "free-shipping"
 OFFERS = ("plain", "free shipping")
@@ -20,11 +19,11 @@ def check_counts(deployment: Deployment, when: str, enrolled: list[Visitor]) -> 
     expected = [(len(group), sum(action.amount for one in group for action in one.actions)) for group in groups]
 
     def counted() -> list[tuple[int, float]]:
-        arms = deployment.read(f"experiment status {FLAG}")["arms"]
+        arms = deployment.cluster.read(f"experiment status {FLAG}")["arms"]
         return [(int(arm.get("units", 0)), arm["metrics"][0].get("total", 0)) for arm in arms]
 
     with suppress(TimeoutError):
-        wait_for("the counts", lambda: counted() == expected)
+        wait_until("the counts", lambda: counted() == expected)
     assert all(groups) and counted() == expected, f"{when}: counted {counted()}, expected {expected}"
     assert all(set(one.offers) == {one.first_offer} for one in enrolled), f"{when}: a visitor's variant changed"
     print(f"PASS {when}: nobody's variant changed; users and revenue by variant are {expected}")
@@ -39,18 +38,18 @@ def visit(traffic: Traffic, day: int, returning: list[Visitor], new: int) -> lis
 
 
 def check(deployment: Deployment, seed: int) -> None:
-    deployment.run("metric set purchase --kind mean --direction higher")
+    deployment.cluster.run("metric set purchase --kind mean --direction higher")
     deployment.start_even_split(FLAG, "--primary-metric purchase")
     traffic = Traffic(deployment.shop, seed)
     with deployment.open_shop(OTEL_SDK_DISABLED="true"):
         # The shop uses its first address, which started as the leader.
-        traffic.run_day(0, {"coffee": VISITORS}, midday=lambda: deployment.kill("node-1"))
+        traffic.run_day(0, {"coffee": VISITORS}, midday=deployment.cluster.nodes[1].kill)
         enrolled = list(traffic.visitors)
         enrolled += visit(traffic, 1, enrolled, VISITORS)
         check_counts(deployment, "one node killed", enrolled)
 
         enrolled += visit(traffic, 2, [], VISITORS)
-        deployment.kill(*deployment.running_nodes())
+        deployment.cluster.kill()
         # Strangers get the code default, and are in no experiment.
         strangers = visit(traffic, 3, enrolled, VISITORS // 2)
         assert {one.first_offer for one in strangers} == {"plain"}
@@ -64,10 +63,9 @@ def check(deployment: Deployment, seed: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="the featureops binary")
     parser.add_argument("--seed", type=int, default=1, help="seed of the visitors' behavior")
     options = parser.parse_args()
-    with deploy(options.binary, size=3, balanced=False) as deployment:
+    with deploy(size=3, balanced=False) as deployment:
         check(deployment, options.seed)
 
 

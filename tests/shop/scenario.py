@@ -6,11 +6,10 @@ import sys
 import time
 from collections import Counter
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
-from deployment import Deployment, deploy, wait_for
-from traffic import Traffic, describe
+from shop.deployment import Deployment, deploy, wait_until
+from shop.traffic import Traffic, describe
 
 HARMFUL, SOONER, WINNER = "address-check", "countdown", "free-shipping"
 LEADER_KILL_DAY = 2
@@ -81,23 +80,27 @@ class Reading:
 
 
 def read(deployment: Deployment, flag: str) -> Reading:
-    return Reading(deployment.read(f"experiment status {flag}"), deployment.read(f"experiment analyze {flag}"))
+    return Reading(
+        deployment.cluster.read(f"experiment status {flag}"), deployment.cluster.read(f"experiment analyze {flag}")
+    )
 
 
 def start_experiments(deployment: Deployment) -> None:
-    deployment.run("metric set purchase --kind proportion --direction higher")
-    deployment.run("metric set checkout_error --kind proportion --direction lower")
+    deployment.cluster.run("metric set purchase --kind proportion --direction higher")
+    deployment.cluster.run("metric set checkout_error --kind proportion --direction lower")
     for flag, guardrail in ((HARMFUL, "--guardrail checkout_error"), (SOONER, ""), (WINNER, "")):
-        deployment.run(f"flag set {flag} --type boolean --variant on=true --variant off=false --default off --safe off")
-        deployment.run(
+        deployment.cluster.run(
+            f"flag set {flag} --type boolean --variant on=true --variant off=false --default off --safe off"
+        )
+        deployment.cluster.run(
             f"experiment create {flag} --flag {flag} --arm off --arm on --primary-metric purchase {guardrail}"
         )
-        deployment.run(f"experiment start {flag} --autonomy A5")
+        deployment.cluster.run(f"experiment start {flag} --autonomy A5")
 
 
 def spans(deployment: Deployment, flag: str) -> Counter[str]:
     """Product page spans by variant."""
-    series = deployment.read(f"telemetry show --flag {flag}").get("series", [])
+    series = deployment.cluster.read(f"telemetry show --flag {flag}").get("series", [])
     rows = [row for row in series if row["metric"] == "GET /products/<item>.duration"]
     return Counter({row["variant"]: int(row["count"]) for row in rows})
 
@@ -113,14 +116,16 @@ def smoke(deployment: Deployment, seed: int) -> list[bool]:
     traffic = Traffic(deployment.shop, seed)
     with deployment.open_shop():
         print(describe(traffic.run_day(0, {"coffee": visitors, "grinder": visitors})))
-    wait_for("the product page's spans", lambda: spans(deployment, WINNER).total() >= visitors)
+    wait_until("the product page's spans", lambda: spans(deployment, WINNER).total() >= visitors)
     groups = [traffic.group("coffee", offer) for offer in ("plain", "free shipping")]
     seen = [len(group) for group in groups]
     bought = [sum(bool(one.order_days) for one in group) for group in groups]
     reading, by_variant = read(deployment, WINNER), spans(deployment, WINNER)
     buyers = [int(arm["metrics"][0].get("total", 0)) for arm in reading.status["arms"]]
     pages = [by_variant["off"], by_variant["on"]]
-    wait_for("request metrics", lambda: deployment.read("telemetry show --metric http.server.duration").get("series"))
+    wait_until(
+        "request metrics", lambda: deployment.cluster.read("telemetry show --metric http.server.duration").get("series")
+    )
     return [
         report("evaluation", all(seen) and reading.users == seen, f"{seen} visitors, {reading.users} enrolled"),
         report("tracking", any(bought) and buyers == bought, f"{bought} buyers, {buyers} counted"),
@@ -132,7 +137,7 @@ def check_sign_in(deployment: Deployment, seed: int) -> bool:
     """Everyone with a cart buys, under a user id if the variant asks for a sign-in. That must read as no effect."""
     flag, traffic = "sign-in-first", Traffic(deployment.shop, seed + 1)
     for other in (HARMFUL, SOONER, WINNER):
-        deployment.run(f"experiment stop {other}")
+        deployment.cluster.run(f"experiment stop {other}")
     deployment.start_even_split(flag, "--primary-metric purchase")
     with deployment.open_shop():
         traffic.run_day(0, {"coffee": 300})
@@ -159,7 +164,7 @@ class Scenario:
             self.run_day(day)
             day += 1
         for flag in self.readings:
-            print(f"\n{self.deployment.run(f'decision list --flag {flag} --limit 5')}", end="")
+            print(f"\n{self.deployment.cluster.run(f'decision list --flag {flag} --limit 5')}", end="")
         print()
         return [
             self.check_leader_kill(),
@@ -189,13 +194,13 @@ class Scenario:
             print(f"  {flag:14}{readings[-1]}")
 
     def kill_leader(self) -> None:
-        print(f"killed the leader, {self.deployment.kill_leader()}, during day {LEADER_KILL_DAY}")
+        print(f"killed the leader, node {self.deployment.cluster.kill_leader()}, during day {LEADER_KILL_DAY}")
 
     def first_day(self, flag: str, state: str) -> int | None:
         return next((day for day, reading in enumerate(self.readings[flag]) if reading.state == state), None)
 
     def decided(self, flag: str, action: str) -> bool:
-        decisions = self.deployment.read(f"decision list --flag {flag} --status applied").get("decisions", [])
+        decisions = self.deployment.cluster.read(f"decision list --flag {flag} --status applied").get("decisions", [])
         return any(decision["action"] == action for decision in decisions)
 
     def check_leader_kill(self) -> bool:
@@ -270,12 +275,11 @@ class Scenario:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="the featureops binary")
     parser.add_argument("--smoke", action="store_true", help="only check evaluation, tracking, telemetry and sign-in")
     parser.add_argument("--seed", type=int, default=1, help="seed of the visitors' behavior")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    with deploy(options.binary, size=1 if options.smoke else 3) as deployment:
+    with deploy(size=1 if options.smoke else 3) as deployment:
         start_experiments(deployment)
         results = smoke(deployment, options.seed) if options.smoke else Scenario(deployment, options.seed).run()
         if options.smoke:

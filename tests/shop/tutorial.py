@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from deployment import ENVIRONMENT, free_addresses
+from harness import BINARY, ROOT, free_address
+from shop.deployment import ENVIRONMENT
 
-ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/start/tutorial.md"
 END = "-- end of step --"
 TIMEOUT_SECONDS = 900
@@ -55,11 +55,10 @@ def missing(shown: str, output: str) -> str | None:
     return None
 
 
-def run(binary: Path, script: str, folder: Path) -> tuple[int, str]:
-    addresses = free_addresses()
-    node, shop = next(addresses), next(addresses)
+def run(script: str, folder: Path) -> tuple[int, str]:
+    node, shop = free_address(), free_address()
     script = re.sub(r"(?<=:|\s)5000\b", shop.split(":")[1], script).replace("127.0.0.1:7400", node)
-    (folder / "featureops").symlink_to(binary.resolve())
+    (folder / "featureops").symlink_to(BINARY)
     variables = {
         "PATH": f"{folder}:{os.environ['PATH']}",
         "TMPDIR": str(folder),
@@ -86,12 +85,11 @@ def run(binary: Path, script: str, folder: Path) -> tuple[int, str]:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path)
+    argparse.ArgumentParser(description=__doc__).parse_args()
     page = steps(PAGE.read_text())
     script = "".join(f"{step.commands}echo '{END}'\n" for step in page)
     with TemporaryDirectory() as folder:
-        status, output = run(parser.parse_args().binary, script, Path(folder))
+        status, output = run(script, Path(folder))
         print(output)
         if status:
             for log in Path(folder).glob("*/*.log"):

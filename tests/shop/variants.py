@@ -8,11 +8,10 @@ import signal
 import sys
 import time
 from collections import Counter
-from pathlib import Path
 from typing import Any
 
-from deployment import Deployment, deploy
-from traffic import Traffic, describe
+from shop.deployment import Deployment, deploy
+from shop.traffic import Traffic, describe
 
 FLAG, EXPERIMENT = "tea-offer", "tea-offer-test"
 VARIANTS = ("plain", "preorder", "sample", "tin")
@@ -27,7 +26,7 @@ def run_day(deployment: Deployment, traffic: Traffic, day: int, visitors: int) -
         deployment.restart_on(day)
     known = len(traffic.visitors)
     with deployment.open_shop(OTEL_SDK_DISABLED="true"):
-        midday = None if day else lambda: print("killed", deployment.kill_leader())
+        midday = None if day else lambda: print("killed node", deployment.cluster.kill_leader())
         counts = traffic.run_day(day, {"tea": visitors}, midday)
     time.sleep(DECISION_SECONDS)
     offers = Counter(one.first_offer for one in traffic.visitors[known:])
@@ -36,23 +35,23 @@ def run_day(deployment: Deployment, traffic: Traffic, day: int, visitors: int) -
 
 
 def result(deployment: Deployment) -> Any:
-    return deployment.read(f"experiment analyze {EXPERIMENT}")["result"]
+    return deployment.cluster.read(f"experiment analyze {EXPERIMENT}")["result"]
 
 
 def check(deployment: Deployment, seed: int) -> None:
     traffic = Traffic(deployment.shop, seed)
-    deployment.run(f"history set --on --url {deployment.folder / 'history'}")
+    deployment.cluster.run(f"history set --on --url {deployment.folder / 'history'}")
     variants = " ".join(f"--variant {name}={name}" for name in VARIANTS)
-    deployment.run(f"flag set {FLAG} --type string {variants} --default plain --safe plain")
-    print(deployment.run(f"experiment run {FLAG} --metric purchase --secondary purchase:revenue --autopilot"))
+    deployment.cluster.run(f"flag set {FLAG} --type string {variants} --default plain --safe plain")
+    print(deployment.cluster.run(f"experiment run {FLAG} --metric purchase --secondary purchase:revenue --autopilot"))
     for day, visitors in ARRIVALS.items():
         offers = run_day(deployment, traffic, day, visitors)
         if day > 8:
             assert not offers["preorder"] and offers["sample"] < 0.3 * visitors, offers
-        if deployment.read(f"experiment get {EXPERIMENT}")["state"] != "RUNNING":
+        if deployment.cluster.read(f"experiment get {EXPERIMENT}")["state"] != "RUNNING":
             break
 
-    decisions = deployment.read(f"decision list --flag {FLAG} --limit 1000")["decisions"]
+    decisions = deployment.cluster.read(f"decision list --flag {FLAG} --limit 1000")["decisions"]
     assert {own["status"] for own in decisions} == {"APPLIED"}, decisions
     assert [own["reason"] for own in decisions if "drop" in own["reason"]] == ["drop preorder"], decisions
     print("PASS preorder was dropped, and got no visitors afterwards")
@@ -72,11 +71,10 @@ def check(deployment: Deployment, seed: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="the featureops binary")
     parser.add_argument("--seed", type=int, default=1, help="seed of the visitors' behavior")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    with deploy(options.binary, size=3, balanced=False) as deployment:
+    with deploy(size=3, balanced=False) as deployment:
         check(deployment, options.seed)
 
 

@@ -1,6 +1,6 @@
 """Measures a node's CPU, memory and threads with many guarded flags, beside the same node and traffic without guardrails.
 
-PYTHONPATH=tests/e2e python3 actors/guard/benches/load.py target/release/featureops [--flags 1000] [--source outcomes|telemetry]
+FEATUREOPS_BIN=target/release/featureops PYTHONPATH=tests python3 actors/guard/benches/load.py [--flags 1000] [--source outcomes|telemetry]
 
 Each flag has three guardrails, one of them a p99, and the default period. Outcomes start with an hour of history, and every
 outcome counts for every flag. Telemetry, which cannot be dated further back, starts with nine minutes, and each flag has
@@ -9,13 +9,9 @@ its own series. At the end one flag becomes slow, and must lose traffic. Linux o
 
 import argparse
 import bisect
-import json
 import os
 import random
-import subprocess
-import tempfile
 import time
-import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -23,7 +19,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from node_process import free_address, start_node, wait_until_ready
+from harness import Node
 
 USERS = 2_000
 # Per metric and minute.
@@ -36,33 +32,14 @@ RNG = random.Random(1)
 Json = dict[str, Any]
 
 
-class Node:
-    def __init__(self, stack: ExitStack, binary: str) -> None:
-        self.binary, self.address = binary, free_address()
-        folder = stack.enter_context(tempfile.TemporaryDirectory())
-        self.process = start_node(stack, binary, folder, self.address, "--data", "node")
-        wait_until_ready(self.process, self.address)
+def cpu_seconds(node: Node) -> float:
+    fields = Path(f"/proc/{node.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
-    def run(self, line: str) -> str:
-        command = [self.binary, "--server", self.address, *line.split()]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
-    def post(self, path: str, body: Json) -> Any:
-        request = urllib.request.Request(f"http://{self.address}{path}", json.dumps(body).encode())
-        request.add_header("content-type", "application/json")
-        with urllib.request.urlopen(request) as response:
-            return json.load(response)
-
-    def call(self, method: str, **fields: Any) -> Any:
-        return self.post(f"/featureops.v1.{method}", fields)
-
-    def cpu_seconds(self) -> float:
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    def status(self, name: str) -> int:
-        lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
-        return next(int(line.split()[1]) for line in lines if line.startswith(name))
+def process_status(node: Node, name: str) -> int:
+    lines = Path(f"/proc/{node.process.pid}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(name))
 
 
 class Load:
@@ -118,7 +95,7 @@ class Load:
                 metrics.append(self.histogram("query", labels, REQUESTS, 1, second))
                 for code, count in (("200", REQUESTS - failed), ("500", failed)):
                     metrics.append(self.histogram("latency", labels | {"code": code}, count, factor, second))
-        self.node.post("/v1/metrics", {"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]})
+        self.node.fetch("/v1/metrics", {"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]})
 
     def fill(self) -> None:
         start, parts = time.time(), 60 // STEP_SECONDS
@@ -141,11 +118,11 @@ class Load:
             time.sleep(STEP_SECONDS - time.time() % STEP_SECONDS)
 
     def measure(self, name: str, seconds: int) -> float:
-        start, cpu = time.monotonic(), self.node.cpu_seconds()
+        start, cpu = time.monotonic(), cpu_seconds(self.node)
         self.run_until(lambda: time.monotonic() - start >= seconds)
-        share = (self.node.cpu_seconds() - cpu) / (time.monotonic() - start)
-        memory = f"{self.node.status('VmRSS') // 1_000} MB (peak {self.node.status('VmHWM') // 1_000})"
-        print(f"{name}: {share:.1%} of a core, {memory}, {self.node.status('Threads')} threads", flush=True)
+        share = (cpu_seconds(self.node) - cpu) / (time.monotonic() - start)
+        memory = f"{process_status(self.node, 'VmRSS') // 1_000} MB (peak {process_status(self.node, 'VmHWM') // 1_000})"
+        print(f"{name}: {share:.1%} of a core, {memory}, {process_status(self.node, 'Threads')} threads", flush=True)
         return share
 
     def is_judged(self, flag: str) -> bool:
@@ -172,7 +149,7 @@ def run(load: Load, minutes: int) -> None:
     print(f"flags with three readings: {sum(load.each_flag(load.is_judged))} of {len(load.flags)}")
     print(next(line for line in node.run("budget get").splitlines() if "stores" in line))
     for user in map(str, range(USERS)):
-        if node.post("/ofrep/v1/evaluate/flags/f0", {"context": {"targetingKey": user}})["variant"] == "on":
+        if node.fetch("/ofrep/v1/evaluate/flags/f0", {"context": {"targetingKey": user}})["variant"] == "on":
             load.slow_users.add(user)
     start = time.monotonic()
     load.run_until(lambda: "f0" in load.reduced() or time.monotonic() - start > 600)
@@ -183,13 +160,14 @@ def run(load: Load, minutes: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary")
     parser.add_argument("--flags", type=int, default=1_000)
     parser.add_argument("--source", choices=["outcomes", "telemetry"], default="outcomes")
     parser.add_argument("--minutes", type=int, default=3)
     options = parser.parse_args()
     with ExitStack() as stack:
-        run(Load(Node(stack, options.binary), options.flags, options.source), options.minutes)
+        node = Node(stack, "--data", "node")
+        node.request_seconds = 600
+        run(Load(node.start(), options.flags, options.source), options.minutes)
 
 
 if __name__ == "__main__":

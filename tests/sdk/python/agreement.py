@@ -5,23 +5,21 @@ FEATUREOPS_LONG=1 generates more.
 """
 
 import json
-import os
 import random
 import subprocess
-import tempfile
 from pathlib import Path
 from typing import Any
 
 import requests
-from node_process import free_port
 from openfeature.client import OpenFeatureClient
 from openfeature.evaluation_context import EvaluationContext
 
-import generated
-from generated import Json
-from harness import BINARY, ENVIRONMENT, NodeTest, eventually
+from harness import IS_LONG, free_port, wait_for_value
+from sdk.python import generated
+from sdk.python.generated import Json
+from sdk.python.node_test import NodeTest
 
-SIZE = 4 if os.environ.get("FEATUREOPS_LONG") else 1
+SIZE = 4 if IS_LONG else 1
 SCRIPT = Path(__file__).parents[3] / "target/sdk/typescript/answers.js"
 SITE_PORT = free_port()
 # By context and flag: the variant and the reason.
@@ -79,9 +77,9 @@ class Agreement(NodeTest):
 
     def define_rules(self, environment: str, rng: random.Random) -> dict[str, Json]:
         there = f"--environment {environment}"
-        self.cli(f"{there} segment set adults --clause 'age >= 18'")
-        self.cli(f"{there} segment set listed")
-        self.cli(f"""{there} segment set staff --clause 'country = "FR"'""")
+        self.node.read(f"{there} segment set adults --clause 'age >= 18'")
+        self.node.read(f"{there} segment set listed")
+        self.node.read(f"""{there} segment set staff --clause 'country = "FR"'""")
         for segment, keys in generated.LISTS.items():
             name = f"environments/{environment}/segments/{segment}"
             self.post("/featureops.v1.SegmentService/UpdateSegmentUnits", {"name": name, "add": keys})
@@ -95,7 +93,7 @@ class Agreement(NodeTest):
                 del split["runs"]
             self.set_flag(environment, key, flag)
         for key in rng.sample(list(native), 2 * SIZE):
-            self.cli(f"{there} trip {key} --reason test")
+            self.node.read(f"{there} trip {key} --reason test")
             native[key]["trip"] = True
         for feature in ("'ramp'", "'runs'", "'staff'", "'listed'", "'2.10.0'", "'2.10.0.5'", "'prerequisites'"):
             self.assertIn(feature, str([flag for flag in native.values() if "trip" not in flag]))
@@ -112,28 +110,21 @@ class Agreement(NodeTest):
         for key, flag in others.items():
             self.set_flag(environment, key, flag)
         for key, options in ROLLOUTS.items():
-            self.cli(f"{there} rollout start {key} --variant b --by-time {options}")
-        self.cli(f"{there} metric set orders --kind count")
-        self.cli(f"{there} holdout set held --share {rng.randint(30, 50)}%")
-        self.cli(f"{there} layer set page")
+            self.node.read(f"{there} rollout start {key} --variant b --by-time {options}")
+        self.node.read(f"{there} metric set orders --kind count")
+        self.node.read(f"{there} holdout set held --share {rng.randint(30, 50)}%")
+        self.node.read(f"{there} layer set page")
         for key, options in EXPERIMENTS.items():
             arms = "--arm a --arm b --established b --primary-metric orders"
-            self.cli(f"{there} experiment create {key} --flag {key} {arms} {options}")
-            self.cli(f"{there} experiment start {key}")
-        self.cli(f"{there} experiment stop shipped --ship b")
-        self.cli(f"{there} trip stopped-by-trip --reason test")
-        eventually(lambda: self.cli(f"{there} rollout status launched")["state"], "COMPLETED")
+            self.node.read(f"{there} experiment create {key} --flag {key} {arms} {options}")
+            self.node.read(f"{there} experiment start {key}")
+        self.node.read(f"{there} experiment stop shipped --ship b")
+        self.node.read(f"{there} trip stopped-by-trip --reason test")
+        wait_for_value(lambda: self.node.read(f"{there} rollout status launched")["state"], "COMPLETED")
         return list(others)
 
-    def start_relay(self, environment: str, upstream: str) -> str:
-        token = self.cli(f"token create edge-{environment} --role relay --in {environment}")["secret"]
-        folder, address = self.enterContext(tempfile.TemporaryDirectory()), f"127.0.0.1:{free_port()}"
-        command = [BINARY, "relay", "--upstream", upstream, "--data", folder, "--listen", address]
-        variables = ENVIRONMENT | {"FEATUREOPS_TOKEN": token}
-        process = subprocess.Popen([*command, *self.options.split()], env=variables, stdout=subprocess.DEVNULL)
-        self.addCleanup(self.enterContext(process).kill)
-        self.expect_current(f"http://{address}", True)
-        return f"http://{address}"
+    def relay_of(self, environment: str, upstream: str) -> str:
+        return self.start_relay(f"edge-{environment}", environment, upstream, *self.options.split())
 
     def over_ofrep(self, url: str, environment: str, flags: list[str], contexts: list[Json], bulk: bool) -> Answers:
         session = self.enterContext(requests.Session())
@@ -152,12 +143,12 @@ class Agreement(NodeTest):
 
     def check(self, version: int) -> None:
         rng, environment = random.Random(version), f"v{version}"
-        self.cli(f"environment set {environment} --fractional {version}")
+        self.node.read(f"environment set {environment} --fractional {version}")
         native = self.define_rules(environment, rng)
         flags, usual = [*native, *self.define_others(environment, rng)], 15 * SIZE
         contexts = [generated.context(rng, number, awkward=number >= usual) for number in range(40 * SIZE)]
         link = self.relay()
-        edge = self.start_relay(environment, link.url)
+        edge = self.relay_of(environment, link.url)
 
         def on_node(fields: Json) -> dict[str, str | None]:
             request = {"environment": environment, "context": fields, "noExposure": True}
@@ -187,7 +178,9 @@ class Agreement(NodeTest):
                 answers[f"Python on {place}, in process: {in_process}"] = read(
                     client, flags, few if url == edge else contexts
                 )
-        browser = self.cli(f"token create site-{version} --role browser --client-flags --in {environment}")["secret"]
+        browser = self.node.read(f"token create site-{version} --role browser --client-flags --in {environment}")[
+            "secret"
+        ]
         job = {"urls": urls, "token": self.token, "browser": browser, "environment": environment, "port": SITE_PORT}
         job_text = json.dumps(job | {"flags": flags, "contexts": contexts})
         answers |= json.loads(subprocess.check_output(["node", SCRIPT], input=job_text, text=True))
@@ -244,7 +237,7 @@ class Agreement(NodeTest):
             fresh = self.connect(relay.url, in_process=True)[1]
             return [fresh.get_string_value(flag, "", EvaluationContext(f"user-of-{visitor}")) for visitor in visitors]
 
-        eventually(on_other_devices, list(visitors.values()))
+        wait_for_value(on_other_devices, list(visitors.values()))
         relay.mode = "down"
         details = client.get_string_details(flag, "", EvaluationContext("newcomer"))
         on_node = self.post(f"/ofrep/v1/evaluate/flags/{flag}", {"context": {"targetingKey": "newcomer"}})["value"]

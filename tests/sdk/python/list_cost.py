@@ -1,6 +1,6 @@
 """Measures what a list of 100,000 users costs a provider: memory, time per evaluation, and bytes for one more user.
 
-Usage: list_cost.py, with the variables of the tests.
+Usage: python -m sdk.python.list_cost, with the variables of the tests.
 """
 
 import json
@@ -9,8 +9,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from harness import NodeTest, eventually
-from worker_process import LANGUAGES, Worker
+from harness import wait_for_value
+from sdk.python.node_test import NodeTest
+from sdk.python.worker_process import LANGUAGES, Worker
 
 USERS = 100_000
 CHUNK = 10_000
@@ -43,11 +44,11 @@ def time_ratio(worker: Worker) -> float:
 
 def main(shop: NodeTest) -> None:
     for name in ("empty", "full"):
-        shop.cli(f"segment set {name}")
+        shop.node.read(f"segment set {name}")
         variants = "--type string --variant a=a --variant b=b --default a --safe a"
-        shop.cli(f"flag set {name} {variants} --rule 'in-segment({name}) -> a' --rule 'always -> b'")
+        shop.node.read(f"flag set {name} {variants} --rule 'in-segment({name}) -> a' --rule 'always -> b'")
     file = Path(shop.enterContext(tempfile.TemporaryDirectory()), "flags.json")
-    file.write_text(json.dumps(shop.cli("flag export --for-tests")))
+    file.write_text(json.dumps(shop.node.read("flag export --for-tests")))
     without_list = {language: started(shop, language, shop.url, file).resident_megabytes() for language in LANGUAGES}
 
     for first in range(0, USERS, CHUNK):
@@ -60,7 +61,7 @@ def main(shop: NodeTest) -> None:
         # Right after a status, so that the count has no other.
         time.sleep(3)
         before = link.received
-        eventually(lambda: link.received > before, True)  # noqa: B023 - It is called at once.
+        wait_for_value(lambda: link.received > before, True)  # noqa: B023 - It is called at once.
         before = link.received
         add(shop, [language])
         time.sleep(1)

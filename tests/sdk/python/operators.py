@@ -3,7 +3,7 @@
 import random
 from typing import Any
 
-from generated import Json, weighted
+from sdk.python.generated import Json, weighted
 
 VALUES: dict[str, list[Any]] = {
     "name": [

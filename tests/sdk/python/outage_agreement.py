@@ -5,7 +5,6 @@ It needs the built TypeScript tests. FEATUREOPS_SEED draws other cases.
 """
 
 import json
-import os
 import random
 import sys
 import tempfile
@@ -16,11 +15,11 @@ from pathlib import Path
 
 import requests
 
-import generated
-import operators
-from generated import Json
-from harness import NodeTest, eventually
-from worker_process import LANGUAGES, Answer, Case, Worker
+from harness import RUN_VARIABLES, wait_for_value
+from sdk.python import generated, operators
+from sdk.python.generated import Json
+from sdk.python.node_test import NodeTest
+from sdk.python.worker_process import LANGUAGES, Answer, Case, Worker
 
 LOCAL_EXPERIMENTS = {"even": "--policy fixed", "accounts": "--policy fixed --randomize-by accountId"}
 # Only a node knows their users' variants.
@@ -43,9 +42,9 @@ class OutageAgreement(NodeTest):
         self.post("/featureops.v1.FlagService/SetFlag", {"flag": named})
 
     def define_segments(self, conditions: list[Json]) -> None:
-        self.cli("segment set adults --clause 'age >= 18'")
-        self.cli("segment set listed")
-        self.cli("""segment set staff --clause 'country = "FR"'""")
+        self.node.read("segment set adults --clause 'age >= 18'")
+        self.node.read("segment set listed")
+        self.node.read("""segment set staff --clause 'country = "FR"'""")
         for segment, users in generated.LISTS.items():
             name = f"environments/production/segments/{segment}"
             self.post("/featureops.v1.SegmentService/UpdateSegmentUnits", {"name": name, "add": users})
@@ -55,13 +54,13 @@ class OutageAgreement(NodeTest):
         self.post("/featureops.v1.SegmentService/SetSegment", {"segment": nested})
 
     def define_experiments(self, rng: random.Random) -> None:
-        self.cli("holdout set held --share 30%")
-        self.cli("layer set page")
+        self.node.read("holdout set held --share 30%")
+        self.node.read("layer set page")
         for key, options in (LOCAL_EXPERIMENTS | NODE_EXPERIMENTS).items():
             self.set_flag(key, generated.plain_flag(rng) | {"defaultVariant": "c"})
             arms = "--arm a --arm b --established b --primary-metric orders"
-            self.cli(f"experiment create {key} --flag {key} {arms} {options}")
-            self.cli(f"experiment start {key}")
+            self.node.read(f"experiment create {key} --flag {key} {arms} {options}")
+            self.node.read(f"experiment start {key}")
 
     def define_rules(self, rng: random.Random) -> list[str]:
         conditions = operators.conditions(rng)
@@ -83,7 +82,7 @@ class OutageAgreement(NodeTest):
 
         for key, flag in flags.items():
             self.set_flag(key, flag)
-        self.cli(f"trip {rng.choice(list(flags)[:-1])} --reason test")
+        self.node.read(f"trip {rng.choice(list(flags)[:-1])} --reason test")
         return list(flags)
 
     def on_node(self, cases: list[Case]) -> list[str | None]:
@@ -111,7 +110,7 @@ class OutageAgreement(NodeTest):
         }
 
         file = Path(self.enterContext(tempfile.TemporaryDirectory()), "flags.json")
-        file.write_text(json.dumps(self.cli("flag export --for-tests")))
+        file.write_text(json.dumps(self.node.read("flag export --for-tests")))
         self.workers: dict[str, Worker] = {}
         for language, relay in zip(LANGUAGES, self.relays, strict=True):
             for place, url in {"the node": self.url, "a relay": relay}.items():
@@ -143,12 +142,12 @@ class OutageAgreement(NodeTest):
         self.flush()
 
         users: list[Json] = [{"targetingKey": f"member-{n}", "anonymousId": f"device-{n}"} for n in range(count)]
-        eventually(lambda: self.on_node(every(["even"], users)), variants)
+        wait_for_value(lambda: self.on_node(every(["even"], users)), variants)
         self.assertEqual([rng.choice(clients)([("even", user)])[0][0] for user in users], variants)
         self.flush()
 
         on_other_devices = [{"targetingKey": user["targetingKey"]} for user in users]
-        eventually(lambda: self.on_node(every(["even"], on_other_devices)), variants)
+        wait_for_value(lambda: self.on_node(every(["even"], on_other_devices)), variants)
         return users + on_other_devices
 
     def wait_for_clients(self) -> None:
@@ -157,11 +156,11 @@ class OutageAgreement(NodeTest):
         time.sleep(1)
         self.set_flag("marker", generated.plain_flag(random.Random(0)) | {"defaultVariant": "b"})
         for worker in self.workers.values():
-            eventually(partial(worker.ask, {"changed": "marker"}), True)
+            wait_for_value(partial(worker.ask, {"changed": "marker"}), True)
 
     def test_every_client_gives_the_nodes_answers(self) -> None:
-        rng = random.Random(int(os.environ.get("FEATUREOPS_SEED", "1")))
-        self.cli(f"environment set production --fractional {rng.choice([2, 3])}")
+        rng = random.Random(int(RUN_VARIABLES.get("FEATUREOPS_SEED", "1")))
+        self.node.read(f"environment set production --fractional {rng.choice([2, 3])}")
         self.define_experiments(rng)
         local_flags = [*self.define_rules(rng), *LOCAL_EXPERIMENTS]
         self.start_clients()
@@ -176,7 +175,7 @@ class OutageAgreement(NodeTest):
             self.assertEqual(self.differences(name, cases, worker.read("file", cases), self.on_node(cases)), [])
 
         members = self.sign_in(rng, 16)
-        self.cli("experiment close closed")
+        self.node.read("experiment close closed")
         # These visitors are enrolled at the node, and will sign in for the first time during the outage.
         self.over_ofrep(self.url, [("even", {"targetingKey": f"phone-{n}"}) for n in range(12)])
         newcomers: list[Json] = [{"targetingKey": f"new-{n}", "anonymousId": f"phone-{n}"} for n in range(12)]
@@ -192,7 +191,6 @@ class OutageAgreement(NodeTest):
         after_sign_in = unknown[len(left_to_nodes) :]
 
         self.node.kill()
-        self.node.wait()
         for relay in self.relays:
             self.expect_current(relay, False)
         self.expect_agreement(during, wanted)
@@ -202,12 +200,12 @@ class OutageAgreement(NodeTest):
             wrong = [reason for (guess, reason), variant in zip(guesses, unknown, strict=True) if guess != variant]
             self.assertEqual(set(wrong), {"STALE"}, name)
 
-        self.start_node()
+        self.node.start()
         returned = time.monotonic()
         for relay in self.relays:
             self.expect_current(relay, True)
         for worker in self.workers.values():
-            eventually(partial(worker.ask, {"status": True}), True)
+            wait_for_value(partial(worker.ask, {"status": True}), True)
         print(f"all clients were current {time.monotonic() - returned:.1f} s after the node", file=sys.stderr)
 
         # The first answers count: no client may prefer its own guess.

@@ -4,7 +4,7 @@ from importlib import import_module
 
 from openfeature.evaluation_context import EvaluationContext
 
-from app import FLAG, client
+from sdk.python.app import FLAG, client
 
 # Imported by name, because only the full check installs it.
 celery = import_module("celery").Celery(broker="filesystem://")

@@ -8,7 +8,8 @@ from typing import Any
 import requests
 from openfeature.evaluation_context import EvaluationContext
 
-from harness import NodeTest, eventually
+from harness import CommandError, wait_for_value
+from sdk.python.node_test import NodeTest
 
 BULK = "/ofrep/v1/evaluate/flags"
 USER = {"context": {"targetingKey": "ada"}}
@@ -16,13 +17,13 @@ USER = {"context": {"targetingKey": "ada"}}
 
 class Clients(NodeTest):
     def findings(self, experiment: str) -> list[str]:
-        return [finding["id"] for finding in self.cli(f"experiment status {experiment}").get("hygiene", [])]
+        return [finding["id"] for finding in self.node.read(f"experiment status {experiment}").get("hygiene", [])]
 
     def test_a_limited_token_and_a_bootstrap_hold_only_client_flags(self) -> None:
-        self.cli("flag create banner --client")
-        self.cli("flag create fraud-limit --variant low=700")
-        limited = self.cli("token create site --role browser --client-flags")["secret"]
-        unlimited = self.cli("token create old-site --role browser")["secret"]
+        self.node.read("flag create banner --client")
+        self.node.read("flag create fraud-limit --variant low=700")
+        limited = self.node.read("token create site --role browser --client-flags")["secret"]
+        unlimited = self.node.read("token create old-site --role browser")["secret"]
 
         def keys(token: str) -> list[str]:
             return [flag["key"] for flag in self.post(BULK, USER, token)["flags"]]
@@ -46,31 +47,31 @@ class Clients(NodeTest):
         }.items():
             answer = json.dumps(self.post(path, body, limited))
             self.assertEqual(("banner" in answer, "fraud" in answer), (True, False), path)
-        self.cli("flag set banner --update --client=false")
-        eventually(lambda: keys(limited), [])
-        with self.assertRaisesRegex(AssertionError, "role browser"):
-            self.cli("token create service --role evaluate --client-flags")
+        self.node.read("flag set banner --update --client=false")
+        wait_for_value(lambda: keys(limited), [])
+        with self.assertRaisesRegex(CommandError, "role browser"):
+            self.node.read("token create service --role evaluate --client-flags")
 
     def test_a_decimal_point_is_kept(self) -> None:
-        self.cli("flag create weight --variant low=1.0 --variant high=2.0")
-        self.cli("flag create count --variant low=1 --variant high=2")
-        self.cli("flag set weight --update --owner pricing")
+        self.node.read("flag create weight --variant low=1.0 --variant high=2.0")
+        self.node.read("flag create count --variant low=1 --variant high=2")
+        self.node.read("flag set weight --update --owner pricing")
 
         def values() -> list[str]:
             return [repr(self.post(f"{BULK}/{flag}", USER)["value"]) for flag in ("weight", "count")]
 
         self.assertEqual(values(), ["1.0", "1"])
-        self.assertEqual(repr(self.cli("flag export")["flags"]["weight"]["variants"]["low"]), "1.0")
-        self.cli("flag set weight --update --variant low=3 --variant high=4")
-        self.cli("flag set count --update --variant low=3.0 --variant high=4")
+        self.assertEqual(repr(self.node.read("flag export")["flags"]["weight"]["variants"]["low"]), "1.0")
+        self.node.read("flag set weight --update --variant low=3 --variant high=4")
+        self.node.read("flag set count --update --variant low=3.0 --variant high=4")
         self.assertEqual(values(), ["3", "3.0"])
 
     def test_status_explains_an_experiment_that_is_read_only_in_bulk(self) -> None:
         flag = self.experiment("app")
         self.assertNotIn("bulk_only", self.findings(flag))
         answer = next(own for own in self.post(BULK, USER, self.token)["flags"] if own["key"] == flag)
-        self.cli(f"flag usage {flag}")
-        eventually(lambda: "bulk_only" in self.findings(flag), True)
+        self.node.read(f"flag usage {flag}")
+        wait_for_value(lambda: "bulk_only" in self.findings(flag), True)
         # The request of the guide's Swift and Kotlin examples.
         context = {"targetingKey": "ada", "featureopsReceipt": answer["metadata"]["featureopsReceipt"]}
         shown = {"flag": flag, "variant": answer["variant"], "context": context}

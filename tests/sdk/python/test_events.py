@@ -10,7 +10,8 @@ from openfeature.evaluation_context import EvaluationContext
 from openfeature.exception import ErrorCode
 from openfeature.track import TrackingEventDetails
 
-from harness import LONG, NodeTest, eventually, serve
+from harness import IS_LONG, wait_for_value
+from sdk.python.node_test import NodeTest, serve
 
 
 class Warnings(unittest.TestCase):
@@ -33,8 +34,8 @@ class Warnings(unittest.TestCase):
 
 class Events(NodeTest):
     def test_an_event_that_one_metric_cannot_read_is_not_dropped(self) -> None:
-        self.cli("metric set carts --kind count")
-        self.cli("metric set cart-total --kind mean --event carts --value total")
+        self.node.read("metric set carts --kind count")
+        self.node.read("metric set cart-total --kind mean --event carts --value total")
         provider, client = self.connect()
         with self.assertLogs("featureops") as logs:
             client.track("carts", EvaluationContext("ada"))
@@ -68,16 +69,16 @@ class Events(NodeTest):
 
     def expect_rollout_users(self, flag: str, served: list[str]) -> None:
         def counted() -> list[tuple[int, int]]:
-            gate = self.cli(f"rollout status {flag}")["status"].get("guard", {}).get("gate", [])
+            gate = self.node.read(f"rollout status {flag}")["status"].get("guard", {}).get("gate", [])
             checks = [check for check in gate if "userEvidence" in check]
             return [(int(check["userEvidence"].get("controlUsers", 0)), check.get("events", 0)) for check in checks]
 
-        eventually(counted, [(served.count("a"), served.count("b"))])
+        wait_for_value(counted, [(served.count("a"), served.count("b"))])
 
     def test_a_rollout_learns_who_got_which_variant(self) -> None:
         for flag in ("remote", "in-process", "relayed"):
-            self.cli(f"flag set {flag} --type string --variant a=a --variant b=b --default a --safe a")
-            self.cli(f"rollout start {flag} --variant b --guardrail orders --stages 50,100")
+            self.node.read(f"flag set {flag} --type string --variant a=a --variant b=b --default a --safe a")
+            self.node.read(f"rollout start {flag} --variant b --guardrail orders --stages 50,100")
             url = self.edge()[0] if flag == "relayed" else ""
 
             provider, client = self.connect(url, in_process=flag == "in-process")
@@ -87,7 +88,7 @@ class Events(NodeTest):
             self.expect_rollout_users(flag, list(served.values()))
 
     def test_plain_reads_in_an_outage_leave_room_for_exposures(self) -> None:
-        self.cli("""flag set plain --type string --variant a=a --variant b=b --default a --rule 'age > 9 -> b'""")
+        self.node.read("""flag set plain --type string --variant a=a --variant b=b --default a --rule 'age > 9 -> b'""")
         flag, node = self.experiment("roomy"), self.relay()
         provider, client = self.connect(node.url, in_process=True, max_queue=200)
         node.mode = "down"
@@ -96,10 +97,10 @@ class Events(NodeTest):
         node.mode = "up"
         self.assertTrue(provider.flush(60))
         self.expect_counts(flag, served, orders_each=0)
-        eventually(lambda: int(self.cli("flag usage plain").get("evaluations", 0)), 3_000)
+        wait_for_value(lambda: int(self.node.read("flag usage plain").get("evaluations", 0)), 3_000)
 
     def test_a_loop_that_outruns_the_sender_loses_no_exposure(self) -> None:
-        flag, (users, max_queue) = self.experiment("newsletter"), (40_000, 10_000) if LONG else (2_000, 50)
+        flag, (users, max_queue) = self.experiment("newsletter"), (40_000, 10_000) if IS_LONG else (2_000, 50)
         provider, client = self.connect(in_process=True, max_queue=max_queue)
         served = serve(client, flag, [f"reader-{number}" for number in range(users)])
         self.assertTrue(provider.flush(60))
@@ -111,15 +112,15 @@ class Events(NodeTest):
         for number in range(20):
             client.track("orders", EvaluationContext(f"lost-{number}"))
         node.mode = "up"
-        eventually(lambda: b"lost-0" in node.sent, True)
+        wait_for_value(lambda: b"lost-0" in node.sent, True)
         self.assertEqual([provider.flush(60), provider.flush(60)], [False, True])
         self.assertGreaterEqual(provider.dropped, 14)
 
     def test_events_go_to_the_environment_of_the_token(self) -> None:
-        self.cli("environment set preview")
-        token = self.cli("token create preview --role evaluate --role track --in preview")["secret"]
+        self.node.read("environment set preview")
+        token = self.node.read("token create preview --role evaluate --role track --in preview")["secret"]
         provider, client = self.connect(token=token)
         client.track("previewed", EvaluationContext("ada"))
         self.assertTrue(provider.flush(60))
-        eventually(lambda: "previewed" in str(self.cli("--environment preview event list")), True)
-        self.assertNotIn("previewed", str(self.cli("event list")))
+        wait_for_value(lambda: "previewed" in str(self.node.read("--environment preview event list")), True)
+        self.assertNotIn("previewed", str(self.node.read("event list")))

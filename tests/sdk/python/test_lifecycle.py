@@ -16,7 +16,8 @@ from openfeature.contrib.provider.flagd import FlagdProvider
 from openfeature.contrib.provider.flagd.config import ResolverType
 from openfeature.evaluation_context import EvaluationContext
 
-from harness import DEADLINE_SECONDS, ENVIRONMENT, NodeTest, eventually, serve
+from harness import wait_for_value
+from sdk.python.node_test import APP, DEADLINE_SECONDS, NodeTest, serve
 
 
 class Lifecycle(NodeTest):
@@ -28,11 +29,10 @@ class Lifecycle(NodeTest):
         self.experiment(flag)
         listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         log = Path(self.enterContext(tempfile.TemporaryDirectory()), "log")
-        options = f"--preload --workers 2 --max-requests 10 --no-control-socket --bind fd://{listener.fileno()} app:app"
+        options = f"--preload --workers 2 --max-requests 10 --no-control-socket --bind fd://{listener.fileno()} {APP}"
         server = subprocess.Popen(
             [sys.executable, "-Bm", "gunicorn", *options.split()],
-            cwd=Path(__file__).parent,
-            env=ENVIRONMENT | {"FLAG": flag, "PORT": str(self.port), "TOKEN": self.token},
+            env=os.environ | {"FLAG": flag, "PORT": str(self.port), "TOKEN": self.token},
             pass_fds=[listener.fileno()],
             stderr=self.enterContext(log.open("w")),
         )
@@ -49,8 +49,8 @@ class Lifecycle(NodeTest):
         self.assertEqual(set(served.values()), {"a", "b"})
         served[f"{flag}-master"] = get(f"{flag}-master?master")[1]
         self.expect_counts(flag, served)
-        self.cli(f"trip {flag} --reason test")
-        eventually(lambda: {tuple(get(user)) for user in served}, {("READY", "a")})
+        self.node.read(f"trip {flag} --reason test")
+        wait_for_value(lambda: {tuple(get(user)) for user in served}, {("READY", "a")})
         server.terminate()
         try:
             server.wait(10)
@@ -76,7 +76,7 @@ class Lifecycle(NodeTest):
         api.set_provider(self.provider(relay.url, in_process=True))
 
         def child() -> None:
-            eventually(lambda: serve(api.get_client(), flag, ["ada"])["ada"] in "ab", True)
+            wait_for_value(lambda: serve(api.get_client(), flag, ["ada"])["ada"] in "ab", True)
 
         process = multiprocessing.get_context("fork").Process(target=child)
         process.start()
@@ -109,8 +109,8 @@ class Lifecycle(NodeTest):
         self.assertTrue(provider.flush(60))
         self.expect_counts(flag, served)
         self.assertEqual(provider.dropped, 0)
-        self.cli(f"trip {flag} --reason test")
-        eventually(lambda: set(serve(client, flag, served).values()), {"a"})
+        self.node.read(f"trip {flag} --reason test")
+        wait_for_value(lambda: set(serve(client, flag, served).values()), {"a"})
 
     def test_a_provider_that_is_set_again_reports_and_follows_a_trip(self) -> None:
         self.set_again("again-remote")

@@ -10,13 +10,13 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from unittest.mock import patch
 
 import requests
-from node_process import free_port
 from openfeature import api
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent
 from openfeature.exception import ErrorCode, ProviderNotReadyError
 
-from harness import NodeTest, eventually, serve
+from harness import free_port, wait_for_value
+from sdk.python.node_test import NodeTest, serve
 
 
 def users(flag: str, count: int = 24) -> list[str]:
@@ -60,7 +60,7 @@ class Outages(NodeTest):
         provider, client = self.connect(relay.url, in_process=True)
         served = serve(client, flag, users(flag))
         relay.mode = "hung"
-        eventually(lambda: provider._remote._outage is None, False)
+        wait_for_value(lambda: provider._remote._outage is None, False)
         with patch("featureops.remote.Remote._ask", side_effect=AssertionError):
             for visitor, variant in served.items():
                 context = EvaluationContext(f"member-{visitor}", {"anonymousId": visitor})
@@ -90,7 +90,7 @@ class Outages(NodeTest):
         self.expect_status("ERROR")
         self.assertEqual(serve(client, flag, served), served)
         relay.mode = "up"
-        eventually(lambda: self.events, ["READY", "STALE", "ERROR", "READY"])
+        wait_for_value(lambda: self.events, ["READY", "STALE", "ERROR", "READY"])
         self.expect_counts(flag, served)
         self.assertEqual(provider.dropped, 0)
 
@@ -98,8 +98,8 @@ class Outages(NodeTest):
         flag, relay = self.experiment("tripped"), self.relay()
         _, client = self.connect(relay.url)
         self.assertIn("b", serve(client, flag, users(flag)).values())
-        self.cli(f"trip {flag} --reason test")
-        eventually(lambda: "featureopsReason" in client.get_string_details(flag, "").flag_metadata, True)
+        self.node.read(f"trip {flag} --reason test")
+        wait_for_value(lambda: "featureopsReason" in client.get_string_details(flag, "").flag_metadata, True)
         relay.mode = "down"
         self.assertEqual(set(serve(client, flag, users(flag)).values()), {"a"})
         relay.mode = "up"
@@ -110,10 +110,10 @@ class Outages(NodeTest):
         self.assertIn("b", serve(client, flag, users(flag)).values())
         sync = provider._sync
         assert sync
-        eventually(lambda: sync.snapshot is not None, True)
+        wait_for_value(lambda: sync.snapshot is not None, True)
         before = sync.snapshot and sync.snapshot.digest
-        self.cli(f"trip {flag} --reason test")
-        eventually(lambda: sync.snapshot and sync.snapshot.digest != before, True)
+        self.node.read(f"trip {flag} --reason test")
+        wait_for_value(lambda: sync.snapshot and sync.snapshot.digest != before, True)
         relay.mode = "down"
         self.assertEqual(set(serve(client, flag, users(flag)).values()), {"a"})
         relay.mode = "up"
@@ -137,15 +137,15 @@ class Outages(NodeTest):
 
     def test_ignoring_case_also_applies_to_the_items_of_a_list(self) -> None:
         rule = """'roles contains "Banned" ignore-case -> b'"""
-        self.cli(f"flag set bans --type string --variant a=a --variant b=b --default a --rule {rule}")
+        self.node.read(f"flag set bans --type string --variant a=a --variant b=b --default a --rule {rule}")
         for is_local in (True, False):
             _, client = self.connect(self.url, in_process=is_local)
             contexts = [EvaluationContext("u", {"roles": ["x", role]}) for role in ("Banned", "BANNED", "Unbanned")]
             self.assertEqual([client.get_string_value("bans", "", context) for context in contexts], ["b", "b", "a"])
 
     def test_a_split_takes_ids_of_64_bits(self) -> None:
-        self.cli("flag set wide --type string --variant a=a --variant b=b --default a")
-        self.cli("flag on wide --variant b --share 50% --by player")
+        self.node.read("flag set wide --type string --variant a=a --variant b=b --default a")
+        self.node.read("flag on wide --variant b --share 50% --by player")
         _, client = self.connect(self.url)
         for player in range(2**60, 2**60 + 20):
             served = {
@@ -155,7 +155,9 @@ class Outages(NodeTest):
             self.assertEqual(len(served), 1)
 
     def test_a_64_bit_id_is_ordered_as_a_number(self) -> None:
-        self.cli("flag set newer --type string --variant a=a --variant b=b --default a --rule 'signup > 500 -> b'")
+        self.node.read(
+            "flag set newer --type string --variant a=a --variant b=b --default a --rule 'signup > 500 -> b'"
+        )
         for is_local in (True, False):
             _, client = self.connect(self.url, in_process=is_local)
             ids: list[int | str] = [2**60 + 1, -(2**60), 501, 500, "501", "1152921504606846977x"]
@@ -176,7 +178,7 @@ class Outages(NodeTest):
         self.assertRaisesRegex(ProviderNotReadyError, "401", api.set_provider_and_wait, provider)
         self.assertIn("401", client.get_boolean_details("any", False).error_message or "")
         client.track("orders", EvaluationContext("ada"))
-        eventually(lambda: (self.events, provider.dropped), (["ERROR"], 1))
+        wait_for_value(lambda: (self.events, provider.dropped), (["ERROR"], 1))
 
     def test_async_evaluations_leave_the_loop_free(self) -> None:
         flag, relay = self.experiment("async"), self.relay()
@@ -221,7 +223,7 @@ class Outages(NodeTest):
         # Each request that times out takes a new connection.
         self.assertLess(relay.connections, len(details) / 2)
         relay.mode = "up"
-        eventually(lambda: client.get_boolean_details("any", False).error_code, ErrorCode.FLAG_NOT_FOUND)
+        wait_for_value(lambda: client.get_boolean_details("any", False).error_code, ErrorCode.FLAG_NOT_FOUND)
 
     def test_in_process_rules_follow_a_trip_through_another_node(self) -> None:
         flag, first, second = self.experiment("sync"), self.relay(), self.relay()
@@ -231,26 +233,26 @@ class Outages(NodeTest):
             ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, lambda e: changed.extend(e.flags_changed or [])
         )
         first.mode = second.mode = "down"
-        eventually(lambda: "STALE" in self.events, True)
+        wait_for_value(lambda: "STALE" in self.events, True)
         served = serve(client, flag, users(flag))
         second.mode = "up"
         self.expect_status("READY")
         self.expect_counts(flag, served, orders_each=0)
-        self.cli(f"trip {flag} --reason test")
-        eventually(lambda: (set(serve(client, flag, served).values()), changed[-1:]), ({"a"}, [flag]))
+        self.node.read(f"trip {flag} --reason test")
+        wait_for_value(lambda: (set(serve(client, flag, served).values()), changed[-1:]), ({"a"}, [flag]))
 
     def test_in_process_asks_a_node_about_flags_that_use_a_list(self) -> None:
         variants = "--type string --variant a=a --variant b=b"
-        self.cli("segment set banned --description Banned")
-        self.cli(f"flag set listed {variants} --default a --rule in-segment(banned)->b")
-        self.cli(f"flag set dependent {variants} --default b --safe b --rule always->a --prerequisite listed=a")
+        self.node.read("segment set banned --description Banned")
+        self.node.read(f"flag set listed {variants} --default a --rule in-segment(banned)->b")
+        self.node.read(f"flag set dependent {variants} --default b --safe b --rule always->a --prerequisite listed=a")
         _, client = self.connect(in_process=True)
         self.assertEqual(serve(client, "listed", ["kim"]), {"kim": "a"})
         with tempfile.NamedTemporaryFile("w") as file:
             print("kim", file=file, flush=True)
-            self.cli(f"segment add banned --file {file.name}")
-        eventually(lambda: serve(client, "listed", ["kim", "lee"]), {"kim": "b", "lee": "a"})
-        eventually(lambda: serve(client, "dependent", ["kim", "lee"]), {"kim": "b", "lee": "a"})
+            self.node.read(f"segment add banned --file {file.name}")
+        wait_for_value(lambda: serve(client, "listed", ["kim", "lee"]), {"kim": "b", "lee": "a"})
+        wait_for_value(lambda: serve(client, "dependent", ["kim", "lee"]), {"kim": "b", "lee": "a"})
 
     def test_in_process_recovers_from_a_failed_first_load(self) -> None:
         flag, relay = self.experiment("late"), self.relay("down")

@@ -12,7 +12,8 @@ from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent
 from openfeature.exception import ErrorCode, ProviderNotReadyError
 
-from harness import NodeTest, eventually, serve
+from harness import wait_for_value
+from sdk.python.node_test import NodeTest, serve
 
 VARIANTS = "--type string --variant new=new --variant old=old --default old --safe old"
 NORWAY = f"""{VARIANTS} --rule 'country = "NO" -> new'"""
@@ -32,8 +33,8 @@ class Start(NodeTest):
         self.expect_status("ERROR")
 
     def test_a_refused_token_fails_the_start_with_an_error_code(self) -> None:
-        self.cli("environment set elsewhere")
-        limited = self.cli("token create limited --role evaluate --role track --in elsewhere")["secret"]
+        self.node.read("environment set elsewhere")
+        limited = self.node.read("token create limited --role evaluate --role track --in elsewhere")["secret"]
         for in_process in (False, True):
             self.expect_failed_start("401.*token", token="fo_mistyped", in_process=in_process)
             self.expect_failed_start("not cover", token=limited, environment="production", in_process=in_process)
@@ -41,22 +42,22 @@ class Start(NodeTest):
         codes: list[ErrorCode | None] = []
         api.add_handler(ProviderEvent.PROVIDER_ERROR, lambda details: codes.append(details.error_code))
         api.set_provider(self.provider(token="fo_mistyped"))
-        eventually(lambda: codes, [ErrorCode.PROVIDER_NOT_READY])
+        wait_for_value(lambda: codes, [ErrorCode.PROVIDER_NOT_READY])
 
     def test_an_unknown_environment_fails_the_start_until_it_exists(self) -> None:
         for name, in_process in (("qa-remote", False), ("qa-local", True)):
             self.expect_failed_start(name, environment=name, in_process=in_process)
             self.assertEqual(for_norway("later"), "fallback")
             self.assertEqual(api.get_client().get_provider_status().value, "ERROR")
-            self.cli(f"environment set {name}")
-            self.cli(f"--environment {name} flag set later {NORWAY}")
+            self.node.read(f"environment set {name}")
+            self.node.read(f"--environment {name} flag set later {NORWAY}")
             self.expect_status("READY")
-            eventually(lambda: for_norway("later"), "new")
+            wait_for_value(lambda: for_norway("later"), "new")
 
     def test_a_token_that_may_only_track_still_starts_and_sends(self) -> None:
         flag = self.experiment("till")
         served = serve(self.connect()[1], flag, ["ada", "ben"])
-        provider, client = self.connect(token=self.cli("token create till --role track")["secret"])
+        provider, client = self.connect(token=self.node.read("token create till --role track")["secret"])
         for user in served:
             client.track("orders", EvaluationContext(user))
         self.assertTrue(provider.flush(60))
@@ -66,30 +67,30 @@ class Start(NodeTest):
         node, began = self.relay("hung"), time.monotonic()
         self.connect(node.url, timeout=60)
         self.assertLess(time.monotonic() - began, 30)
-        eventually(lambda: self.events, ["READY", "STALE"])
+        wait_for_value(lambda: self.events, ["READY", "STALE"])
         node.mode = "down"
         self.expect_status("ERROR")
         node.mode = "up"
         self.expect_status("READY")
 
     def test_an_evaluation_right_after_set_provider_waits_for_the_check(self) -> None:
-        self.cli(f"flag set prompt {NORWAY}")
+        self.node.read(f"flag set prompt {NORWAY}")
         for _ in range(10):
             api.set_provider(self.provider())
             self.assertEqual(for_norway("prompt"), "new")
 
     def test_saved_rules_serve_a_start_during_an_outage(self) -> None:
-        self.cli(f"flag set saved {NORWAY}")
+        self.node.read(f"flag set saved {NORWAY}")
         for in_process in (False, True):
             flag, node = self.experiment(f"saved-{in_process}".lower()), self.relay()
             self.file.unlink(missing_ok=True)
             self.connect(node.url, in_process=in_process, rules_file=self.file)
-            eventually(self.file.exists, True)
+            wait_for_value(self.file.exists, True)
             self.assertEqual(stat.S_IMODE(self.file.stat().st_mode), 0o600)
             api.shutdown()
             node.mode = "down"
             _, client = self.connect(node.url, in_process=in_process, rules_file=str(self.file))
-            eventually(lambda: self.events[:2], ["READY", "STALE"])
+            wait_for_value(lambda: self.events[:2], ["READY", "STALE"])
             self.assertEqual(for_norway("saved"), "new")
             served = serve(client, flag, [f"{flag}-{number}" for number in range(20)])
             node.mode = "up"
@@ -101,7 +102,7 @@ class Start(NodeTest):
         self.expect_failed_start("401", in_process=True, rules_file=self.file, token="fo_mistyped")
 
     def test_a_broken_file_is_logged_and_replaced(self) -> None:
-        self.cli(f"flag set mended {NORWAY}")
+        self.node.read(f"flag set mended {NORWAY}")
         for content in ("", "{", "[]", "7", '{"flags": {"a": 1}}', '{"format": "featureops-rules-1"}'):
             self.file.write_text(content)
             with self.assertLogs("featureops") as logs:
@@ -114,20 +115,20 @@ class Start(NodeTest):
         self.assertEqual(for_norway("mended"), "new")
 
     def test_an_export_serves_what_it_can_and_is_never_replaced(self) -> None:
-        self.cli(f"flag set exported {NORWAY}")
+        self.node.read(f"flag set exported {NORWAY}")
         self.experiment("hashed")
-        export, node = json.dumps(self.cli("flag export")), self.relay("down")
+        export, node = json.dumps(self.node.read("flag export")), self.relay("down")
         self.file.write_text(export)
-        self.cli("trip exported --reason test")
+        self.node.read("trip exported --reason test")
         self.connect(node.url, in_process=True, rules_file=self.file)
         self.assertEqual([for_norway("exported"), for_norway("hashed")], ["new", "fallback"])
         node.mode = "up"
-        eventually(lambda: for_norway("exported"), "old")
+        wait_for_value(lambda: for_norway("exported"), "old")
         self.assertEqual(self.file.read_text(), export)
 
     def test_a_finished_rollout_stays_on_for_new_users_without_rules(self) -> None:
         for line in ("flag create", "rollout start --by-time --stages 20,100", "rollout advance", "rollout advance"):
-            self.cli(f"{line} launched")
+            self.node.read(f"{line} launched")
         node = self.relay()
         _, client = self.connect(node.url, fetches_rules=False)
         self.assertTrue(client.get_boolean_value("launched", False, EvaluationContext("ada")))
@@ -137,13 +138,13 @@ class Start(NodeTest):
 
     def test_a_remote_provider_falls_back_on_rules_unless_it_has_a_newer_answer(self) -> None:
         for flag in ("steady", "changed"):
-            self.cli(f"flag set {flag} {NORWAY}")
+            self.node.read(f"flag set {flag} {NORWAY}")
         node = self.relay()
         provider, _ = self.connect(node.url)
         self.assertEqual(for_norway("changed"), "new")
-        eventually(lambda: bool(provider._sync and provider._sync.snapshot), True)
-        self.cli("trip changed --reason test")
-        eventually(lambda: for_norway("changed"), "old")
+        wait_for_value(lambda: bool(provider._sync and provider._sync.snapshot), True)
+        self.node.read("trip changed --reason test")
+        wait_for_value(lambda: for_norway("changed"), "old")
         node.mode = "down"
         self.assertEqual([for_norway("steady", "ola"), for_norway("changed", "ola")], ["new", "old"])
         self.assertEqual(node.sent.count(b"SyncFlags"), 1)

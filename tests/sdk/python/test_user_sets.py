@@ -15,7 +15,8 @@ from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent
 from openfeature.track import TrackingEventDetails
 
-from harness import NodeTest, eventually, serve
+from harness import wait_for_value
+from sdk.python.node_test import NodeTest, serve
 
 REQUEST = b'{"providerId":"featureops-sdk"}'
 
@@ -25,10 +26,10 @@ class UserSetsTest(NodeTest):
 
     def block(self, name, users):
         """A flag that serves b to everyone but the users on the list of the segment with its name."""
-        self.cli(f"segment set {name}")
+        self.node.read(f"segment set {name}")
         self.add(name, users)
         variants = "--type string --variant a=a --variant b=b --default a --safe a --client"
-        self.cli(f"flag set {name} {variants} --rule 'in-segment({name}) -> a' --rule 'always -> b'")
+        self.node.read(f"flag set {name} {variants} --rule 'in-segment({name}) -> a' --rule 'always -> b'")
 
     def add(self, segment, users):
         name = f"environments/production/segments/{segment}"
@@ -56,15 +57,15 @@ class UserSetsTest(NodeTest):
 
     def test_only_tokens_that_stay_on_servers_receive_the_sets(self):
         self.block("guarded", ["abuser"])
-        browser = self.cli("token create site --role browser --client-flags")["secret"]
+        browser = self.node.read("token create site --role browser --client-flags")["secret"]
         for url in (self.url, self.edge()[0]):
             sets = self.received(self.token, url)
             self.assertTrue(sets.contains("production/lists/guarded", sets.hash("abuser")))
             self.assertIn(self.received(browser, url), (403, "permission_denied"))
         self.assertIsNone(self.received(""))
-        self.assertNotIn(sets.key, Path(self.folder, "data/unit.key").read_bytes())
+        self.assertNotIn(sets.key, Path(self.node.folder, "data/unit.key").read_bytes())
 
-        other = self.cli("token create other --role evaluate --flags other")["secret"]
+        other = self.node.read("token create other --role evaluate --flags other")["secret"]
         self.block("other", ["abuser"])
         self.assertEqual(list(self.received(other).by_name), ["production/lists/other"])
 
@@ -80,9 +81,9 @@ class UserSetsTest(NodeTest):
             sets = self.received(self.token)
             return sorted(name.split("/")[1] for name in sets.by_name if sets.contains(name, sets.hash(user)))
 
-        eventually(lambda: sets_with("ada"), ["links", "lists"])
-        self.cli("unit erase --key ada")
-        eventually(lambda: sets_with("ada"), [])
+        wait_for_value(lambda: sets_with("ada"), ["links", "lists"])
+        self.node.read("unit erase --key ada")
+        wait_for_value(lambda: sets_with("ada"), [])
         self.assertEqual(sets_with("bob"), ["lists"])
 
     def test_a_change_of_a_list_is_sent_as_a_difference_and_outlasts_a_restart_in_an_outage(self):
@@ -96,7 +97,7 @@ class UserSetsTest(NodeTest):
 
         before = relay.received
         self.add("large", ["latecomer"])
-        eventually(lambda: changed, ["large"])
+        wait_for_value(lambda: changed, ["large"])
         # The whole list would take 53,000 bytes.
         self.assertLess(relay.received - before, 5_000)
         self.assertEqual(relay.evaluations("large"), 0)
@@ -111,8 +112,8 @@ class UserSetsTest(NodeTest):
     def test_a_bootstrap_comes_from_the_rules_in_an_outage(self):
         self.block("banner", ["abuser"])
         flag = self.experiment("headline")
-        self.cli(f"flag set {flag} --update --client")
-        self.cli("flag create private")
+        self.node.read(f"flag set {flag} --update --client")
+        self.node.read("flag create private")
         relay = self.relay()
         provider, client = self.connect(relay.url, in_process=True)
         relay.mode = "down"
@@ -126,11 +127,11 @@ class UserSetsTest(NodeTest):
     def test_the_file_provider_keeps_a_visitors_variant_and_lists_tracked_events(self):
         flag = self.experiment("tested")
         file = Path(self.enterContext(tempfile.TemporaryDirectory()), "flags.json")
-        file.write_text(json.dumps(self.cli("flag export")))
+        file.write_text(json.dumps(self.node.read("flag export")))
         with self.assertRaisesRegex(ValueError, "--for-tests"):
             FeatureOpsFileProvider(file)
 
-        file.write_text(json.dumps(self.cli("flag export --for-tests")))
+        file.write_text(json.dumps(self.node.read("flag export --for-tests")))
         self.addCleanup(api.shutdown)
         api.set_provider_and_wait(provider := FeatureOpsFileProvider(file))
         client = api.get_client()

@@ -9,7 +9,7 @@ from typing import Any
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.exception import ErrorCode
 
-from harness import NodeTest, serve
+from sdk.python.node_test import NodeTest, serve
 
 
 class Plan(enum.Enum):
@@ -35,7 +35,7 @@ class Values(NodeTest):
             """--rule 'score exists -> scored' --rule 'plan = "team" and spend > 10 and tags contains "x" -> team'"""
         )
         variants = "--variant team=team --variant scored=scored --variant other=other"
-        self.cli(f"flag set audience --type string {variants} --default other {rules}")
+        self.node.read(f"flag set audience --type string {variants} --default other {rules}")
         cycle: list[object] = []
         cycle.append(cycle)
         attributes: Any = {
@@ -76,10 +76,10 @@ class Values(NodeTest):
         self.assertEqual(provider.dropped, 1)
 
     def test_values_have_the_type_that_was_asked_for(self) -> None:
-        self.cli("flag set factor --type number --variant full=3.0 --variant less=2.5 --default full")
-        self.cli("""flag set theme --type object --variant dark='{"size":2}' --default dark""")
-        self.cli("""flag set regions --type object --variant some='["eu",{"us":2}]' --default some""")
-        self.cli("flag set retired --type boolean --variant on=true --default on --disabled")
+        self.node.read("flag set factor --type number --variant full=3.0 --variant less=2.5 --default full")
+        self.node.read("""flag set theme --type object --variant dark='{"size":2}' --default dark""")
+        self.node.read("""flag set regions --type object --variant some='["eu",{"us":2}]' --default some""")
+        self.node.read("flag set retired --type boolean --variant on=true --default on --disabled")
         for in_process in (False, True):
             _, client = self.connect(in_process=in_process)
             self.assertEqual(repr(client.get_float_value("factor", 0.5)), "3.0")

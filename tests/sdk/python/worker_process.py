@@ -7,8 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from generated import Json
-from harness import ENVIRONMENT
+from sdk.python.generated import Json
 
 LANGUAGES = {
     "Python": [sys.executable, str(Path(__file__).with_name("worker.py"))],
@@ -23,9 +22,7 @@ Answer = list[str | None]
 class Worker:
     def __init__(self, language: str, url: str, token: str, file: Path) -> None:
         command = [*LANGUAGES[language], url, token, str(file)]
-        self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=ENVIRONMENT
-        )
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def stop(self) -> None:
         with self._process:

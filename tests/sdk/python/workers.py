@@ -1,5 +1,6 @@
 """Runs the provider under uWSGI, gevent, uvicorn and Celery. Only the full check installs them and names this file."""
 
+import os
 import socket
 import subprocess
 import sys
@@ -10,14 +11,14 @@ from pathlib import Path
 import requests
 from openfeature import api
 
-from harness import DEADLINE_SECONDS, ENVIRONMENT, NodeTest, eventually, serve
+from harness import wait_for_value
+from sdk.python.node_test import APP, DEADLINE_SECONDS, NodeTest, serve
 
-HERE = str(Path(__file__).parent)
 UWSGI = (
     f"{Path(sys.executable).with_name('uwsgi')} --http-socket fd://FD --processes 4 --threads 2"
-    f" --home {sys.prefix} --module app:app --disable-logging --die-on-term"
+    f" --home {sys.prefix} --module {APP} --disable-logging --die-on-term"
 )
-GEVENT = "gunicorn --worker-class gevent --preload --workers 2 --no-control-socket --bind fd://FD app:app"
+GEVENT = f"gunicorn --worker-class gevent --preload --workers 2 --no-control-socket --bind fd://FD {APP}"
 
 
 class Workers(NodeTest):
@@ -25,8 +26,8 @@ class Workers(NodeTest):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
     def start(self, flag: str, command: list[str], *descriptors: int) -> subprocess.Popen[bytes]:
-        variables = {"FLAG": flag, "PORT": str(self.port), "TOKEN": self.token, "PYTHONPATH": HERE}
-        process = subprocess.Popen(command, cwd=self.directory, env=ENVIRONMENT | variables, pass_fds=descriptors)
+        variables = {"FLAG": flag, "PORT": str(self.port), "TOKEN": self.token}
+        process = subprocess.Popen(command, cwd=self.directory, env=os.environ | variables, pass_fds=descriptors)
         self.addCleanup(self.enterContext(process).terminate)
         return process
 
@@ -51,8 +52,8 @@ class Workers(NodeTest):
         served = self.variants(flag, [*users, f"{flag}-master"])
         self.assertEqual(answers, [f"READY {served[user]}" for user in users])
         self.expect_counts(flag, served)
-        self.cli(f"trip {flag} --reason test")
-        eventually(lambda: set(get_all()), {"READY a"})
+        self.node.read(f"trip {flag} --reason test")
+        wait_for_value(lambda: set(get_all()), {"READY a"})
 
     def test_remote_evaluation_under_uwsgi(self) -> None:
         self.under_server("uwsgi-remote", f"{UWSGI} --master")
@@ -75,7 +76,7 @@ class Workers(NodeTest):
     def test_queued_events_survive_a_patch_in_the_same_process(self) -> None:
         flag = self.experiment("patched")
         script = (
-            "import app, gevent.monkey; gevent.monkey.patch_all();"
+            "from sdk.python import app; import gevent.monkey; gevent.monkey.patch_all();"
             "[app.client.track('orders', app.EvaluationContext(user)) for user in ('ada', 'ben')]"
         )
         served = self.variants(flag, ["ada", "ben", f"{flag}-master"])
@@ -85,7 +86,10 @@ class Workers(NodeTest):
     def test_uvicorn_loses_no_event_on_sigterm_with_shutdown_in_the_lifespan(self) -> None:
         flag, served = self.experiment("uvicorn"), {}
         listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
-        url, line = f"http://127.0.0.1:{listener.getsockname()[1]}", f"-m uvicorn --fd {listener.fileno()} asgi:app"
+        url, line = (
+            f"http://127.0.0.1:{listener.getsockname()[1]}",
+            f"-m uvicorn --fd {listener.fileno()} sdk.python.asgi:app",
+        )
         for run in range(3):
             server = self.start(flag, [sys.executable, *line.split(), "--log-level", "error"], listener.fileno())
             for user in (f"{flag}-{run}-{number}" for number in range(100)):
@@ -96,8 +100,10 @@ class Workers(NodeTest):
 
     def test_celery_children_flush_when_they_are_replaced(self) -> None:
         flag, users = self.experiment("celery"), [f"buyer-{number}" for number in range(10)]
-        send = f"import tasks; [tasks.task.delay(user) for user in {users}]"
+        send = f"from sdk.python import tasks; [tasks.task.delay(user) for user in {users}]"
         self.start("no-such-flag", [sys.executable, "-c", send]).wait(DEADLINE_SECONDS)
-        line = "-m celery --app tasks worker --concurrency 2 --max-tasks-per-child 2 --prefetch-multiplier 10"
+        line = (
+            "-m celery --app sdk.python.tasks worker --concurrency 2 --max-tasks-per-child 2 --prefetch-multiplier 10"
+        )
         self.start(flag, [sys.executable, *line.split()])
         self.expect_counts(flag, self.variants(flag, [*users, f"{flag}-master"]))
