@@ -14,6 +14,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+from harness import suggestions
 from harness.variables import BINARY
 from harness.waiting import wait_for
 
@@ -88,7 +89,10 @@ class Client:
         return client
 
     def attempt(self, line: str, who: str = "", *, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """Runs `featureops LINE`, whatever its exit code. A line that starts with `--server` goes to that server."""
+        """Runs `featureops LINE`, whatever its exit code. A line that starts with `--server` goes to that server.
+
+        Every command passes through here, so this also collects the commands that its output suggests.
+        """
         command = [BINARY]
         if self.address and not line.startswith("--server"):
             command += ["--server", self.url]
@@ -110,6 +114,8 @@ class Client:
             timeout=self.command_seconds,
             check=False,
         )
+        for output in (ended.stdout, ended.stderr):
+            suggestions.collect(output, line)
         return ended
 
     def run(

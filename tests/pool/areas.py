@@ -40,6 +40,7 @@ AREAS = {
     "api": Area(scripts={"released": ".ci/checks/api"}),
     "docs": Area(scripts={"manual": ".ci/checks/docs"}),
     "pool": Area(tests=["test_pool"]),
+    "harness": Area(tests=modules("tests/harness")),
     "files": Area(
         scripts={
             "bandits": program("files.bandit_commands"),
