@@ -9,13 +9,13 @@ use ractor::SpawnErr;
 pub use crate::supervisor::{FlagKey, Handle};
 use crate::supervisor::{Restarts, Supervisor, Task, TaskSet, sleep};
 
-/// How often tasks are started and stopped.
+/// How often the running tasks are matched to the flags that are placed on this node.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_DEADLINE: Duration = Duration::from_secs(30);
 
-/// What the owners do. The node implements it.
+/// The work of a flag's guard task. The node implements it.
 pub trait Watch: Send + Sync + 'static {
-    /// What an owner keeps between checks to save work.
+    /// What a flag's task keeps between checks, to save work.
     type Cache: Default + Send + 'static;
 
     /// The flags that are placed on this node.

@@ -16,7 +16,8 @@ use crate::supervisor::{Restarts, Supervisor, Task, idle, sleep};
 /// How long one training run may take.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Claiming and recording a run can queue behind reports or call a language model.
+/// How long a learner may show no progress before it is restarted.
+/// It is long, because a run may have to wait for a language model.
 const HANG_DEADLINE: Duration = Duration::from_secs(300);
 
 /// CPU-bound training. Its argument returns true once the run is cancelled.
@@ -33,7 +34,7 @@ pub enum Failure {
     Busy,
 }
 
-/// What one learner trains. The node implements it.
+/// The model that one learner trains, and how its runs are claimed and recorded. The node implements it.
 pub trait Subject: Send + Sync + 'static {
     /// The right to record one run's result.
     type Claim: Send;
@@ -42,7 +43,7 @@ pub trait Subject: Send + Sync + 'static {
     /// Claims a run if one is due on this node.
     fn claim(&self) -> impl Future<Output = Option<(Self::Claim, Fit<Self::Output>)>> + Send;
 
-    /// Records the result.
+    /// Records the result of the claimed run, or why it failed.
     fn finish(
         &self,
         claim: Self::Claim,

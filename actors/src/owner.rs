@@ -19,7 +19,8 @@ use crate::supervisor::{Task, crash, idle};
 
 /// How long a proposal may go unanswered before it counts as unknown.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before an unknown proposal is repeated, so that an optimizer without a quorum does not spin.
+/// How long to wait before an unanswered decision is submitted again, so that the actor does not spin while the cluster
+/// has no quorum.
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -30,7 +31,7 @@ pub(crate) struct Notices {
 }
 
 impl Notices {
-    /// False if a notice was pending already.
+    /// Wakes the actor. Returns false if an earlier notice was still pending.
     pub(crate) fn send(&self) -> bool {
         let is_first = !self.pending.swap(true, Ordering::AcqRel);
         if is_first {
@@ -48,7 +49,9 @@ pub(crate) fn task(experiment: u32, epoch: u64, notices: &Arc<Notices>, ports: &
     .deadline(STEP_DEADLINE)
 }
 
-/// Waits for a new view or for the answer to a proposal, lets the decision logic react, and submits what it decides.
+/// The actor's loop.
+/// It waits for newly frozen data or for the log's answer, passes that to the decision logic, and submits the resulting
+/// decision.
 async fn run(experiment: u32, epoch: u64, notices: Arc<Notices>, ports: Ports) {
     let mut logic = ports.minds.mind(experiment);
 

@@ -29,8 +29,7 @@ use crate::proposer::{ProposeError, Proposer};
 use crate::storage::ENTRY_BYTES_MAX;
 use crate::ticker::LogTime;
 
-/// Maximum encoded bytes of a batch, and of what one command gathers, so that a command never exceeds the
-/// entry limit.
+/// The most bytes in one batch, or in several that are joined, so that they always fit into one log entry.
 pub const BATCH_BYTES_MAX: usize = ENTRY_BYTES_MAX / 4;
 
 type Answer = Result<BatchReply, ProposeError>;
@@ -38,7 +37,7 @@ type Answer = Result<BatchReply, ProposeError>;
 pub(crate) struct Waiting {
     batch: Batch,
     bytes: usize,
-    /// A peer forwarded it, so it must not be forwarded again.
+    /// Whether a peer has forwarded this batch, so that it must not be forwarded again.
     here: bool,
     answer: oneshot::Sender<Answer>,
 }
@@ -98,12 +97,12 @@ impl EventQueue {
     }
 }
 
-/// A command being assembled.
+/// The batches that have been collected for the next log entry.
 #[derive(Default)]
 struct Gathered {
     batches: Vec<Batch>,
     answers: Vec<oneshot::Sender<Answer>>,
-    /// Which batches must not be forwarded again.
+    /// For each batch, whether a peer has forwarded it. Those must not be forwarded again.
     here: Vec<bool>,
     events: usize,
     bytes: usize,
@@ -249,7 +248,8 @@ fn answer(answers: Vec<oneshot::Sender<Answer>>, replies: Result<Vec<Answer>, Pr
     }
 }
 
-/// One reply per batch. A rejection of the whole command applies to each.
+/// Splits the reply to a log entry into one reply for each of its batches.
+/// If the entry was rejected, each batch gets that rejection.
 fn split(position: u64, reply: Reply, count: usize) -> Result<Vec<BatchReply>, ProposeError> {
     match reply.result {
         Some(reply::Result::Ingested(ingested)) if ingested.batches.len() == count => {
@@ -292,7 +292,8 @@ async fn caught_up<F: Fold>(
     }
 }
 
-/// Coalesces until the queue or the node ends, then finishes what is in flight.
+/// Joins waiting batches into log entries until the queue closes or the node stops.
+/// It then waits for the entries in flight.
 pub(crate) async fn coalesce<F: Fold>(
     proposer: Proposer<F>,
     mut queue: mpsc::Receiver<Waiting>,

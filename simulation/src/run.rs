@@ -322,24 +322,7 @@ fn live(
     trace: &Trace,
 ) -> (u64, Option<String>) {
     let plan = &simulation.plan;
-    let mut sim = turmoil::Builder::new()
-        .rng_seed(plan.seed)
-        .epoch(epoch())
-        .enable_random_order()
-        .tick_duration(Duration::from_millis(plan.tick_ms))
-        .simulation_duration(Duration::from_secs(86_400))
-        .min_message_latency(Duration::from_millis(plan.latency_min_ms))
-        .max_message_latency(Duration::from_millis(plan.latency_max_ms))
-        .tcp_capacity(65_536)
-        .build();
-
-    for machine in simulation.machines.iter() {
-        let machine = machine.clone();
-        let simulation = simulation.clone();
-        sim.host(machine.name.clone(), move || {
-            node(machine.clone(), simulation.clone())
-        });
-    }
+    let mut sim = network_of(simulation);
 
     let active = Arc::new(AtomicU64::new(0));
     let (people, sentinels) = clients(simulation, recorder, options, &active);
@@ -459,6 +442,31 @@ fn live(
             Err(error) => return (now_ms, Some(error.to_string())),
         }
     }
+}
+
+/// The simulated network, with a host for each machine.
+fn network_of(simulation: &RunContext) -> turmoil::Sim<'static> {
+    let plan = &simulation.plan;
+    let mut sim = turmoil::Builder::new()
+        .rng_seed(plan.seed)
+        .epoch(epoch())
+        .enable_random_order()
+        .tick_duration(Duration::from_millis(plan.tick_ms))
+        .simulation_duration(Duration::from_secs(86_400))
+        .min_message_latency(Duration::from_millis(plan.latency_min_ms))
+        .max_message_latency(Duration::from_millis(plan.latency_max_ms))
+        .tcp_capacity(65_536)
+        .build();
+
+    for machine in simulation.machines.iter() {
+        let machine = machine.clone();
+        let simulation = simulation.clone();
+        sim.host(machine.name.clone(), move || {
+            node(machine.clone(), simulation.clone())
+        });
+    }
+
+    sim
 }
 
 /// Downgrades a disk loss to a power loss unless all other disks are intact and in use and no membership

@@ -52,7 +52,7 @@ test("a breakdown can be limited to dates", async () => {
 test("each reading says what to do, in the list too", async () => {
   for (const [flag, title, action] of [
     ["reviews", "on is better: purchase is up 60.0%", /^Ship/],
-    ["gift-wrap", "Too early to tell", /Keep it running. The first verdict is possible on \w+ \d+, \d{4}/],
+    ["gift-wrap", "Too early to tell", /Keep it running. The first recommendation is possible on \w+ \d+, \d{4}/],
     ["upsell", "These numbers cannot be trusted", /Do not decide/],
   ] as const) {
     await tab.go(`experiments/${flag}-test`);

@@ -42,7 +42,7 @@ JOURNEYS = ["node", "--test", "--test-reporter=spec", "target/console/out/journe
 PAGES_OF_ONE_SHAPE = 3
 # The demo's earlier releases have a hundred flags that are alike.
 PAST_RELEASE = r"\w+-(?:layout|filters|cache|hints|sorting|images|(?<!legacy-)search|badges|sharing|paging)"
-SCREEN_ROWS, SCREEN_COLUMNS = 40, 120
+SCENE_ROWS, SCREEN_COLUMNS = 26, 120
 
 
 def faults(text: str, words: set[str]) -> Iterator[str]:
@@ -119,7 +119,9 @@ def check_scenes(tour: str) -> None:
     assert len(scenes) == 11
     for scene in scenes:
         rows = sum(1 + len(line) // SCREEN_COLUMNS for line in scene.splitlines())
-        assert rows <= SCREEN_ROWS, f"a scene takes {rows} rows: {scene}"
+        assert rows <= SCENE_ROWS, f"a scene takes {rows} rows: {scene}"
+        assert "\n$ featureops " in scene and "\nResult: " in scene, f"a scene lacks its command or result: {scene}"
+        assert not re.search(JARGON["a term of the method"], scene), scene
 
 
 def check_home(text: str) -> None:

@@ -53,7 +53,7 @@ class DetectionFiles(unittest.TestCase):
         self.assertEqual((rollback["arm"], rollback["metrics"]), ("bad", ["<orders>"]))
         self.assertIn(rollback["minute"], range(120, 125))
         self.assertNotIn("rollback", self.call("guardrail replay a.csv --control off"))
-        self.assertIn("has no arm 'of'", self.call("guardrail replay a.csv --control of", 2))
+        self.assertIn("has no variant 'of'", self.call("guardrail replay a.csv --control of", 2))
 
         self.random.shuffle(rows)
         broken = [(105, "good", "errors", -9, 900, 900), (106, "good", "errors", 1000, "NaN", "")]

@@ -160,7 +160,7 @@ class Store(NodeTest):
         node.run("history flush")
         (self.folder / "keys.csv").write_text("\n".join(["user_id", *users, "user-0", "nobody"]))
         self.assertIn(
-            "201 units; live experiments or segments had 200", node.run(f"unit erase --file {self.folder}/keys.csv")
+            "201 users; live experiments or segments had 200", node.run(f"unit erase --file {self.folder}/keys.csv")
         )
         self.assert_exact()
         node.run("history flush")

@@ -199,7 +199,8 @@ impl Guardrail<'_> {
         arm: usize,
         groups: &[Group],
         ln_penalty: f64,
-        (when, side): (&str, &str),
+        when: &str,
+        side: &str,
     ) -> Option<Harm> {
         let ln_evidence = ln_likelihood_ratio(groups);
         if ln_evidence < libm::log(SUSPICIOUS_RATIO) {
@@ -248,7 +249,8 @@ impl Guardrail<'_> {
                 arm,
                 &groups.collect::<Vec<_>>(),
                 0.0,
-                ("", variant(self.inputs, side)),
+                "",
+                variant(self.inputs, side),
             )
         };
 
@@ -286,7 +288,8 @@ impl Guardrail<'_> {
                     arm,
                     groups,
                     ln_penalty,
-                    ("recent ", variant(self.inputs, arm)),
+                    "recent ",
+                    variant(self.inputs, arm),
                 );
             }
 
@@ -299,7 +302,7 @@ impl Guardrail<'_> {
 
             let worst =
                 (1..self.inputs.arms.len()).max_by(|a, b| evidence(a).total_cmp(&evidence(b)))?;
-            self.of_counts(worst, groups, ln_penalty, ("recent ", "a treatment"))
+            self.of_counts(worst, groups, ln_penalty, "recent ", "a treatment")
         };
 
         tests.iter().filter_map(test).collect()

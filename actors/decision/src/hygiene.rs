@@ -23,6 +23,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1;
 
 use crate::blocks::CROSSED_SHARE_MAX;
@@ -36,12 +37,9 @@ use crate::result::users::has_planned_size;
 use crate::rules::Rules;
 use crate::{quality, sums};
 
-const MINUTE_MS: i64 = 60_000;
 /// A few reads are always under way at a stop. More than this many and this share of the users are reported.
 const AFTER_STOP_MIN: f64 = 5.0;
 const AFTER_STOP_SHARE_MAX: f64 = 0.005;
-const HOUR_MS: i64 = 60 * MINUTE_MS;
-const DAY_MS: i64 = 24 * HOUR_MS;
 /// Events that count nowhere beyond this share are told of.
 const LATE_SHARE_MAX: f64 = 0.05;
 /// At a fixed split, more users than this in two variants are a fault of the integration.
@@ -379,6 +377,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "a table of cases")]
     fn each_ill_is_named_and_only_untrustworthy_data_block() {
         let healthy = inputs(5_000, 500);
         let none = BTreeMap::new();

@@ -376,8 +376,10 @@ pub(crate) fn centred(units: u64, products: i128, left: i128, right: i128) -> f6
 fn centred_clusters(
     arm: &v1::ArmMoments,
     products: i128,
-    (left, left_units): (i128, i128),
-    (right, right_units): (i128, i128),
+    left: i128,
+    left_units: i128,
+    right: i128,
+    right_units: i128,
 ) -> f64 {
     let units = i128::from(arm.units);
     let squared = i128::from(arm.units_squared);
@@ -569,8 +571,10 @@ pub(crate) fn spread(
     Ok(centred_clusters(
         arm,
         products,
-        (left, with_units(left_slot)?),
-        (right, with_units(right_slot)?),
+        left,
+        with_units(left_slot)?,
+        right,
+        with_units(right_slot)?,
     ))
 }
 
@@ -757,7 +761,7 @@ mod tests {
             ..Default::default()
         };
 
-        let by_cluster = centred_clusters(&arm, squares, (sum, sum), (sum, sum));
+        let by_cluster = centred_clusters(&arm, squares, sum, sum, sum, sum);
         assert!(
             (by_cluster / spread - 1.0).abs() < 1e-12,
             "{by_cluster} beside {spread}"

@@ -38,16 +38,17 @@ use crate::retired::{guardrail, record, winner};
 use crate::rules::{self, Rules};
 use crate::weights::moved;
 
-/// How often the owner acts.
+/// How often an experiment's owner, the actor that decides about it, may act.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Log time between two decisions of growth.
+    /// The least log time between two decisions that increase traffic.
     pub pace_ms: i64,
-    /// Log time after which a waiting proposal or a shadow is made anew.
+    /// How long the actor waits before it repeats a decision that was not applied, such as a proposal that nobody has
+    /// answered.
     pub repropose_after_ms: i64,
-    /// Basis points by which a new proposal must differ before that.
+    /// By how many basis points a proposal must differ from the waiting one to replace it earlier.
     pub material_basis_points: u32,
-    /// Log time without growth after a refusal that a newer view alone does not cure.
+    /// How long the actor makes no traffic increases after the log has refused one for a lasting reason.
     pub refusal_pause_ms: i64,
 }
 
@@ -65,83 +66,85 @@ impl Default for Config {
 /// The experiment and everything around it at one frozen position of the log.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct FrozenView {
-    /// Key of the flag, as it goes into the record.
+    /// The flag, as the decision's record names it.
     pub flag: String,
     /// Resource name of the experiment.
     pub experiment: String,
-    /// Its state; only RUNNING decides.
+    /// The experiment's state. Only a running experiment gets decisions.
     pub state: v1::experiment::State,
-    /// Integers of the frozen position; `log_time_ms` and `flag_version` are read here.
+    /// The experiment's counts and sums at the frozen position, with the log time and the flag's version.
     pub inputs: v1::DecisionInputs,
-    /// The allocation in force, for the inverse.
+    /// The current traffic split, which a decision records so that it can be reverted.
     pub runs: Vec<v1::Run>,
-    /// The flag's default variant, for the inverse of a promotion.
+    /// The flag's default variant, which is recorded so that shipping a winner can be reverted.
     pub default_variant: String,
-    /// Effective level for growth: the minimum over environment, flag and action class.
+    /// How far the system may increase traffic by itself.
+    /// It is the strictest of the settings for the environment, the flag and the action.
     pub growth: AutonomyLevel,
-    /// Effective level for protection.
+    /// The autonomy level for reducing traffic and rolling back.
     pub protection: AutonomyLevel,
-    /// Log time until which a human command holds growth off; 0 for none.
+    /// Until when, in log time, a person's recent command pauses traffic increases. It is 0 if none does.
     pub cool_down_until_ms: i64,
-    /// Log time until which a freeze window holds growth off; 0 for none.
+    /// Until when, in log time, a freeze pauses traffic increases. It is 0 if none does.
     pub frozen_until_ms: i64,
     /// Log time of the flag's last autonomous decision; 0 for none.
     pub last_decision_ms: i64,
     /// Latest decisions of this experiment: at least the last of each action, in any order.
     pub recent: Vec<Recent>,
-    /// Epoch under which this owner was assigned.
+    /// The epoch of this owner's assignment. The log refuses decisions from an earlier epoch.
     pub epoch: u64,
-    /// Highest sequence the log has seen from this epoch; 0 for none.
+    /// The highest sequence number of a decision that the log has seen in this epoch, or 0.
     pub last_sequence: u64,
 }
 
-/// A decision as the state remembers it, as far as the owner needs it.
+/// What the owner needs to know of an earlier decision.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Recent {
-    /// What it did.
+    /// What the decision did, such as moving traffic or shipping a variant.
     pub action: Kind,
-    /// What became of it.
+    /// Whether the decision was applied, waits, or was rejected.
     pub status: Status,
-    /// Generation it was made in.
+    /// The experiment's generation when the decision was made.
     pub generation: u32,
-    /// For TRIP and PROMOTE.
+    /// The variant that the decision rolled back or shipped.
     pub variant: String,
-    /// For REALLOCATE.
+    /// The shares that a reallocation set.
     pub weights_after: Vec<u32>,
-    /// Log time at which it was made.
+    /// When the decision was made, in log time.
     pub time_ms: i64,
 }
 
-/// What happens to an owner.
+/// An input to the owner's decision logic.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// A newer frozen position.
+    /// The experiment's data were frozen at a newer log position.
     Frozen(Box<FrozenView>),
-    /// The log answered.
+    /// The log has answered a submitted decision.
     Replied {
-        /// Of the stamp.
+        /// The sequence number that the decision was submitted with.
         sequence: u64,
-        /// Applied, or why not.
+        /// Whether the log accepted the decision, or else its error code.
         accepted: Result<(), ErrorCode>,
     },
     /// No answer came: the change may or may not be in the log.
     Unanswered {
-        /// Of the stamp.
+        /// The sequence number that the decision was submitted with.
         sequence: u64,
     },
 }
 
-/// What the actor is to do.
+/// What the decision logic asks its actor to do.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Propose this decision.
     Submit {
-        /// Fences it.
+        /// The owner's epoch and sequence number, by which the log refuses a decision from a replaced owner.
         stamp: log::OwnerStamp,
-        /// With status SHADOW, PROPOSED or APPLIED as the level says.
+        /// The decision.
+        /// The flag's autonomy level determines whether it is applied, proposed to a person, or only recorded.
         decision: Box<v1::Decision>,
     },
-    /// Say this in the log of the process.
+    /// Write this text to the node's log output.
     Note(String),
 }
 
@@ -156,18 +159,19 @@ struct InFlight {
 pub struct Owner {
     config: Config,
     in_flight: Option<InFlight>,
-    /// Views at or before this position are older than the last answer.
+    /// The log position of the last answer. Data that were frozen at or before it are outdated.
     settled_position: u64,
-    /// (epoch, sequence) of the last accepted change: decided on again only when a view shows it.
+    /// The epoch and sequence number of the last accepted decision.
+    /// The owner waits until its data include that decision.
     settled_sequence: Option<(u64, u64)>,
-    /// No growth before this log time.
+    /// No traffic increases before this log time.
     pause_until_ms: i64,
     last_note: String,
     trainer: Option<Arc<dyn Trainer>>,
 }
 
 impl Owner {
-    /// An owner that has seen nothing.
+    /// An owner that has not seen any data yet.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
@@ -190,7 +194,8 @@ impl Owner {
         }
     }
 
-    /// One step. At most one `Submit`. `now_ms` is the node's clock and stamps notes only: rules read the view's log time.
+    /// Reacts to one event, and returns at most one `Submit`.
+    /// `now_ms` is the node's clock, which only dates notes: the rules use log time.
     pub fn step(&mut self, event: Event, now_ms: i64, rng: &mut Chance) -> Vec<Action> {
         match event {
             Event::Frozen(view) => self.look(&view, now_ms, rng),
@@ -275,7 +280,7 @@ impl Owner {
         }
     }
 
-    /// Says a thing once, not at every tick.
+    /// Returns a note for the node's log output, unless it repeats the previous one.
     fn note(&mut self, text: String, now_ms: i64) -> Vec<Action> {
         if text == self.last_note {
             return Vec::new();
@@ -330,7 +335,9 @@ impl Owner {
         self.grow(view)
     }
 
-    /// A search or the autopilot withdraws a harmful arm instead of tripping, if that needs no approval and nothing delays it.
+    /// The decision to withdraw only the harmful variant of an experiment with several, instead of rolling back the
+    /// whole flag.
+    /// It is made only if it needs no approval.
     fn retire(&self, view: &FrozenView) -> Result<Option<v1::Decision>, Wait> {
         let now = view.inputs.log_time_ms;
         let searches =
@@ -412,7 +419,8 @@ impl Owner {
             .ok_or(Wait::Quiet)
     }
 
-    /// A trip as the level of protection allows; `None` when nothing is to be submitted.
+    /// Marks a rollback as applied, proposed or only recorded, as the flag's autonomy level requires.
+    /// `None` means that there is nothing to submit.
     fn protect(&self, view: &FrozenView, decision: v1::Decision) -> Option<v1::Decision> {
         let status = status_of(view.protection, AutonomyLevel::A3Guarded)?;
         let status = if status == Status::Applied && decision.needs_approval {
@@ -551,7 +559,8 @@ impl Owner {
         }
     }
 
-    /// The next step towards a promotion, or else the bandit's reallocation, or else the end.
+    /// Chooses the next decision for a healthy experiment: a step towards shipping the winner, or else new shares,
+    /// or else its end.
     fn optimize(
         &self,
         view: &FrozenView,
@@ -600,7 +609,8 @@ impl Owner {
         }
     }
 
-    /// The end of an experiment without a winner. Like a promotion, it needs approval below A5.
+    /// The decision to end an experiment without a winner.
+    /// Like shipping one, it needs approval unless the experiment is on autopilot.
     fn end(
         &self,
         view: &FrozenView,
@@ -663,7 +673,7 @@ impl Owner {
         })
     }
 
-    /// A ramp's step that waits for a person, or was refused or noted, since the weights are in force.
+    /// Whether this step of a ramp was already proposed, refused or recorded under the current shares.
     fn is_step_known(view: &FrozenView, decision: &v1::Decision) -> bool {
         view.recent.iter().any(|recent| {
             recent.action == decision.action()
@@ -678,7 +688,7 @@ impl Owner {
         })
     }
 
-    /// A promotion or a stop that waits, or that a person has refused in this generation.
+    /// Whether this decision to ship or stop already waits for a person, or was refused by one in this generation.
     fn is_promotion_known(&self, view: &FrozenView, decision: &v1::Decision) -> bool {
         let refused = view.recent.iter().any(|recent| {
             recent.action == decision.action()
@@ -690,14 +700,14 @@ impl Owner {
     }
 }
 
-/// Why a look ends without a decision.
+/// Why the owner made no decision this time.
 enum Wait {
     Quiet,
     Because(String),
 }
 
 impl Wait {
-    /// A ramp that waits for time and units needs no words.
+    /// Why a ramp waits. Waiting for time or for users is normal, and gets no note.
     fn ramp(waits: &[ramp::Wait]) -> Self {
         match waits.iter().find(|wait| wait.stands_in_the_way()) {
             Some(wait) => Self::Because(wait.text()),
@@ -720,7 +730,8 @@ fn is_closed(view: &FrozenView) -> bool {
         .is_some_and(|optimizer| optimizer.enrollment_closed)
 }
 
-/// What becomes of a decision at a level, if it applies from `applies` on; `None`: nothing at all.
+/// The status that a decision gets at an autonomy level.
+/// `applies` is the lowest level that applies it without a person. `None` means that it is not even recorded.
 fn status_of(level: AutonomyLevel, applies: AutonomyLevel) -> Option<Status> {
     match level {
         AutonomyLevel::Unspecified | AutonomyLevel::A0Off => None,
@@ -730,7 +741,8 @@ fn status_of(level: AutonomyLevel, applies: AutonomyLevel) -> Option<Status> {
     }
 }
 
-/// No arm that is not established gets more, and at least one gets less: what A3 applies without a person.
+/// Whether a decision only takes traffic from new variants.
+/// The level "protect" applies such a decision without a person.
 fn reduces_exposure(decision: &v1::Decision) -> bool {
     let arms = decision.inputs.iter().flat_map(|inputs| &inputs.arms);
     let changes = arms
@@ -749,7 +761,7 @@ fn reduces_exposure(decision: &v1::Decision) -> bool {
         .is_none_or(|state| state.model.is_none())
 }
 
-/// Fills what belongs to the moment: names, seed, inverse, time, principal.
+/// Completes a policy's decision with the names, the seed, the time, its author and the means to revert it.
 fn complete(view: &FrozenView, decision: v1::Decision, seed: u64) -> v1::Decision {
     let inverse = v1::Inverse {
         runs: view.runs.clone(),

@@ -47,40 +47,43 @@ use crate::inputs::{
 use crate::moments::metric_of;
 use crate::sums::{self, followed, users, users_of};
 
-/// How far from a third the share of the newest users may be.
+/// The check of a winner among the newest third of the users needs a group of about that size.
+/// The group's share of all users may differ from a third by this much.
 const THIRD_TOLERANCE: f64 = 0.12;
-/// Two variants have had equal shares if the smaller has this part of their users.
+/// Two variants count as evenly split if the smaller one has at least this fraction of their users.
 const EQUAL_SHARE_MIN: f64 = 0.45;
 
-/// The parts of a result in which the rules of experiments differ.
+/// The statistical choices that differ between versions of the experiment rules.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Method {
     pub guardrails: Guardrails,
     pub shortening: Shortening,
 }
 
-/// A result, with what automatic decisions need of it.
+/// An experiment's result, with the further facts that automatic decisions need.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Judgement {
     pub result: ExperimentResult,
     pub assessment: Assessment,
-    /// When the last open guardrail's window will be complete for enough users, if that is known.
+    /// When enough users will have completed the window of the last guardrail that is still undecided, if that is
+    /// known.
     pub guardrails_complete_ms: Option<i64>,
     /// Metrics that look worse under the winner, though not significantly. An automatic promotion waits for them.
     pub doubtful: Vec<String>,
-    /// The primary metric and guardrails whose events arrive by loads, if the last load is overdue.
+    /// The metrics whose events are uploaded as files, and whose next file is overdue.
+    /// Only the primary metric and guardrails are listed.
     pub stopped_loads: Vec<String>,
-    /// Open guardrails whose window has passed, and whose events have not been loaded up to its end.
+    /// The guardrails that cannot be decided yet, because the uploaded files do not reach the end of their window.
     pub awaited_loads: Vec<String>,
-    /// By variant: the other metrics that are significantly worse, also on an early reading.
+    /// For each variant, the positions of the other metrics that are significantly worse, also in an early result.
     pub(crate) harmed: Vec<Vec<usize>>,
     board: Scorecard,
     sums: Vec<MetricSums>,
 }
 
 impl Scorecard {
-    /// The result without verdicts, warnings and source.
+    /// The result's figures, before recommendations, warnings and the data source are added.
     fn message(&self) -> ExperimentResult {
         let minutes = self
             .counted
@@ -240,7 +243,8 @@ pub(crate) fn judge(
     })
 }
 
-/// A guardrail whose window too few users have completed, with the minutes that they need.
+/// For a guardrail that too few users have been followed for: its metric, and for how many minutes a user must be
+/// followed.
 fn open_guardrail(sums: &MetricSums, follow_up: FollowUp) -> Option<(&ResultMetric, u32)> {
     let metric = sums
         .metric
@@ -250,13 +254,15 @@ fn open_guardrail(sums: &MetricSums, follow_up: FollowUp) -> Option<(&ResultMetr
     (minutes > 0 && !users::is_enough(sums, minutes)).then_some((metric, minutes))
 }
 
-/// Compares all of a metric's groups. `tuned_users` is over all variants.
+/// Compares each variant with control on one metric.
+/// `tuned_users` is the total sample size that the sequential test is tuned for.
 #[must_use]
 pub fn table(variants: &[String], sums: &MetricSums, tuned_users: f64) -> MetricResult {
     Row::new(variants, sums, 0, Test::new(tuned_users, variants.len())).result
 }
 
-/// The result of a comparison that decides nothing, such as a holdout's. The first metric is the primary one.
+/// Computes a result for display only, such as a holdout's. No automatic decision rests on it.
+/// The first metric is the primary one.
 #[must_use]
 pub fn exploratory(
     variants: &[String],
@@ -288,7 +294,7 @@ pub fn exploratory(
 }
 
 impl Judgement {
-    /// Each metric with its estimates, for tests other than the default one.
+    /// Each metric with its estimates, for callers that apply another test than the default one.
     pub fn comparisons(&self) -> impl Iterator<Item = (&ResultMetric, Vec<Comparison>)> {
         self.board
             .rows
@@ -296,7 +302,8 @@ impl Judgement {
             .map(|row| (&row.metric, row.comparisons()))
     }
 
-    /// The metrics that only the history can compute, once a gap has made the ledger the source.
+    /// The metrics that are missing from the result, because they need the event history and a part of that history is
+    /// lost.
     #[must_use]
     pub fn lost_metrics(&self) -> Vec<&str> {
         let has_gap = self
@@ -325,7 +332,7 @@ impl Judgement {
             .map(|row| row.metric.metric.as_str())
     }
 
-    /// The metrics that lack something which a load could bring. Automatic decisions wait for it.
+    /// The metrics whose events have not all been loaded yet. Automatic decisions wait for them.
     #[doc(hidden)]
     pub fn incomplete_metrics(&self) -> impl Iterator<Item = &ResultMetric> {
         self.sums
@@ -334,14 +341,16 @@ impl Judgement {
             .filter_map(|sums| sums.metric.as_ref())
     }
 
-    /// The coefficients of a comparison's covariates. Empty if they are not used.
+    /// The weight of each covariate in the adjustment of this variant's comparison on this metric.
+    /// It is empty if there is no adjustment.
     #[must_use]
     pub fn theta(&self, metric: usize, arm: usize) -> &[f64] {
         self.compared(metric, arm)
             .map_or(&[], |compared| &compared.estimate.theta)
     }
 
-    /// A comparison's difference without covariates: its estimate, standard error and interval.
+    /// A variant's difference from control without the adjustment for covariates: its estimate, standard error and
+    /// interval.
     #[must_use]
     pub fn unadjusted(&self, metric: usize, arm: usize) -> Option<(f64, f64, (f64, f64))> {
         let found = &self.compared(metric, arm)?.estimate;
@@ -364,7 +373,8 @@ impl Judgement {
         self.board.rows.get(metric)?.of(arm)
     }
 
-    /// Which users the result counts. `None` for an experiment that started below feature level 5.
+    /// Says which users have been followed long enough to count in the result.
+    /// `None` for an experiment that an old version started.
     #[must_use]
     pub fn follow_up(&self) -> Option<v1::FollowUpStatus> {
         Some(v1::FollowUpStatus {
@@ -396,8 +406,8 @@ impl Judgement {
             }))
     }
 
-    /// The smallest lift that so many counted users would detect with 80% power, in the best-measured treatment. With a
-    /// duration, it is that of the last look.
+    /// The smallest lift that an experiment with this many users would detect in four of five cases.
+    /// It uses the variant with the most precise estimate.
     #[must_use]
     pub fn detectable(&self, users: f64) -> Option<f64> {
         let row = self.board.rows.first()?;
@@ -430,14 +440,15 @@ impl Judgement {
             .reduce(f64::min)
     }
 
-    /// What speaks against a shipped variant by now: the primary metric, or a guardrail that was followed beyond the stop.
+    /// The metrics that have turned out worse for the winner since it was shipped: the primary metric, or a guardrail.
     pub fn regressions(&self, arm: usize) -> impl Iterator<Item = &MetricResult> {
         let rows = self.board.rows.iter().take(1).chain(&self.board.after_stop);
         rows.filter(move |row| row.is_harmed(arm))
             .map(|row| &row.result)
     }
 
-    /// Whether a ramp must not grow: its treatment is held, or everyone so far shows it to be worse.
+    /// Whether a ramp must not increase traffic, because its variant may harm a guardrail or is worse among all
+    /// users so far.
     #[must_use]
     pub fn holds_ramp(&self) -> bool {
         let is_worse = |row: Row| {
@@ -449,7 +460,7 @@ impl Judgement {
         self.assessment.is_held(1) || (self.board.follow_up.is_some() && is_worse(self.everyone()))
     }
 
-    /// When the last look of an experiment with a duration is due, until it is recorded.
+    /// When the final analysis of an experiment with a duration is due. `None` once it has been recorded.
     #[must_use]
     pub fn last_look_ms(&self) -> Option<i64> {
         let follow_up = self
@@ -465,7 +476,7 @@ impl Judgement {
         !self.board.counted.is_early() && users::is_half(&self.board.primary, full.unwrap_or(0))
     }
 
-    /// The primary metric's events of control and a treatment, among the users who count.
+    /// How many events of the primary metric control and this variant have together, among the users who count.
     pub(crate) fn events(&self, arm: usize) -> u64 {
         let groups = followed(&self.board.primary, self.board.counted.minutes);
         let cells = groups
@@ -500,8 +511,8 @@ impl Judgement {
             .collect()
     }
 
-    /// Whether the autopilot favors other treatments over a doubtful one. Proof of harm comes and goes as the counted users
-    /// change, and the traffic must not swing with it.
+    /// Whether the autopilot should prefer other variants to this one, because it may harm another metric.
+    /// Suspicion is enough, so that traffic does not swing back and forth as significance comes and goes.
     pub(crate) fn yields_to_others(&self, inputs: &v1::DecisionInputs, arm: usize) -> bool {
         let is_sound = |other: usize| {
             !(is_dropped(inputs, other)
@@ -518,12 +529,12 @@ impl Judgement {
         variant.map_or(Reading::Unspecified, v1::VariantResult::reading)
     }
 
-    /// The primary metric among the users who count.
+    /// The primary metric's results among the users who have been followed long enough to count.
     pub(crate) fn primary(&self) -> Option<&Row> {
         self.board.rows.first()
     }
 
-    /// The primary metric among everyone so far who has any settled rows.
+    /// The primary metric's results among all users so far, also those who have not been followed for long.
     pub(crate) fn everyone(&self) -> Row {
         let primary = &self.board.primary;
         Row::new(
@@ -534,7 +545,8 @@ impl Judgement {
         )
     }
 
-    /// The primary metric among the users who have had time to convert, if the variants convert at different speeds.
+    /// The primary metric's results among the users who have had time to convert.
+    /// `None` unless the variants convert at different speeds, which biases the results among all users.
     pub(crate) fn unbiased(&self) -> Option<Row> {
         let Scorecard {
             variants,
@@ -551,7 +563,8 @@ impl Judgement {
         ))
     }
 
-    /// Two variants under the primary metric among the users who count, with the interval of the lift.
+    /// Compares two variants with each other on the primary metric, and returns the estimate and the lift's
+    /// interval.
     pub(crate) fn between(&self, pair: [usize; 2]) -> Option<(Estimate, (f64, f64))> {
         let Scorecard {
             primary, counted, ..
@@ -571,9 +584,10 @@ impl Judgement {
         ))
     }
 
-    /// The evidence that the variant is better, and its probability of being best, among the users that a bandit may look at.
-    /// Both are 0 while a verdict is more than `within_ms` after `now_ms`.
-    pub(crate) fn early_lead(&self, arm: usize, (now_ms, within_ms): (i64, i64)) -> (f64, f64) {
+    /// Two figures that a bandit uses to favor a variant early: the evidence that it beats control, and its probability
+    /// of being best.
+    /// Both are 0 while the first result is more than `within_ms` away.
+    pub(crate) fn early_lead(&self, arm: usize, now_ms: i64, within_ms: i64) -> (f64, f64) {
         let is_far = self
             .board
             .verdict_ms
@@ -596,8 +610,8 @@ impl Judgement {
         verdicts::chance_of_best(row, arm, &rivals.collect::<Vec<_>>())
     }
 
-    /// Among the newest third of the users who count: the smaller variant's size, and the lead in standard errors. `None` if
-    /// the sums' groups do not separate about a third, or control and the variant had unequal shares in it.
+    /// The variant's lead over control among the newest third of the users: the smaller side's size, and the lead
+    /// in standard errors. `None` if no such third can be cut, or its traffic was split unevenly.
     pub(crate) fn lead_among_newest_third(&self, arm: usize) -> Option<(u64, f64)> {
         let primary = &self.board.primary;
         let mut groups = followed(primary, self.board.counted.minutes);
@@ -617,8 +631,11 @@ impl Judgement {
         ))
     }
 
-    /// Among users who enrolled during the confirmation: the smaller variant's size, and the lead in standard errors.
-    /// With `is_complete`, only among those who have had time to convert, and only if the variants' speeds differ.
+    /// The variant's lead over control among the users who enrolled after it first won.
+    /// Returns the size of the smaller group, and the lead in standard errors.
+    ///
+    /// With `is_complete`, it counts only the users who have had time to convert, and only if the variants convert at
+    /// different speeds.
     pub(crate) fn lead_among_new_users(&self, arm: usize, is_complete: bool) -> Option<(u64, f64)> {
         let primary = &self.board.primary;
         let minutes = if is_complete {

@@ -15,6 +15,7 @@ pub fn not_understood(tokens: &[Token]) -> String {
 }
 
 impl Parser {
+    /// Reads a sentence that asks for a change. The error is a question for the speaker.
     pub(crate) fn change(&self, mut tokens: Vec<Token>) -> Result<Intent, String> {
         let tokens = &mut tokens;
         let mut intent = Intent::default();
@@ -61,24 +62,7 @@ impl Parser {
             .first()
             .is_some_and(|token| ["in", "on", "within", "for"].contains(&&*token.word));
         let audience = audience::read(tokens, &mut intent)?;
-        let is_account = |token: &&Token| {
-            token
-                .raw
-                .to_lowercase()
-                .split(' ')
-                .any(|word| ["account", "accounts"].contains(&word))
-                && token
-                    .condition()
-                    .is_some_and(|condition| condition.attribute == crate::USER)
-        };
-
-        if let Some(token) = audience.iter().find(is_account) {
-            return Err(format!(
-                "Which attribute identifies {}? I do not see one such as accountId. Write the condition with \
-                 `featureops flag on` or `flag off` and --for, or say \"user\" if it is the targeting key.",
-                token.raw
-            ));
-        }
+        refuse_unknown_account(&audience)?;
 
         let may_be_relative = clauses::shares(tokens, &mut intent, &mut pace)?;
         if !intent.audience.is_empty() || intent.percent.is_some() {
@@ -137,40 +121,8 @@ impl Parser {
             );
         }
 
-        let continuation = match intent.action {
-            Action::Kill => "kill",
-            Action::Pause => "second_pause",
-            Action::Archive => "archive",
-            Action::Guard => "guard",
-            _ => "second_verb",
-        };
-
-        if let Some(verbs) = later_verbs.iter().find(|verbs| !verbs.is(continuation)) {
-            return Err(not_understood(verbs));
-        }
-
-        // "Roll back to X" does not roll back X, and "expand from staff" does not target staff.
-        let removes_destination = is_destination
-            && matches!(
-                intent.action,
-                Action::Kill | Action::Archive | Action::Disable | Action::Revert
-            );
-
-        if (removes_destination && !tokens.has("takes_to"))
-            || (gives && audience.has("source_audience"))
-        {
-            return Err("Which flag should be turned on or off, and for whom?".to_owned());
-        }
-
-        // "Restrict it for free users" takes it from them; "restrict it to free users" is the opposite.
-        if gives
-            && !intent.audience.is_empty()
-            && intent.percent.is_none()
-            && !audience.has_word("to")
-            && tokens.has("needs_to")
-        {
-            return Err("Should that audience keep the flag or lose it? Say \"restrict it to\" or \"disable it for\".".to_owned());
-        }
+        refuse_other_verbs(intent.action, &later_verbs)?;
+        refuse_unclear_direction(&intent, tokens, &audience, is_destination)?;
 
         let is_unscoped = audience.is_empty() && intent.percent.is_none();
         let switches = matches!(intent.action, Action::Enable | Action::Disable);
@@ -480,6 +432,81 @@ impl Parser {
             }
         }
     }
+}
+
+/// Refuses "account 17" if it was read as a user, because no attribute identifies accounts.
+fn refuse_unknown_account(audience: &[Token]) -> Result<(), String> {
+    let is_account = |token: &&Token| {
+        token
+            .raw
+            .to_lowercase()
+            .split(' ')
+            .any(|word| ["account", "accounts"].contains(&word))
+            && token
+                .condition()
+                .is_some_and(|condition| condition.attribute == crate::USER)
+    };
+
+    if let Some(token) = audience.iter().find(is_account) {
+        return Err(format!(
+            "Which attribute identifies {}? I do not see one such as accountId. Write the condition with \
+                 `featureops flag on` or `flag off` and --for, or say \"user\" if it is the targeting key.",
+            token.raw
+        ));
+    }
+
+    Ok(())
+}
+
+/// Refuses a sentence whose later verbs ask for something other than its first one.
+fn refuse_other_verbs(action: Action, later_verbs: &[Vec<Token>]) -> Result<(), String> {
+    let continuation = match action {
+        Action::Kill => "kill",
+        Action::Pause => "second_pause",
+        Action::Archive => "archive",
+        Action::Guard => "guard",
+        _ => "second_verb",
+    };
+
+    if let Some(verbs) = later_verbs.iter().find(|verbs| !verbs.is(continuation)) {
+        return Err(not_understood(verbs));
+    }
+    Ok(())
+}
+
+/// Refuses a sentence that could mean either giving the flag or taking it away.
+fn refuse_unclear_direction(
+    intent: &Intent,
+    tokens: &[Token],
+    audience: &[Token],
+    is_destination: bool,
+) -> Result<(), String> {
+    let gives = matches!(intent.action, Action::Enable | Action::Rollout);
+
+    // "Roll back to X" does not roll back X, and "expand from staff" does not target staff.
+    let removes_destination = is_destination
+        && matches!(
+            intent.action,
+            Action::Kill | Action::Archive | Action::Disable | Action::Revert
+        );
+
+    if (removes_destination && !tokens.has("takes_to"))
+        || (gives && audience.has("source_audience"))
+    {
+        return Err("Which flag should be turned on or off, and for whom?".to_owned());
+    }
+
+    // "Restrict it for free users" takes it from them; "restrict it to free users" is the opposite.
+    if gives
+        && !intent.audience.is_empty()
+        && intent.percent.is_none()
+        && !audience.has_word("to")
+        && tokens.has("needs_to")
+    {
+        return Err("Should that audience keep the flag or lose it? Say \"restrict it to\" or \"disable it for\".".to_owned());
+    }
+
+    Ok(())
 }
 
 /// The verbs of each clause after the first that has any, such as "go back" in "set it to 50% and go back".

@@ -264,6 +264,7 @@ impl Parser {
         self.classify(text, names)
     }
 
+    /// Finds the steps that answer a question. The kinds of question are tried in order, and the first that fits wins.
     fn classify(&self, text: &str, names: &Names) -> Found {
         let mut about = self.subjects(text, names)?;
         let is_named = !about.experiments.is_empty();
@@ -313,14 +314,7 @@ impl Parser {
             return Ok(Some(about.on_flags(&Step::of(Verb::Policy, ""))));
         }
         if about.has("ask_approvals") {
-            let state = match (
-                about.has("ask_rejected"),
-                about.has("ask_settled") && !about.has("ask_waiting"),
-            ) {
-                (_, true) => "all",
-                (true, false) => "rejected",
-                (false, false) => "",
-            };
+            let state = approval_state(&about);
 
             about.flags.extend(
                 about
@@ -337,23 +331,9 @@ impl Parser {
         }
         if is_forecast
             && (about.has("ask_idea") || (about.flags.is_empty() && !about.has("ask_the_test")))
+            && let Some(step) = forecast(&original).filter(|_| !about.has("ask_tests"))
         {
-            let words = original
-                .iter()
-                .filter(|token| token.is_open() && !token.is("ask_forecast_word"));
-            let query = words.cloned().collect::<Vec<_>>().text();
-            let intent = Intent {
-                query,
-                ..Intent::default()
-            };
-
-            if intent.query.contains(' ') && !about.has("ask_tests") {
-                return Ok(Some(vec![Step {
-                    verb: Verb::Forecast,
-                    intent,
-                    ..Step::default()
-                }]));
-            }
+            return Ok(Some(vec![step]));
         }
 
         if let Some(steps) = self.about_experiments(&about, names)? {
@@ -362,13 +342,56 @@ impl Parser {
         if about.has("ask_blame") && !about.has("ask_incident_noun") && about.flags.is_empty() {
             return dated(vec![self.changes(&about)]);
         }
+        let lists_flags = about.tokens.has_word("flags") && !about.has("ask_blame");
+        if let Some(steps) = self.about_incidents(&about, lists_flags) {
+            return dated(steps);
+        }
+
+        let is_memory = about.has("ask_tested")
+            || (about.has("ask_lessons") && (about.has("recall") || about.has("ask_tests")));
+        if (about.has("ask_tests") || about.has("task_plural_tests"))
+            && !lists_flags
+            && !is_memory
+            && !about.has_user()
+            && asks_for_list(&about)
+        {
+            return dated(about.on_flags(&experiment_list(&about)));
+        }
+
+        if about.has("recall") || about.has("ask_tested") {
+            return Ok(Some(vec![recall(&original)]));
+        }
+
+        if about.has("ask_decisions") && !about.tokens.has_word("who") && !about.has("advice") {
+            return dated(about.on_flags(&Step::of(Verb::Decisions, "")));
+        }
+        let is_dated = period.since.or(period.until).is_some() && !original.has("ask_only_today");
+        match about.flags.is_empty() || lists_flags {
+            false => match Self::about_flags(&about, is_dated) {
+                Some(step) if step.intent.action == Action::History => dated(about.on_flags(&step)),
+                step => Ok(step.map(|step| about.on_flags(&step))),
+            },
+            true => match self.about_environment(&about, lists_flags).or_else(|| {
+                // Whatever else is asked about a past period, its changes are the best answer.
+                let is_past = is_dated && about.has("ask_past_tense") && about.metrics.is_empty();
+                (is_past && !about.has("ask_flag_filter")).then(|| self.changes(&about))
+            }) {
+                Some(step) if matches!(step.verb, Verb::Changes | Verb::Digest) => {
+                    dated(vec![step])
+                }
+                step => Ok(step.map(|step| vec![step])),
+            },
+        }
+    }
+
+    /// The steps for a question about incidents, harm, or why a flag was killed.
+    fn about_incidents(&self, about: &Subjects, lists_flags: bool) -> Option<Vec<Step>> {
         let is_killed = |key: &String| self.catalog.flags.get(key).is_some_and(|flag| flag.killed);
         let asks_cause = (about.has("ask_cause")
             || (about.has("ask_resuming") && about.flags.iter().all(is_killed)))
             && !about.has_user()
             && !about.flags.is_empty();
 
-        let lists_flags = about.tokens.has_word("flags") && !about.has("ask_blame");
         let asks_changes = about.has("ask_what_changed")
             || (about.has("ask_blame") && !about.has("ask_incident_noun"));
         let asks_harm = about.has("ask_harm")
@@ -393,7 +416,7 @@ impl Parser {
             });
 
             step.intent.query = topic.cloned().collect::<Vec<_>>().text();
-            return dated(vec![step]);
+            return Some(vec![step]);
         }
 
         if (about.has("ask_incidents")
@@ -426,58 +449,10 @@ impl Parser {
                 .collect::<Vec<_>>()
                 .text();
 
-            return dated(about.on_flags(&step));
+            return Some(about.on_flags(&step));
         }
 
-        let is_memory = about.has("ask_tested")
-            || (about.has("ask_lessons") && (about.has("recall") || about.has("ask_tests")));
-        if (about.has("ask_tests") || about.has("task_plural_tests"))
-            && !lists_flags
-            && !is_memory
-            && !about.has_user()
-        {
-            let step = experiment_list(&about);
-            let is_plain = about.tokens.iter().all(|token| {
-                token.kind != Kind::Word
-                    || !token.is_name()
-                    || token.is("answers_any")
-                    || token.is("answers_experiments")
-            });
-
-            if is_plain || !about.has("recall") || about.has("ask_running") {
-                return dated(about.on_flags(&step));
-            }
-        }
-
-        if about.has("recall") || about.has("ask_tested") {
-            let words = original.iter().filter(|token| {
-                token.is_open() && !token.is("answers_recall") && !token.is("answers_any")
-            });
-            let mut step = about_flag(Action::Recall, Vec::new());
-            step.intent.query = words.cloned().collect::<Vec<_>>().text();
-            return Ok(Some(vec![step]));
-        }
-
-        if about.has("ask_decisions") && !about.tokens.has_word("who") && !about.has("advice") {
-            return dated(about.on_flags(&Step::of(Verb::Decisions, "")));
-        }
-        let is_dated = period.since.or(period.until).is_some() && !original.has("ask_only_today");
-        match about.flags.is_empty() || lists_flags {
-            false => match Self::about_flags(&about, is_dated) {
-                Some(step) if step.intent.action == Action::History => dated(about.on_flags(&step)),
-                step => Ok(step.map(|step| about.on_flags(&step))),
-            },
-            true => match self.about_environment(&about, lists_flags).or_else(|| {
-                // Whatever else is asked about a past period, its changes are the best answer.
-                let is_past = is_dated && about.has("ask_past_tense") && about.metrics.is_empty();
-                (is_past && !about.has("ask_flag_filter")).then(|| self.changes(&about))
-            }) {
-                Some(step) if matches!(step.verb, Verb::Changes | Verb::Digest) => {
-                    dated(vec![step])
-                }
-                step => Ok(step.map(|step| vec![step])),
-            },
-        }
+        None
     }
 
     /// The experiments on the question's flags: those that have not ended, if there are any.
@@ -753,6 +728,58 @@ impl Parser {
 
         step
     }
+}
+
+/// Which change requests a question is about. The empty text stands for those that wait.
+fn approval_state(about: &Subjects) -> &'static str {
+    match (
+        about.has("ask_rejected"),
+        about.has("ask_settled") && !about.has("ask_waiting"),
+    ) {
+        (_, true) => "all",
+        (true, false) => "rejected",
+        (false, false) => "",
+    }
+}
+
+/// The step that forecasts an idea's result. An idea needs at least two words.
+fn forecast(original: &[Token]) -> Option<Step> {
+    let words = original
+        .iter()
+        .filter(|token| token.is_open() && !token.is("ask_forecast_word"));
+    let query = words.cloned().collect::<Vec<_>>().text();
+    let intent = Intent {
+        query,
+        ..Intent::default()
+    };
+
+    intent.query.contains(' ').then(|| Step {
+        verb: Verb::Forecast,
+        intent,
+        ..Step::default()
+    })
+}
+
+/// Whether a question about experiments wants their list, and not a search of past results.
+fn asks_for_list(about: &Subjects) -> bool {
+    let is_plain = about.tokens.iter().all(|token| {
+        token.kind != Kind::Word
+            || !token.is_name()
+            || token.is("answers_any")
+            || token.is("answers_experiments")
+    });
+
+    is_plain || !about.has("recall") || about.has("ask_running")
+}
+
+/// The step that searches past experiments for the question's topic.
+fn recall(original: &[Token]) -> Step {
+    let words = original
+        .iter()
+        .filter(|token| token.is_open() && !token.is("answers_recall") && !token.is("answers_any"));
+    let mut step = about_flag(Action::Recall, Vec::new());
+    step.intent.query = words.cloned().collect::<Vec<_>>().text();
+    step
 }
 
 fn asks_anywhere(tokens: &[Token]) -> bool {

@@ -18,7 +18,8 @@ pub(crate) struct Forest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Node {
     value: f32,
-    /// Feature, threshold, the node for values below it, and the node for the rest.
+    /// How an inner node splits: the feature, the threshold, the node for values below it, and the node for the
+    /// rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     split: Option<Box<(usize, f64, Node, Node)>>,
 }
@@ -58,7 +59,9 @@ impl Node {
 }
 
 impl Forest {
-    /// The result is monotonic in each feature, by the sign of its direction. Zero leaves a feature free.
+    /// Fits boosted trees.
+    /// A positive direction lets a feature only raise the prediction, a negative one only lower it, and zero leaves
+    /// it free.
     pub fn fit(rows: &Array2<f64>, labels: &[bool], directions: &[f64]) -> Result<Self, Error> {
         let booster = train(rows, labels, directions)?;
         let trees: Option<_> = booster

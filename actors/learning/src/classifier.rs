@@ -33,7 +33,7 @@ impl Algorithm {
     }
 }
 
-/// One feature's part in a prediction.
+/// How much one feature contributes to a prediction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Factor {
     pub name: String,
@@ -42,16 +42,16 @@ pub struct Factor {
     pub description: String,
 }
 
-/// A prediction problem and its prior.
+/// What a classifier predicts: its features, and the built-in weights that it uses before any training.
 pub(crate) struct Task {
     pub min_examples: usize,
     pub intercept: f64,
-    /// Name and prior weight. Stored models and decisions depend on this order.
+    /// Each feature's name and built-in weight. Stored models and decisions depend on this order.
     pub features: &'static [(&'static str, f64)],
     pub challengers: &'static [Algorithm],
-    /// Whether logistic regression is shrunk toward the prior's weights, so that it changes only what examples contradict.
+    /// Whether training starts from the built-in weights, and moves away from them only as far as the examples require.
     pub anchored: bool,
-    /// What messages call all, the positive and the negative examples.
+    /// The words with which messages name the examples: all of them, the positive and the negative ones.
     pub examples: &'static str,
     pub positives: &'static str,
     pub negatives: &'static str,
@@ -150,22 +150,25 @@ impl Scorer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Classifier {
     scorer: Scorer,
-    /// The calibrated log-odds are `slope * score + offset`.
+    /// The factor in `slope * score + offset`, which turns the model's raw score into log-odds that match the observed
+    /// rates.
     slope: f64,
     offset: f64,
     pub examples: usize,
-    /// Each feature's mean absolute contribution in training; for a prior, its absolute weight.
+    /// How much each feature influenced the predictions in training, on average.
+    /// For the built-in model, it is the size of the feature's weight.
     pub importances: Vec<f64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
 }
 
-/// Where a trained stale-flag classifier may overrule the priors.
+/// Limits where a trained stale-flag classifier may overrule the built-in weights.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Scope {
-    /// Whether it may leave out flags that the priors list.
+    /// Whether the trained model may take a flag off the stale-flag report although the built-in model would report it.
     pub drops_flags: bool,
-    /// The least `days_unchanged` at which it may be bolder than they are.
+    /// The trained model may call a flag safer to remove than the built-in model does only if the flag has been
+    /// unchanged for at least this many days.
     pub bolder_from: f64,
 }
 
@@ -206,7 +209,7 @@ impl Classifier {
         matches!(&self.scorer, Scorer::Logistic(linear) if linear.weights.iter().all(|weight| *weight == 0.0))
     }
 
-    /// Fits on all examples and calibrates on out-of-fold scores.
+    /// Trains a classifier on all examples. Its probabilities are calibrated by cross-validation.
     pub fn fit(
         task: &Task,
         algorithm: Algorithm,
@@ -299,7 +302,7 @@ impl Classifier {
         }
     }
 
-    /// The probability and its factors, largest first.
+    /// The predicted probability, and each feature's contribution to it, the largest first.
     pub fn explain(&self, task: &Task, features: Vec<Feature>) -> (f64, Vec<Factor>) {
         let values = Feature::values(&features);
         let mut factors = Vec::new();
@@ -334,7 +337,8 @@ impl Classifier {
     }
 }
 
-/// Platt scaling as slope and offset, or `None` if it does not converge.
+/// Fits the slope and offset that turn scores into probabilities (Platt scaling).
+/// `None` if the fit does not converge.
 fn calibrate(scores: &[f64], labels: &[bool]) -> Option<(f64, f64)> {
     let parameters = PlattParams::<f64, ()>::default().check().ok()?;
     let (a, b) = platt_newton_method(aview1(scores), aview1(labels), &parameters).ok()?;

@@ -13,10 +13,9 @@ use crate::{Cancel, Error, check_cancelled};
 
 const ITERATIONS_PER_ROUND: u64 = 25;
 const MAX_ROUNDS: usize = 20;
-/// The solver stops at this gradient norm. The design matrix is scaled so that the unit is
-/// roughly one standard error of a weight.
+/// The solver stops when its gradient is this small, which is about a tenth of a weight's standard error.
 const TOLERANCE: f64 = 0.1;
-/// Larger inputs start from a fit on about this many rows.
+/// With more rows than this, the solver first fits a sample of about this size, and starts from that result.
 const WARM_START_ROWS: usize = 5_000;
 /// The standard deviation of a weight around its prior, in log-odds.
 const PRIOR_DEVIATION: f64 = 2.5;
@@ -124,7 +123,8 @@ pub fn fit(rows: &Array2<f64>, labels: &[bool], cancel: Cancel) -> Result<Linear
     Ok(Linear { intercept, weights })
 }
 
-/// The most probable weights under a normal prior around `prior`, by Newton's method. The last column of `rows` is 1.
+/// Adjusts the weights in `prior` to the examples, moving them only as far as the examples justify.
+/// It uses Newton's method. The last column of `rows` must be 1.
 pub(crate) fn update(
     prior: &Linear,
     rows: &Array2<f64>,
@@ -175,8 +175,8 @@ fn warm_start(rows: &Array2<f64>, labels: &[bool], cancel: Cancel) -> Option<Lin
     fit(&rows.slice(s![..;step, ..]).to_owned(), &labels, cancel).ok()
 }
 
-/// Centered features and a last, constant column, scaled so that the Hessian's diagonal is near 1.
-/// The line search then accepts its first step.
+/// The training examples as a matrix, with each feature centered and scaled so that the solver converges quickly.
+/// The last column is constant.
 struct Design {
     /// Column-major, because linfa's gradient reads whole columns.
     matrix: Array2<f64>,

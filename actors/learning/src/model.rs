@@ -11,10 +11,11 @@ use crate::{Algorithm, Error, impact, stale};
 
 pub const MAX_MODEL_BYTES: usize = 64 * 1024;
 const MAGIC: &[u8] = b"FOML";
-/// Changes with the layout, and with the order or meaning of any feature.
+/// The version of a stored model's bytes.
+/// It must change with their layout, and with the order or meaning of any feature.
 const FORMAT: u8 = 1;
 
-/// Rejects NaN and any value large enough to overflow a prediction.
+/// Whether a stored number is safe to use: it is not NaN, and too small to overflow a prediction.
 pub(crate) fn bounded(value: f64) -> bool {
     value.abs() <= 1e9
 }
@@ -43,7 +44,8 @@ pub(crate) enum Parts {
     Stale {
         safety: Classifier,
         hazard: Classifier,
-        /// Orders the flags that are up for review. Without it, `safety` does.
+        /// The classifier that sorts the flags in the stale-flag report.
+        /// Without it, they are sorted by how safe they are to remove.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ranking: Option<Box<Classifier>>,
     },
@@ -53,7 +55,7 @@ pub(crate) enum Parts {
     },
 }
 
-/// A prior or a trained model. Deserializing one validates it.
+/// A built-in or a trained model. Deserializing one validates it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Model(#[serde(deserialize_with = "validated")] pub(crate) Parts);
 
@@ -94,6 +96,8 @@ impl Model {
         })
     }
 
+    /// Loads a model from its stored bytes.
+    ///
     /// # Errors
     /// If the bytes are damaged, have an unknown format or hold another kind of model.
     pub fn from_bytes(kind: Kind, bytes: &[u8]) -> Result<Self, Error> {
@@ -140,12 +144,12 @@ impl Model {
         }
     }
 
-    /// The algorithm behind the probability of safe removal, or of a failed rollout.
+    /// The algorithm of the model's main classifier, such as logistic regression.
     pub fn algorithm(&self) -> Algorithm {
         self.classifier().0.algorithm()
     }
 
-    /// The name of its algorithm, or `base_rate` if it gives every case the same probability.
+    /// The name of the model's algorithm, or `base_rate` if it gives every case the same probability.
     #[doc(hidden)]
     pub fn method(&self) -> &'static str {
         if self.classifier().0.is_base_rate() {

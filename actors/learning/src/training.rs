@@ -15,7 +15,7 @@ use crate::scores::log_loss;
 use crate::{Algorithm, Cancel, Error, Model, Scores, check_cancelled};
 
 pub const MIN_EXAMPLES: usize = 40;
-/// For removals. A team removes few flags, and a challenger must still be clearly better to serve.
+/// The fewest removed flags from which the stale-flag model is trained. It is low because a team removes few flags.
 #[doc(hidden)]
 pub const MIN_CLEANUP_EXAMPLES: usize = 20;
 /// Training uses only this many of the newest examples.
@@ -26,19 +26,20 @@ pub(crate) const Z95: f64 = 1.644_853_626_951_472;
 /// The result of a training run. Scores are on the held-out examples.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Training {
-    /// `None` keeps the champion.
+    /// The new model, if it beat the serving one. `None` keeps the serving model.
     pub promoted: Option<Model>,
     pub reason: String,
-    /// Includes the held-out examples.
+    /// The number of examples, including the held-out ones.
     pub examples: usize,
     pub held_out: usize,
     pub champion: Scores,
-    /// The entry with [`Algorithm::Prior`] is the team's base rate.
+    /// The scores of each newly trained model.
+    /// The entry with [`Algorithm::Prior`] always predicts the team's usual rate.
     pub challengers: Vec<(Algorithm, Scores)>,
 }
 
 impl Training {
-    /// Promotes `model` if any of its parts replaced the champion's.
+    /// Ends a run, and makes `model` the one to serve if any of its parts differs from the serving `champion`.
     pub(crate) fn finish(mut self, champion: &Model, model: &Model) -> Result<Self, Error> {
         if model != champion {
             self.promoted = Some(Model::from_bytes(model.kind(), &model.to_bytes())?);
@@ -47,20 +48,21 @@ impl Training {
     }
 }
 
-/// Holds out the newest 30%. Winners are not refitted on them, so as history grows the champion
-/// is also judged on examples it has not seen.
+/// Splits the examples into the older 70% for training and the newest 30% for scoring.
+/// A winner is not refitted on the newest, so later runs also score it on examples that it has not seen.
 pub(crate) fn split<T>(oldest_first: &[T]) -> (&[T], &[T]) {
     let (_, recent) = oldest_first.split_at(oldest_first.len().saturating_sub(MAX_EXAMPLES));
     recent.split_at(recent.len() * 7 / 10)
 }
 
-/// A one-sided paired test at 5% on the challenger's reduction in loss per example.
+/// Whether a new model is clearly better.
+/// `gains` is its reduction in loss on each example, and the test is paired and one-sided at 5%.
 pub(crate) fn wins(gains: &[f64]) -> bool {
     let mean = gains.mean();
     mean > 0.001 && mean > Z95 * gains.std_dev() / (gains.len() as f64).sqrt()
 }
 
-/// Trains the task's challengers and replaces `champion` with the best one that wins.
+/// Trains the task's new models, and replaces the serving `champion` with the best one that clearly beats it.
 pub(crate) fn compete(
     task: &Task,
     champion: &mut Classifier,
@@ -70,12 +72,13 @@ pub(crate) fn compete(
     compete_unless(&|_, _, _| None, task, champion, examples, cancel)
 }
 
-/// Takes the champion, a winning challenger, and the training and held-out examples. It may restrict the challenger,
-/// and returns the harm that it would still do.
+/// A last check that can reject a new model although it scored better.
+/// It gets the serving model, the new one and the examples, and returns the harm that the new one would do.
 pub(crate) type Veto<'a> =
     &'a dyn Fn(&Classifier, &mut Classifier, [&[Example]; 2]) -> Option<String>;
 
-/// Lets the champion compete with the challengers that are not vetoed.
+/// Trains new models, and replaces the serving `champion` with the best one that clearly beats it.
+/// Before that, `veto` can reject a winner, or limit the cases in which it may overrule the built-in model.
 pub(crate) fn compete_unless(
     veto: Veto,
     task: &Task,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_decision::analysis::distribution::normal_quantile;
 use featureops_decision::draft::{Draft, POWER, units_to_plan};
 use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::names as resource_names;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::{Direction, Kind};
@@ -181,7 +182,7 @@ fn new_metric(parent: &str, subject: &str, decrease: bool) -> Metric {
     let is_amount = mentions(&words, AMOUNTS) + mentions(&words, "time ") > 0;
     let decrease = decrease || mentions(&words, "latenc|error|churn|crash|abandon|bounce") > 0;
     Metric {
-        name: format!("{parent}/metrics/{}", slug(subject, "goal")),
+        name: resource_names::child(parent, "metrics", slug(subject, "goal")),
         kind: if is_amount {
             Kind::Mean
         } else {
@@ -391,7 +392,7 @@ impl Plan<'_> {
 
         GoalHypothesis {
             flag: Some(Flag {
-                name: format!("{parent}/flags/{id}"),
+                name: resource_names::child(parent, "flags", id),
                 r#type: ValueType::Boolean.into(),
                 variants: [
                     ("off".to_owned(), false.into()),
@@ -407,7 +408,7 @@ impl Plan<'_> {
                 ..Flag::default()
             }),
             experiment: Some(Experiment {
-                name: format!("{parent}/experiments/{id}"),
+                name: resource_names::child(parent, "experiments", id),
                 flag: id.to_owned(),
                 arms: ["off", "on"]
                     .map(|variant| Arm {
@@ -763,21 +764,9 @@ pub fn design_with_ideas(
     let mut hypotheses = Vec::new();
     let mut ids = BTreeSet::new();
     for opportunity in opportunities {
-        let topic = opportunity
-            .segment
-            .map_or(&opportunity.pattern, |segment| &segment.value);
-        let topic = if topic == crate::patterns::OTHER {
-            "idea"
-        } else {
-            topic
-        };
-
-        let stem = format!("{}-{}", slug(&subject, "goal"), slug(topic, "test"));
-        let mut candidates =
-            std::iter::once(stem.clone()).chain((2_u32..).map(|number| format!("{stem}-{number}")));
-        let id = candidates
-            .find(|id| !(environment.is_taken)(id) && ids.insert(id.clone()))
-            .unwrap_or_default();
+        let id = free_id(&subject, &opportunity, |id| {
+            !(environment.is_taken)(id) && ids.insert(id.to_owned())
+        });
         hypotheses.push(plan.hypothesis(opportunity, &id));
     }
 
@@ -812,4 +801,25 @@ pub fn design_with_ideas(
         hypotheses,
         notes,
     })
+}
+
+/// A key for an opportunity's flag and experiment, such as `checkout-urgency-2`. `claim` takes a key if it is free.
+fn free_id(
+    subject: &str,
+    opportunity: &Opportunity<'_>,
+    mut claim: impl FnMut(&str) -> bool,
+) -> String {
+    let topic = opportunity
+        .segment
+        .map_or(&opportunity.pattern, |segment| &segment.value);
+    let topic = if topic == crate::patterns::OTHER {
+        "idea"
+    } else {
+        topic
+    };
+
+    let stem = format!("{}-{}", slug(subject, "goal"), slug(topic, "test"));
+    let mut candidates =
+        std::iter::once(stem.clone()).chain((2_u32..).map(|number| format!("{stem}-{number}")));
+    candidates.find(|id| claim(id)).unwrap_or_default()
 }

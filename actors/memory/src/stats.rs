@@ -68,7 +68,7 @@ pub fn stats(
 
     if let count @ 1.. = memory.entries().iter().filter(is_early).count() {
         stats.notes.push(format!(
-            "Early readings are left out; {count} of the experiments ended on one."
+            "Early results are left out; {count} of the experiments ended on one."
         ));
     }
 

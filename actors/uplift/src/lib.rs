@@ -142,7 +142,7 @@ pub fn fit(data: &Data, options: &Options, monitor: Monitor) -> Result<Fit, Erro
     let control = labelled.len() - treated;
     if treated.min(control) < MIN_USERS {
         return Err(Error::NotEnoughData(format!(
-            "uplift needs {MIN_USERS} users with an outcome in each arm; treatment has {treated} and control has {control}"
+            "uplift needs {MIN_USERS} users with an outcome in each variant; treatment has {treated} and control has {control}"
         )));
     }
 

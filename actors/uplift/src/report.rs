@@ -268,7 +268,7 @@ fn notes(problem: &Problem, fit: &CrossFit, used: &[String]) -> Vec<String> {
     let unlabelled = fit.users.len() - rows.len();
     if unlabelled > 0 {
         notes.push(format!(
-            "{unlabelled} rows have no outcome or are in neither arm. They are scored but not learned from."
+            "{unlabelled} rows have no outcome or are in neither variant. They are scored but not learned from."
         ));
     }
 
@@ -288,7 +288,7 @@ fn notes(problem: &Problem, fit: &CrossFit, used: &[String]) -> Vec<String> {
         .recip();
     if let Some(auc) = auc(&scores, &labels).filter(|auc| *auc > 0.5 + 4.0 * error) {
         notes.push(format!(
-            "The features predict the arm (AUC {auc:.2}): assignment was not random, or a feature was measured after treatment. \
+            "The features predict the variant (AUC {auc:.2}): assignment was not random, or a feature was measured after treatment. \
              Effects are adjusted for the features; Qini is not."
         ));
     }
@@ -296,6 +296,7 @@ fn notes(problem: &Problem, fit: &CrossFit, used: &[String]) -> Vec<String> {
     notes
 }
 
+/// Turns the cross-fitted predictions into the report, the targeting rules and each user's scores.
 pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
     let Problem {
         matrix,
@@ -344,15 +345,7 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
     // The bootstrap holds the scores fixed, but cross-fitting can double the variance.
     let radius = std::f64::consts::SQRT_2 * qini.radius;
 
-    // Ties are scattered, because a file may be sorted by arm or outcome.
-    let scatter = |row: usize| (row as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let mut ranking = rows.clone();
-    ranking.sort_by(|a, b| {
-        users[*b]
-            .improvement
-            .total_cmp(&users[*a].improvement)
-            .then(scatter(*a).cmp(&scatter(*b)))
-    });
+    let ranking = by_predicted_gain(rows, users);
 
     let quintile = |(at, rows): (usize, &[usize])| {
         reporter.segment(&format!("{}-{}%", at * 20, at * 20 + 20), rows)
@@ -436,4 +429,19 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
         report,
         scores: users.iter().enumerate().map(score).collect(),
     }
+}
+
+/// The rows in the order of their predicted improvement, the largest first.
+fn by_predicted_gain(rows: &[usize], users: &[Prediction]) -> Vec<usize> {
+    // Ties are scattered, because a file may be sorted by arm or outcome.
+    let scatter = |row: usize| (row as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mut ranking = rows.to_vec();
+    ranking.sort_by(|a, b| {
+        users[*b]
+            .improvement
+            .total_cmp(&users[*a].improvement)
+            .then(scatter(*a).cmp(&scatter(*b)))
+    });
+
+    ranking
 }

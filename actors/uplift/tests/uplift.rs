@@ -69,7 +69,7 @@ fn synthetic_effects_are_recovered() {
                 .report
                 .notes
                 .iter()
-                .any(|note| note.contains("predict the arm"));
+                .any(|note| note.contains("predict the variant"));
             assert_eq!(warns, mode == Mode::Confounded);
             pehe(&found.scores, &effects)
         };

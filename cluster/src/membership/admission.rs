@@ -66,42 +66,7 @@ pub(crate) async fn admit<F: Fold>(
         let found = hello(proposer, &target)
             .await
             .map_err(|why| ChangeError::Refused { why })?;
-        if found.node != node {
-            return refused(format!(
-                "node {} answers at {address}, not node {node}",
-                found.node
-            ));
-        }
-
-        if found.level < LEVEL_MIN {
-            return refused(format!(
-                "node {node} uses peer protocol version {} and this cluster uses {LEVEL}; upgrade it",
-                found.level
-            ));
-        }
-
-        let level = proposer.shared().read(Fold::feature_level);
-
-        // A release that predates feature levels reports 0 and supports level 1.
-        if found.feature_level_max.max(1) < level {
-            return refused(format!(
-                "node {node} (release {}) supports feature levels up to {}, and the cluster is at {level}: \
-                 start a release that supports level {level} there",
-                if found.release.is_empty() {
-                    "unknown"
-                } else {
-                    &found.release
-                },
-                found.feature_level_max.max(1)
-            ));
-        }
-
-        if member.is_none() && !found.empty {
-            return refused(format!(
-                "node {node} at {address} has existing data but is not a member; empty its data folder and \
-                 join again"
-            ));
-        }
+        check_newcomer(proposer, newcomer, &found, member.is_some())?;
 
         let incarnation = found.incarnation;
         answered = Some((
@@ -165,6 +130,55 @@ pub(crate) async fn admit<F: Fold>(
         true,
     )
     .await
+}
+
+/// Refuses a node whose answer shows that it is another one, is too old, or has the data of another cluster.
+fn check_newcomer<F: Fold>(
+    proposer: &Proposer<F>,
+    newcomer: &Newcomer,
+    found: &HelloResponse,
+    is_member: bool,
+) -> Result<(), ChangeError> {
+    let node = newcomer.node;
+    let address = &newcomer.address;
+    if found.node != node {
+        return refused(format!(
+            "node {} answers at {address}, not node {node}",
+            found.node
+        ));
+    }
+
+    if found.level < LEVEL_MIN {
+        return refused(format!(
+            "node {node} uses peer protocol version {} and this cluster uses {LEVEL}; upgrade it",
+            found.level
+        ));
+    }
+
+    let level = proposer.shared().read(Fold::feature_level);
+
+    // A release that predates feature levels reports 0 and supports level 1.
+    if found.feature_level_max.max(1) < level {
+        return refused(format!(
+            "node {node} (release {}) supports feature levels up to {}, and the cluster is at {level}: \
+                 start a release that supports level {level} there",
+            if found.release.is_empty() {
+                "unknown"
+            } else {
+                &found.release
+            },
+            found.feature_level_max.max(1)
+        ));
+    }
+
+    if !is_member && !found.empty {
+        return refused(format!(
+            "node {node} at {address} has existing data but is not a member; empty its data folder and \
+                 join again"
+        ));
+    }
+
+    Ok(())
 }
 
 /// Rejects an address change if the folder is still in use at the old address, or was started there more

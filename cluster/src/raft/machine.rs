@@ -131,7 +131,8 @@ impl<F: Fold> Machine<F> {
         shared: Arc<Shared<F>>,
         sink: Arc<dyn EffectSink<F>>,
         snapshots: Snapshots,
-        (marks, lane): (Arc<dyn Marks>, LogLane),
+        marks: Arc<dyn Marks>,
+        lane: LogLane,
         environment: Environment,
     ) -> Self {
         Self {

@@ -147,12 +147,13 @@ pub fn open_stores<F: Fold>(
     };
 
     let shared = Arc::new(Shared::new(genesis, identity));
-    let told = (Arc::clone(&marks), log_lane.clone());
+
     let machine = Machine::new(
         Arc::clone(&shared),
         sink,
         snapshots,
-        told,
+        Arc::clone(&marks),
+        log_lane.clone(),
         environment.clone(),
     );
 

@@ -104,6 +104,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = [
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
+#[expect(clippy::too_many_lines, reason = "a table of all commands")]
 fn needed(kind: &C) -> u32 {
     match kind {
         _ if crate::flags::display_names::needs_level(kind) => crate::flags::display_names::LEVEL,
@@ -403,16 +404,18 @@ impl State {
     /// # Errors
     /// The cluster's feature level is too low for it.
     pub fn check_feature_level_of(&self, command: &C) -> Result<(), Refusal> {
-        self.check_level(command, crate::apply::described(command).0)
+        self.check_level(command)
     }
 
     /// Refuses what the cluster's level does not allow yet.
-    pub(crate) fn check_level(&self, kind: &C, action: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_level(&self, kind: &C) -> Result<(), Refusal> {
         let needed = needed(kind);
         let level = self.feature_level();
         if needed <= level {
             return Ok(());
         }
+
+        let (action, _) = crate::apply::described(kind);
         let message = format!(
             "{action} takes feature level {needed}, and the cluster is at {level}: upgrade every node ('featureops upgrade \
              plan'), then 'featureops upgrade raise --to {needed}'"

@@ -1,12 +1,10 @@
 //! What usage tracking and the learners store. The limits are part of the state machine.
 
+pub use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1;
 
 use crate::MAX_ENVIRONMENTS;
 use crate::store::{AggregateKind, Merge, Resource, WhenFull};
-
-pub const HOUR_MS: i64 = 3_600_000;
-pub const DAY_MS: i64 = 24 * HOUR_MS;
 
 /// Evaluations and the time of the last one, by environment, flag and variant.
 pub const USAGE: AggregateKind = AggregateKind {

@@ -1,9 +1,9 @@
 //! Webhooks and the events that wait for delivery.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{Webhook, WebhookCursor, WebhookEvent};
 
 use crate::State;
-use crate::learning::DAY_MS;
 use crate::store::{Resource, Stored, WhenFull};
 
 impl Resource for Webhook {

@@ -1,6 +1,10 @@
 //! Tests of the log, its storage and its peers, separately and together.
 
 #![allow(
+    clippy::too_many_lines,
+    reason = "a test tells one story from start to end"
+)]
+#![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     clippy::unwrap_used,

@@ -88,7 +88,7 @@ impl Pair<'_> {
             let (none, treatment) = missing(self.treatment, at)?;
             let (ln_p, apart) = self.differs((&control, &treatment), metrics.len())?;
             let text = format!(
-                "{} has no value for {} units of {} and {} of {} (p = {}): the remaining units are not comparable; if missing means 0, \
+                "{} has no value for {} users of {} and {} of {} (p = {}): the remaining users are not comparable; if missing means 0, \
                  use --missing zero",
                 metric.name,
                 count(before as u64),
@@ -127,7 +127,7 @@ impl Pair<'_> {
             effect(&control, &treatment, Scale::Absolute).ok()?;
             let (ln_p, _) = self.differs((&control, &treatment), self.layout.covariates.len())?;
             let text = format!(
-                "covariate {name} differs between {} and {} (p = {}): it was measured after exposure, or units were lost; \
+                "covariate {name} differs between {} and {} (p = {}): it was measured after exposure, or users were lost; \
                  leave it out",
                 self.arm,
                 self.layout.control,

@@ -185,7 +185,7 @@ fn check_looks(read: &Read, args: &Options) -> Result<(), InputError> {
     let both = units.next().unwrap_or(0) + units.max().unwrap_or(0);
     match args.look.iter().find(|look| **look >= both) {
         Some(look) => Err(InputError::new(format!(
-            "--look {look} is not an earlier look: control and the largest other arm have {both} units now"
+            "--look {look} is not an earlier look: control and the largest other variant have {both} users now"
         ))),
         None => Ok(()),
     }
@@ -227,12 +227,12 @@ impl<'a> Comparer<'a, '_> {
                     };
 
                     return Err(InputError::new(format!(
-                        "arm '{empty}' has no unit with a value of metric '{}' (column '{}'): nothing to compare",
+                        "variant '{empty}' has no user with a value of metric '{}' (column '{}'): nothing to compare",
                         metric.name, metric.column
                     )));
                 }
 
-                lines.push(self.line(metric, arm, segment, (a, b), cut)?);
+                lines.push(self.line(metric, arm, segment, a, b, cut)?);
             }
         }
 
@@ -244,7 +244,8 @@ impl<'a> Comparer<'a, '_> {
         metric: &'a Metric,
         arm: &'a str,
         segment: Option<(&'a str, &'a str)>,
-        (control, treatment): (&Cell, &Cell),
+        control: &Cell,
+        treatment: &Cell,
         cut: Option<Cap>,
     ) -> Result<Line<'a>, InputError> {
         let cap = cut.map(|cap| cap.value);

@@ -100,7 +100,7 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
                         ..message_of(finding, arm, number + 1)
                     }));
             }
-            Err(error) => answer.unavailable = format!("arm '{arm}': {error}"),
+            Err(error) => answer.unavailable = format!("variant '{arm}': {error}"),
         }
     }
 
@@ -111,7 +111,7 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
 }
 
 /// Where nothing could be looked at.
-pub const TOO_FEW: &str = "no segment has enough units yet: each half of the sample needs 200 inside the segment and 200 outside";
+pub const TOO_FEW: &str = "no segment has enough users yet: each half of the sample needs 200 inside the segment and 200 outside";
 
 /// The search as JSON.
 #[must_use]

@@ -43,7 +43,7 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
     let units: u64 = read.whole.iter().map(|sums| sums.units).sum();
     if let Some(ln_p) = report.ln_srm.filter(|_| report.mismatches()) {
         let text = format!(
-            "sample ratio mismatch: the arm sizes do not match the planned split (p = {}), so the results are unreliable; {}",
+            "sample ratio mismatch: the variant sizes do not match the planned split (p = {}), so the results are unreliable; {}",
             ln_p_text(ln_p),
             mismatch_hint(report)
         );
@@ -54,7 +54,7 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
     if read.in_two_arms > 0 {
         let share = read.in_two_arms as f64 / (units + read.in_two_arms) as f64;
         let text = format!(
-            "{} units ({}) were seen in two arms and left out",
+            "{} users ({}) were seen in two variants and left out",
             count(read.in_two_arms),
             part(share)
         );
@@ -62,6 +62,43 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
         say("units_in_two_arms", text, share > CROSSED_SHARE_MAX);
     }
 
+    note_skipped_rows(read, &mut say);
+    note_thin_metrics(read, layout, units, &mut say);
+
+    for (name, without) in layout.covariates.iter().zip(&read.without_covariate) {
+        if *without > 0 {
+            let text = format!(
+                "covariate {name}: missing values filled with the mean: {}",
+                count(*without)
+            );
+
+            say("missing_covariates", text, false);
+        }
+    }
+
+    for line in report
+        .lines
+        .iter()
+        .filter(|line| line.segment.is_none() && line.absolute.is_err())
+    {
+        say(
+            "undefined_effect",
+            format!("{}: {}", line.id(), silence(line, &layout.control)),
+            false,
+        );
+    }
+
+    found.extend(few_units(report));
+    found.extend(balance(read, layout, report.srm_threshold));
+    found.extend(of_method(report));
+
+    // What blocks is read first.
+    found.sort_by_key(|finding| !finding.blocks);
+    found
+}
+
+/// Names the file's oddities, and the rows that were left out or filled in.
+fn note_skipped_rows(read: &Read, say: &mut impl FnMut(&'static str, String, bool)) {
     for note in &read.notes {
         say("file_format", note.clone(), false);
     }
@@ -69,7 +106,7 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
         say(
             "rows_in_other_arms",
             format!(
-                "rows of arms not listed in --arms, left out: {}",
+                "rows of variants not listed in --arms, left out: {}",
                 count(read.in_other_arms)
             ),
             false,
@@ -91,8 +128,8 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
     }
 
     for (id, what, rows) in [
-        ("rows_without_arm", "an arm", read.without_arm),
-        ("rows_without_unit", "a unit", read.without_unit),
+        ("rows_without_arm", "a variant", read.without_arm),
+        ("rows_without_unit", "a user", read.without_unit),
     ] {
         if rows > 0 {
             say(
@@ -102,7 +139,15 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
             );
         }
     }
+}
 
+/// Names the metrics that lack values, are capped, or are nearly always zero.
+fn note_thin_metrics(
+    read: &Read,
+    layout: &Layout,
+    units: u64,
+    say: &mut impl FnMut(&'static str, String, bool),
+) {
     for (at, metric) in layout.metrics.iter().enumerate() {
         let with: f64 = read
             .whole
@@ -114,7 +159,7 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
         let without = units.saturating_sub(with as u64);
         if without > 0 {
             let text = format!(
-                "{}: units without a value, left out: {} (--missing zero counts them as 0)",
+                "{}: users without a value, left out: {} (--missing zero counts them as 0)",
                 metric.name,
                 count(without)
             );
@@ -150,44 +195,13 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
 
         if let Some(nonzero) = rare.filter(|nonzero| *nonzero < FEW_NONZERO) {
             let text = format!(
-                "{}: few values are not zero ({nonzero} in one arm), so the lift is imprecise",
+                "{}: few values are not zero ({nonzero} in one variant), so the lift is imprecise",
                 metric.name
             );
 
             say("few_nonzero_values", text, false);
         }
     }
-
-    for (name, without) in layout.covariates.iter().zip(&read.without_covariate) {
-        if *without > 0 {
-            let text = format!(
-                "covariate {name}: missing values filled with the mean: {}",
-                count(*without)
-            );
-
-            say("missing_covariates", text, false);
-        }
-    }
-
-    for line in report
-        .lines
-        .iter()
-        .filter(|line| line.segment.is_none() && line.absolute.is_err())
-    {
-        say(
-            "undefined_effect",
-            format!("{}: {}", line.id(), silence(line, &layout.control)),
-            false,
-        );
-    }
-
-    found.extend(few_units(report));
-    found.extend(balance(read, layout, report.srm_threshold));
-    found.extend(of_method(report));
-
-    // What blocks is read first.
-    found.sort_by_key(|finding| !finding.blocks);
-    found
 }
 
 /// Names stray arms, if there are any, and the option that resolves the mismatch.
@@ -231,7 +245,7 @@ pub fn few_units(report: &Report<'_>) -> Option<Finding> {
         });
     (report.method != Method::Exact && few).then(|| {
         let text = format!(
-            "an arm has fewer than {FEW_UNITS} units with a value, so the intervals are approximate; `analyze FILE --method exact` is valid at any size"
+            "a variant has fewer than {FEW_UNITS} users with a value, so the intervals are approximate; `analyze FILE --method exact` is valid at any size"
         );
         Finding { id: "few_units", text, blocks: false, arm: None }
     })

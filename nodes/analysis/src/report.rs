@@ -232,7 +232,7 @@ fn shares(arms: &[String], args: &Options) -> Result<Vec<f64>, InputError> {
 
         let slot = slot.ok_or_else(|| {
             wrong(format!(
-                "there is no such arm; there are {}",
+                "there is no such variant; there are {}",
                 arms.join(", ")
             ))
         })?;
@@ -256,7 +256,7 @@ fn shares(arms: &[String], args: &Options) -> Result<Vec<f64>, InputError> {
     let shares: Vec<f64> = said.iter().map(|share| share.unwrap_or(each)).collect();
     let all: f64 = shares.iter().sum();
     if all <= 0.0 {
-        return Err(InputError::new("--share leaves no arm any share"));
+        return Err(InputError::new("--share leaves no variant any share"));
     }
     Ok(shares.iter().map(|share| share / all).collect())
 }
@@ -286,11 +286,11 @@ mod tests {
         assert_eq!(of(&["b=2"]).unwrap(), [0.25, 0.5, 0.25]);
         assert_eq!(of(&["a=2", "b=1", "c=1"]).unwrap(), [0.5, 0.25, 0.25]);
         assert_eq!(of(&["c=0"]).unwrap(), [0.5, 0.5, 0.0]);
-        assert!(of(&["d=1"]).unwrap_err().contains("no such arm"));
+        assert!(of(&["d=1"]).unwrap_err().contains("no such variant"));
         assert!(
             of(&["a=0", "b=0", "c=0"])
                 .unwrap_err()
-                .contains("no arm any share")
+                .contains("no variant any share")
         );
     }
 }

@@ -286,7 +286,7 @@ impl Question {
                 Ok((a, b))
             } else {
                 Err(format!(
-                    "{}: the arms' types differ",
+                    "{}: the variants' types differ",
                     name("treatment.type")
                 ))
             }
@@ -315,7 +315,7 @@ impl Question {
                     each.as_f64()
                         .filter(|units| *units >= 1.0 && units.is_finite())
                         .ok_or_else(|| {
-                            format!("sequential_tuning has {each}; it is a number of units")
+                            format!("sequential_tuning has {each}; it is a number of users")
                         })
                 };
 

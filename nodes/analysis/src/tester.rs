@@ -277,7 +277,7 @@ impl Tester {
             (Kind::Mean, Some((low, high))) => {
                 let scaled = |cell: &Cell| {
                     let values = cell.in_order().ok_or_else(|| {
-                        fault("an arm has more than 10,000 units; use --method sequential")
+                        fault("a variant has more than 10,000 users; use --method sequential")
                     })?;
                     let inside = values.iter().all(|value| (low..=high).contains(value));
                     if !inside {

@@ -367,7 +367,8 @@ pub(crate) fn reading(report: &Report<'_>, arm: &str) -> &'static str {
 
 fn ruling(
     report: &Report<'_>,
-    (primary, outcome): (&Line<'_>, Outcome),
+    primary: &Line<'_>,
+    outcome: Outcome,
     guards: &[&Line<'_>],
     rival: Option<&Rival<'_>>,
 ) -> Ruling {
@@ -418,11 +419,6 @@ fn decision(
 
     let primary_name = name(primary);
     let id = primary.id();
-    let matters = format!("{}%", digits(report.mde * 100.0, 3));
-    let power = format!(
-        "{:.0}%",
-        primary.power.map_or(0.0, |(power, _)| power * 100.0)
-    );
 
     if let (Outcome::Mixed, Some(question)) = (outcome, direction_question(report, primary.arm)) {
         say(
@@ -443,7 +439,7 @@ fn decision(
         return "keep_running";
     }
 
-    match ruling(report, (primary, outcome), guards, rival) {
+    match ruling(report, primary, outcome, guards, rival) {
         Ruling::Blocked => {
             if let Some(finding) = report.blocked(Some(primary.arm)) {
                 say(format!("Blocked: {}.", finding.text), &[finding.id]);
@@ -494,29 +490,8 @@ fn decision(
             "kill"
         }
         Ruling::Better => {
-            let is_silent = report
-                .hygiene
-                .iter()
-                .any(|finding| finding.id == "silent_guardrail");
-
-            let guards = if guards.is_empty() || is_silent {
-                ""
-            } else {
-                ", and all guardrails pass"
-            };
-
-            let beside = rival.map_or_else(String::new, |rival| {
-                let arm = rival.arm;
-                let apart = rival.text(primary.metric);
-                if rival.clearly {
-                    format!(" It beats {arm}, too ({apart}).")
-                } else {
-                    format!(" It does not differ significantly from {arm} ({apart}).")
-                }
-            });
-
             say(
-                format!("Ship: {primary_name} is significantly better{guards}.{beside}"),
+                ship_text(report, primary, !guards.is_empty(), rival),
                 &[&id],
             );
 
@@ -531,48 +506,104 @@ fn decision(
             say(text, &[&id]);
             "keep_running"
         }
-        Ruling::Powered => {
-            let text = format!(
-                "Iterate: no significant effect, with {power} power to detect a {matters} change; try a bolder change."
+        ruling @ (Ruling::Powered | Ruling::Exhausted) => {
+            say(
+                iterate_text(report, primary, matches!(ruling, Ruling::Powered)),
+                &[&id],
             );
-            say(text, &[&id]);
-            "iterate"
-        }
-        Ruling::Exhausted => {
-            let why = if report.over {
-                "the experiment ended".to_owned()
-            } else {
-                format!(
-                    "the horizon of {} units was reached",
-                    count(report.horizon.unwrap_or_default())
-                )
-            };
-
-            let text = format!(
-                "Iterate: {why} without a significant result. Power to detect a {matters} change was only {power}; plan a larger \
-                 sample or a bolder change."
-            );
-
-            say(text, &[&id]);
             "iterate"
         }
         Ruling::Underpowered => {
-            let more = primary
-                .power
-                .and_then(|(_, more)| more)
-                .filter(|more| *more < UNITS_EVER)
-                .map_or_else(
-                    || "over a billion more units".to_owned(),
-                    |more| format!("about {} more units", approximate(more)),
-                );
-
-            let text = format!(
-                "Keep running: no significant effect yet. Power to detect a {matters} change is {power}; 80% power needs {more}."
-            );
-            say(text, &[&id]);
+            say(underpowered_text(report, primary), &[&id]);
             "keep_running"
         }
     }
+}
+
+/// The recommendation to ship, with how the variant compares to its closest rival.
+fn ship_text(
+    report: &Report<'_>,
+    primary: &Line<'_>,
+    has_guardrails: bool,
+    rival: Option<&Rival<'_>>,
+) -> String {
+    let is_silent = report
+        .hygiene
+        .iter()
+        .any(|finding| finding.id == "silent_guardrail");
+
+    let guards = if !has_guardrails || is_silent {
+        ""
+    } else {
+        ", and all guardrails pass"
+    };
+
+    let beside = rival.map_or_else(String::new, |rival| {
+        let arm = rival.arm;
+        let apart = rival.text(primary.metric);
+        if rival.clearly {
+            format!(" It beats {arm}, too ({apart}).")
+        } else {
+            format!(" It does not differ significantly from {arm} ({apart}).")
+        }
+    });
+
+    format!(
+        "Ship: {} is significantly better{guards}.{beside}",
+        primary.metric.name
+    )
+}
+
+/// The smallest change that matters, and the power to detect it, both as percentages.
+fn effect_and_power(report: &Report<'_>, primary: &Line<'_>) -> (String, String) {
+    let matters = format!("{}%", digits(report.mde * 100.0, 3));
+    let power = format!(
+        "{:.0}%",
+        primary.power.map_or(0.0, |(power, _)| power * 100.0)
+    );
+
+    (matters, power)
+}
+
+/// The recommendation to try another change, after an experiment that found no effect.
+fn iterate_text(report: &Report<'_>, primary: &Line<'_>, had_enough_power: bool) -> String {
+    let (matters, power) = effect_and_power(report, primary);
+    if had_enough_power {
+        return format!(
+            "Iterate: no significant effect, with {power} power to detect a {matters} change; try a bolder change."
+        );
+    }
+
+    let why = if report.over {
+        "the experiment ended".to_owned()
+    } else {
+        format!(
+            "the horizon of {} users was reached",
+            count(report.horizon.unwrap_or_default())
+        )
+    };
+
+    format!(
+        "Iterate: {why} without a significant result. Power to detect a {matters} change was only {power}; plan a larger \
+                 sample or a bolder change."
+    )
+}
+
+/// The recommendation to keep running, with the number of users that is still needed.
+fn underpowered_text(report: &Report<'_>, primary: &Line<'_>) -> String {
+    let (matters, power) = effect_and_power(report, primary);
+    let more = primary
+        .power
+        .and_then(|(_, more)| more)
+        .filter(|more| *more < UNITS_EVER)
+        .map_or_else(
+            || "over a billion more users".to_owned(),
+            |more| format!("about {} more users", approximate(more)),
+        );
+
+    format!(
+        "Keep running: no significant effect yet. Power to detect a {matters} change is {power}; 80% power needs {more}."
+    )
 }
 
 /// A belief is no test; it stands as it is.

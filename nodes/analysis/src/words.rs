@@ -110,9 +110,9 @@ pub fn silence(line: &Line<'_>, control: &str) -> String {
 
     if let Some((arm, units)) = arms.iter().find(|(_, units)| *units < 2.0) {
         let has = if *units < 1.0 {
-            "no unit"
+            "no user"
         } else {
-            "one unit only"
+            "one user only"
         };
 
         return format!("{arm} has {has} with a value");

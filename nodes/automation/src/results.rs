@@ -21,17 +21,17 @@ pub(crate) use learner::task;
 
 use crate::Automation;
 
-/// A scan of more than this is not made for a status.
+/// The most bytes of history that are scanned to answer a status request.
 const CHEAP_BYTES: u64 = 32 << 20;
 const CHEAP_FILES: usize = 1_000;
-/// Files from this long before the start hold users' past and late events.
+/// How far before an experiment's start the history is read, for users' past behavior and for late events.
 const LOOK_BACK_MS: i64 = 17 * 86_400_000;
-/// How long a status waits for other queries.
+/// How long a status request waits for other queries of the history to finish.
 const TURN_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a status waits for fresh sums in all. It then shows the stored ones, before its caller gives up.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The warnings of a result that a load repeats.
+/// The ids of the warnings on a result that are also printed after a file of events is uploaded.
 pub(crate) const ABOUT_LOADS: [&str; 4] = [
     "skipped_load",
     "missing_column",
@@ -39,16 +39,16 @@ pub(crate) const ABOUT_LOADS: [&str; 4] = [
     "short_load_period",
 ];
 
-/// Why sums are refreshed.
+/// Why an experiment's sums are refreshed from the history, which decides how much work is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Only if something has changed.
+    /// A status request. It scans only if something has changed, and only if that is cheap.
     Status,
-    /// Only if something has changed, whatever the analysis costs.
+    /// The periodic refresh. It scans the history if something has changed, however large that scan is.
     Routine,
-    /// The files are read again, and segments are searched.
+    /// A full analysis. It reads the files again, and searches for notable segments.
     Analysis,
-    /// An automatic ship or kill follows, so the sums are stored even if they are unchanged.
+    /// An automatic decision to ship or roll back follows, so the sums are stored even if they are unchanged.
     Decision,
 }
 
@@ -58,7 +58,7 @@ fn stored(state: &State, phase: &JudgedPhase) -> Option<HistorySums> {
         .map(|stored| stored.value)
 }
 
-/// Whether no scan can change the sums, until a load replaces rows.
+/// Whether the experiment's sums are final. Only uploading a file that replaces earlier events could still change them.
 fn is_finished(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
     !sums.gap.is_empty()
         || (sums.is_final
@@ -166,7 +166,8 @@ pub async fn freshen(automation: &Arc<Automation>, environment: &str, id: &str) 
     let _ = tokio::time::timeout(STATUS_TIMEOUT, refreshed).await;
 }
 
-/// What the running experiments that read these events show about their times and periods, as far as that is cheap to find.
+/// The warnings to print after a file of events is uploaded, such as a gap in its dates.
+/// They come from the running experiments that read those events.
 pub async fn load_warnings(
     automation: &Arc<Automation>,
     environment: &str,

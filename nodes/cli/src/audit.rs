@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
@@ -126,7 +127,7 @@ fn told(record: &v1::AuditRecord) -> String {
     };
 
     // A change request's detail has its summary.
-    let title = if record.action.starts_with("change.") && record.action != "change.comment" {
+    let title = if AuditAction::of(record).is_some_and(AuditAction::moves_change_request) {
         ""
     } else {
         &record.title

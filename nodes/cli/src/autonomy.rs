@@ -79,7 +79,7 @@ pub enum AutonomyCommand {
 
 #[derive(Debug, Args)]
 pub struct LevelArgs {
-    /// Level for actions that give a variant more traffic.
+    /// Level for actions that give a variant more traffic: A0 off, A1 observe, A2 recommend, A3 guarded, A4 bounded, A5 autopilot.
     #[arg(long, value_enum, ignore_case = true)]
     growth: Option<Level>,
     /// Level for actions that only reduce exposure, such as a rollback.

@@ -12,12 +12,12 @@ pub enum BudgetCommand {
     /// Show the budgets and current usage.
     Get,
     /// Set budgets. Omitted ones are unchanged.
-    #[command(after_help = "Example: allow more units (15 bytes of memory each)
+    #[command(after_help = "Example: allow more users (15 bytes of memory each)
   featureops budget set --experiment-units 33554432 --units 134217728")]
     Set {
         #[command(flatten)]
         budgets: BudgetArgs,
-        /// Permanently drop units that exceed the new budget. Use --dry-run to see the affected
+        /// Permanently drop users that exceed the new budget. Use --dry-run to see the affected
         /// experiments.
         #[arg(long)]
         thin: bool,
@@ -29,22 +29,22 @@ pub enum BudgetCommand {
 /// 0 is the starting value.
 #[derive(Debug, Args)]
 pub struct BudgetArgs {
-    /// Maximum exposed units per experiment. At the limit, its sampling rate is halved.
+    /// Maximum exposed users per experiment. At the limit, its sampling rate is halved.
     #[arg(long, value_name = "COUNT")]
     experiment_units: Option<u64>,
-    /// Maximum exposed units in total. At the limit, the largest experiment's sampling rate is halved.
+    /// Maximum exposed users in total. At the limit, the largest experiment's sampling rate is halved.
     #[arg(long, value_name = "COUNT")]
     units: Option<u64>,
-    /// Maximum per-unit sums per experiment. Beyond it, sums are merged into hash clusters.
+    /// Maximum per-user sums per experiment. Beyond it, sums are merged into hash clusters.
     #[arg(long, value_name = "COUNT")]
     experiment_sums: Option<u64>,
-    /// Maximum per-unit sums in total. Beyond it, the largest experiment's sums are merged.
+    /// Maximum per-user sums in total. Beyond it, the largest experiment's sums are merged.
     #[arg(long, value_name = "COUNT")]
     sums: Option<u64>,
-    /// Maximum units that changed arms, per experiment. Enforced like --experiment-units.
+    /// Maximum users that changed variants, per experiment. Enforced like --experiment-units.
     #[arg(long, value_name = "COUNT")]
     experiment_crossed: Option<u64>,
-    /// Maximum per-unit sums of capped metrics, per experiment. Enforced like --experiment-units.
+    /// Maximum per-user sums of capped metrics, per experiment. Enforced like --experiment-units.
     #[arg(long, value_name = "COUNT")]
     experiment_capped: Option<u64>,
     /// Maximum links between ids, per experiment; a visitor who signs in takes two. Enforced like --experiment-units.
@@ -135,9 +135,9 @@ async fn fetch(session: &Session) -> Result<v1::BudgetsStatus, Failure> {
 fn describe(page: &mut Page, status: &v1::BudgetsStatus) {
     let budgets = status.budgets.unwrap_or_default();
     page.facts([
-        ("units per experiment", count_text(budgets.experiment_units)),
+        ("users per experiment", count_text(budgets.experiment_units)),
         (
-            "units in total",
+            "users in total",
             format!(
                 "{}, {} held",
                 count_text(budgets.units),
@@ -154,7 +154,7 @@ fn describe(page: &mut Page, status: &v1::BudgetsStatus) {
             ),
         ),
         (
-            "crossed units per experiment",
+            "crossed users per experiment",
             count_text(budgets.experiment_crossed),
         ),
         (
@@ -179,11 +179,11 @@ fn thinned(page: &mut Page, status: &v1::BudgetsStatus) {
     if status.thinned.is_empty() {
         return;
     }
-    page.heading("Units dropped permanently");
+    page.heading("Users dropped permanently");
     page.list(&status.thinned, "", |one| {
         [
             ("EXPERIMENT", Cell::new(&one.name)),
-            ("UNITS", Cell::number(count_text(one.units))),
+            ("USERS", Cell::number(count_text(one.units))),
             (
                 "STILL COUNTED",
                 Cell::number(share_text((one.kept * 10_000.0).round() as u32)),

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use featureops_api::internal::unary;
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, ChangeRequest};
@@ -61,7 +62,7 @@ pub enum ChangeCommand {
     },
     /// Show or set whether the environment requires approval.
     Policy {
-        /// Whether changes to what users get need a second person. A trip never does.
+        /// Whether changes to what users get need a second person. The kill switch never does.
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
         require_approval: Option<bool>,
         #[command(flatten)]
@@ -118,7 +119,7 @@ pub fn name(session: &Session, id: &str) -> String {
     if id.contains('/') {
         id.to_owned()
     } else {
-        format!("{}/changes/{id}", session.parent())
+        names::child(&session.parent(), "changes", id)
     }
 }
 

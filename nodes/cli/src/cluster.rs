@@ -153,24 +153,16 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
         _ => None,
     };
 
-    // Whoever removes nobody made a slip of the pen. Asked before, for a repeat of a removal finds nobody either.
+    // Ask first, because afterwards a removed node and a mistyped one look alike.
     let was_there = match gone {
-        Some(node) => fetch(session, false)
-            .await?
-            .members
-            .iter()
-            .any(|member| member.node == node),
+        Some(node) => has_member(&fetch(session, false).await?, node),
         None => false,
     };
 
     let cluster = match command {
         ClusterCommand::Init(request) => {
-            write(
-                session,
-                request.id()?,
-                v1::InitializeClusterRequest::default(),
-            )
-            .await?
+            let message = v1::InitializeClusterRequest::default();
+            write(session, request.id()?, message).await?
         }
         ClusterCommand::Join { addresses, request } => {
             let message = v1::JoinClusterRequest {
@@ -280,30 +272,39 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
 
     session.show(&cluster, |page| {
         if let Some(node) = gone {
-            let is_there = cluster.members.iter().any(|member| member.node == node);
-            match (was_there, is_there) {
-                // The one that leaves is told nothing more, and others hear it a moment later.
-                (_, true) => {
-                    let text = format!(
-                        "node {node} is removed; node {} has not seen the change yet",
-                        cluster.node
-                    );
-
-                    page.line(Tone::Good, text);
-                }
-                (true, false) => page.line(Tone::Good, format!("node {node} is removed")),
-                (false, false) => {
-                    page.line(
-                        Tone::Warn,
-                        format!("node {node} was not a member: nothing was changed"),
-                    );
-                }
-            }
+            describe_removal(page, &cluster, node, was_there);
         }
 
         describe(page, &cluster);
         members(page, &cluster);
     })
+}
+
+fn has_member(cluster: &v1::Cluster, node: u64) -> bool {
+    cluster.members.iter().any(|member| member.node == node)
+}
+
+/// Says whether a node has been removed, or was no member in the first place.
+fn describe_removal(page: &mut Page, cluster: &v1::Cluster, node: u64, was_there: bool) {
+    let is_there = cluster.members.iter().any(|member| member.node == node);
+    match (was_there, is_there) {
+        // The one that leaves is told nothing more, and others hear it a moment later.
+        (_, true) => {
+            let text = format!(
+                "node {node} is removed; node {} has not seen the change yet",
+                cluster.node
+            );
+
+            page.line(Tone::Good, text);
+        }
+        (true, false) => page.line(Tone::Good, format!("node {node} is removed")),
+        (false, false) => {
+            page.line(
+                Tone::Warn,
+                format!("node {node} was not a member: nothing was changed"),
+            );
+        }
+    }
 }
 
 async fn fetch(session: &Session, digest: bool) -> Result<Cluster, Failure> {

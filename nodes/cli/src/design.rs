@@ -39,7 +39,7 @@ pub enum DesignCommand {
     SampleSize(SizeArgs),
     /// Calculate the power of a given sample size.
     Power(PowerArgs),
-    /// Estimate the days needed to reach a sample size, and a verdict on it.
+    /// Estimate the days needed to reach a sample size, and to get a result from it.
     Duration(DurationArgs),
     /// Check that a hypothesis names a metric, a direction and an effect size. `experiment check` reviews a whole draft.
     Hypothesis {
@@ -60,7 +60,7 @@ pub struct EffectArgs {
     /// Baseline mean.
     #[arg(long, value_name = "MEAN", requires = "sd", allow_hyphen_values = true)]
     mean: Option<f64>,
-    /// Standard deviation per unit.
+    /// Standard deviation per user.
     #[arg(long, value_name = "SD", requires = "mean")]
     sd: Option<f64>,
     /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
@@ -69,10 +69,10 @@ pub struct EffectArgs {
     /// Two-sided significance level.
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
-    /// Treatment units per control unit.
+    /// Users in the new variant for each user in control.
     #[arg(long, default_value_t = 1.0)]
     ratio: f64,
-    /// Number of comparisons for the Bonferroni correction: (arms - 1) x metrics.
+    /// Number of comparisons for the Bonferroni correction: (variants - 1) x metrics.
     #[arg(long, default_value_t = 1)]
     comparisons: u32,
     /// Correlation between the metric and a pre-experiment covariate (CUPED).
@@ -93,8 +93,8 @@ pub struct SizeArgs {
 pub struct PowerArgs {
     #[command(flatten)]
     effect: EffectArgs,
-    /// Sample size of the control arm.
-    #[arg(long, value_name = "UNITS")]
+    /// Sample size of the control variant.
+    #[arg(long, value_name = "USERS")]
     units: u64,
     /// Normal prior on the relative lift; assurance is the power averaged over it.
     #[arg(long, value_name = "MEAN,SD", allow_hyphen_values = true)]
@@ -104,15 +104,15 @@ pub struct PowerArgs {
 #[derive(Debug, Args)]
 pub struct DurationArgs {
     /// Total sample size needed.
-    #[arg(long, value_name = "UNITS")]
+    #[arg(long, value_name = "USERS")]
     units: u64,
-    /// New units on each recent day, oldest first.
+    /// New users on each recent day, oldest first.
     #[arg(long, value_name = "N,N…", value_delimiter = ',', required = true)]
     daily: Vec<f64>,
     /// Significance level; 0.1 gives a 90% confidence interval.
     #[arg(long, default_value_t = 0.1)]
     alpha: f64,
-    /// The primary metric's attribution window, which the last users need before they count for a verdict.
+    /// The primary metric's attribution window, which the last users need before they count for a recommendation.
     #[arg(long, value_name = "SPAN", default_value = "7d", value_parser = parse_span)]
     window: Duration,
 }
@@ -441,7 +441,7 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
         page.line(
             Tone::Strong,
             format!(
-                "{} days ({level}% confidence interval {} to {upper}) to enroll the units",
+                "{} days ({level}% confidence interval {} to {upper}) to enroll the users",
                 number_text(expected.ceil()),
                 number_text(low.floor())
             ),
@@ -451,7 +451,7 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
         let total = number_text(to_verdict.ceil());
         page.line(
             Tone::Strong,
-            format!("{total} days to a verdict, with the wait for a window of {window}"),
+            format!("{total} days to a recommendation, with the wait for a window of {window}"),
         );
 
         if args.daily.len() < 7 {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
+use featureops_proto::internal::names;
 use featureops_proto::{environment_of, v1};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -165,7 +166,7 @@ async fn confirm_deletion(
     };
 
     session::progress(&format!(
-        "warning: {} is in use, with {} in the last day and {}; applications will get their code defaults, and its segments cannot be restored",
+        "warning: {} is in use, with {} in the last day and {}; applications will get their fallback values, and its segments cannot be restored",
         key_of(&request.name),
         plural(usage.recent_requests, "request"),
         plural(usage.application_tokens.into(), "application token")
@@ -181,8 +182,8 @@ async fn confirm_deletion(
 /// `environments/{id}`, of the environment of the session unless another is named.
 fn name(session: &Session, id: Option<&str>) -> Result<String, Failure> {
     let name = match id {
-        Some(id) if id.starts_with("environments/") => id.to_owned(),
-        Some(id) => format!("environments/{id}"),
+        Some(id) if id.starts_with(names::ENVIRONMENTS) => id.to_owned(),
+        Some(id) => names::environment(id),
         None => session.parent(),
     };
     environment_of(&name).map_err(|error| Failure::usage(error.to_string()))?;

@@ -58,7 +58,7 @@ pub enum ExperimentCommand {
     /// Start or resume an experiment.
     Start {
         key: String,
-        /// The flag's growth autonomy while the experiment runs [default: unchanged, initially A2].
+        /// What the experiment may do by itself to increase traffic: from A0 (nothing) to A5 (autopilot). A2 only recommends [default: unchanged, initially A2].
         #[arg(long, value_enum, ignore_case = true)]
         autonomy: Option<Level>,
         #[command(flatten)]
@@ -125,7 +125,7 @@ pub enum ExperimentCommand {
     Query(Box<crate::query::QueryArgs>),
     /// Show a metric by minute or hour.
     Series(series::SeriesArgs),
-    /// Break a sample of units down by the experiment's dimensions.
+    /// Break a sample of users down by the experiment's dimensions.
     Sample(series::SampleArgs),
     /// Change an experiment's share of its layer
     ///
@@ -142,8 +142,8 @@ pub enum ExperimentCommand {
     /// Set the traffic split manually. Starts a new phase, and a cool-down for automatic decisions.
     SetAllocation {
         key: String,
-        /// Each arm's share in percent or basis points, e.g. off=75% on=25%.
-        #[arg(required = true, value_name = "ARM=SHARE")]
+        /// Each variant's share in percent or basis points, e.g. off=75% on=25%.
+        #[arg(required = true, value_name = "VARIANT=SHARE")]
         shares: Vec<String>,
         /// Let enrolled users keep their variant, and continue the current phase. In-process clients still move everyone.
         #[arg(long)]
@@ -377,7 +377,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("shipped", experiment.shipped_variant.clone()),
         ("new-arm cap", share_text(ramp::cap(experiment))),
         (
-            "planned units",
+            "planned users",
             planned_users(experiment)
                 .map(format::count_text)
                 .unwrap_or_default(),
@@ -401,10 +401,10 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
     page.heading("Arms");
     page.list(
         experiment.arms.iter().enumerate(),
-        "no arms",
+        "no variants",
         |(place, arm)| {
             [
-                ("ARM", Cell::new(&arm.variant)),
+                ("VARIANT", Cell::new(&arm.variant)),
                 ("ROLE", Cell::new(if place == 0 { "control" } else { "" })),
                 (
                     "STATUS",

@@ -42,7 +42,7 @@ pub enum FlagCommand {
     /// Show a flag.
     Get {
         key: String,
-        /// Show instead which nodes and relays have applied its trip.
+        /// Show instead which nodes and relays have applied its kill switch.
         #[arg(long)]
         reach: bool,
     },
@@ -62,7 +62,7 @@ pub enum FlagCommand {
         #[command(flatten)]
         write: WriteArgs,
     },
-    /// Evaluate a flag for one unit and show every step. Records no exposure.
+    /// Evaluate a flag for one user and show every step. Records no exposure.
     Explain(ExplainArgs),
     /// Show evaluation counts by variant and day, and requests for unknown keys.
     Usage(usage::UsageArgs),
@@ -322,6 +322,112 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
     };
 
     page.line(tone, format!("{} is {state}", key_of(&flag.name)));
+    describe_settings(page, flag);
+
+    if let Some(trip) = &flag.trip {
+        page.heading("Tripped");
+        page.line(
+            Tone::Bad,
+            format!(
+                "{} by {}: {}",
+                moment_text(trip.time.as_ref()),
+                principal_text(trip.principal.as_ref()),
+                trip.reason
+            ),
+        );
+
+        page.line(
+            Tone::Plain,
+            format!(
+                "resume with: {}",
+                featureops_guard::wording::command_about(
+                    &flag.name,
+                    &format!("resume {} --reason ...", key_of(&flag.name))
+                )
+            ),
+        );
+    }
+
+    page.lines(Tone::Warn, &flag.waiting_edits);
+    page.heading("Variants");
+    let rows = flag
+        .variants
+        .iter()
+        .map(|(name, value)| vec![Cell::new(name), value_text(value).into()])
+        .collect();
+
+    page.table(&["VARIANT", "VALUE"], rows, "no variants");
+    if !flag.targeting.is_empty() {
+        page.heading("Targeting");
+        page.line(Tone::Plain, &flag.targeting);
+        page.lines(Tone::Warn, &flag.warnings);
+    }
+
+    page.list_under("User overrides", &flag.forced, |(unit, variant)| {
+        [("USER", Cell::new(unit)), ("VARIANT", Cell::new(variant))]
+    });
+    if !flag.dependent_flags.is_empty() {
+        page.heading("Required by");
+        page.line(Tone::Plain, flag.dependent_flags.join(", "));
+    }
+
+    page.list_under(
+        "Prerequisites (all must be met)",
+        &flag.prerequisites,
+        |prerequisite| {
+            [
+                ("FLAG", Cell::new(&prerequisite.flag)),
+                ("SERVES", Cell::new(prerequisite.variants.join(", "))),
+            ]
+        },
+    );
+
+    if flag.targeting.is_empty() || !flag.rules.is_empty() {
+        page.heading("Rules (first match wins)");
+        let has_names = flag.rules.iter().any(|rule| !rule.name.is_empty());
+        let row = |rule: &v1::Rule| {
+            let name = has_names.then(|| Cell::new(&rule.name));
+            [Cell::new(&rule.id)]
+                .into_iter()
+                .chain(name)
+                .chain([describe_rule_in_percent(rule).into()])
+                .collect()
+        };
+
+        let headings: &[&str] = if has_names {
+            &["ID", "NAME", "RULE"]
+        } else {
+            &["ID", "RULE"]
+        };
+
+        page.table(headings, flag.rules.iter().map(row).collect(), "no rules");
+    }
+
+    if !flag.held_variants.is_empty() {
+        page.heading("Holdouts");
+        crate::layer::describe_held(page, &flag.held_variants);
+    }
+
+    if let Some(allocation) = &flag.allocation {
+        page.heading("Allocation of the running experiment");
+        let rows = allocation
+            .variants
+            .iter()
+            .zip(&allocation.weights_basis_points)
+            .map(|(variant, weight)| {
+                vec![
+                    Cell::new(variant),
+                    Cell::number(format::share_text(*weight)),
+                ]
+            })
+            .collect();
+
+        page.table(&["VARIANT", "TRAFFIC"], rows, "no variants");
+    }
+}
+
+/// A flag's labels and settings, one to a line.
+fn describe_settings(page: &mut Page, flag: &v1::Flag) {
     let autonomy = flag
         .autonomy
         .map(|levels| super::autonomy::levels_text(&levels))
@@ -340,7 +446,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
             "default",
             flag.default_variant
                 .clone()
-                .unwrap_or_else(|| "(the caller's code default)".to_owned()),
+                .unwrap_or_else(|| "(the caller's fallback value)".to_owned()),
         ),
         ("safe", flag.safe_variant.clone().unwrap_or_default()),
         ("display name", flag.display_name.clone()),
@@ -399,107 +505,6 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         ),
         ("etag", flag.etag.clone()),
     ]);
-
-    if let Some(trip) = &flag.trip {
-        page.heading("Tripped");
-        page.line(
-            Tone::Bad,
-            format!(
-                "{} by {}: {}",
-                moment_text(trip.time.as_ref()),
-                principal_text(trip.principal.as_ref()),
-                trip.reason
-            ),
-        );
-
-        page.line(
-            Tone::Plain,
-            format!(
-                "resume with: {}",
-                featureops_guard::wording::command_about(
-                    &flag.name,
-                    &format!("resume {} --reason ...", key_of(&flag.name))
-                )
-            ),
-        );
-    }
-
-    page.lines(Tone::Warn, &flag.waiting_edits);
-    page.heading("Variants");
-    let rows = flag
-        .variants
-        .iter()
-        .map(|(name, value)| vec![Cell::new(name), value_text(value).into()])
-        .collect();
-
-    page.table(&["VARIANT", "VALUE"], rows, "no variants");
-    if !flag.targeting.is_empty() {
-        page.heading("Targeting");
-        page.line(Tone::Plain, &flag.targeting);
-        page.lines(Tone::Warn, &flag.warnings);
-    }
-
-    page.list_under("User overrides", &flag.forced, |(unit, variant)| {
-        [("UNIT", Cell::new(unit)), ("VARIANT", Cell::new(variant))]
-    });
-    if !flag.dependent_flags.is_empty() {
-        page.heading("Required by");
-        page.line(Tone::Plain, flag.dependent_flags.join(", "));
-    }
-
-    page.list_under(
-        "Prerequisites (all must be met)",
-        &flag.prerequisites,
-        |prerequisite| {
-            [
-                ("FLAG", Cell::new(&prerequisite.flag)),
-                ("SERVES", Cell::new(prerequisite.variants.join(", "))),
-            ]
-        },
-    );
-
-    if flag.targeting.is_empty() || !flag.rules.is_empty() {
-        page.heading("Rules (first match wins)");
-        let has_names = flag.rules.iter().any(|rule| !rule.name.is_empty());
-        let row = |rule: &v1::Rule| {
-            let name = has_names.then(|| Cell::new(&rule.name));
-            [Cell::new(&rule.id)]
-                .into_iter()
-                .chain(name)
-                .chain([describe_rule_in_percent(rule).into()])
-                .collect()
-        };
-
-        let headings: &[&str] = if has_names {
-            &["ID", "NAME", "RULE"]
-        } else {
-            &["ID", "RULE"]
-        };
-
-        page.table(headings, flag.rules.iter().map(row).collect(), "no rules");
-    }
-
-    if !flag.held_variants.is_empty() {
-        page.heading("Holdouts");
-        crate::layer::describe_held(page, &flag.held_variants);
-    }
-
-    if let Some(allocation) = &flag.allocation {
-        page.heading("Allocation of the running experiment");
-        let rows = allocation
-            .variants
-            .iter()
-            .zip(&allocation.weights_basis_points)
-            .map(|(variant, weight)| {
-                vec![
-                    Cell::new(variant),
-                    Cell::number(format::share_text(*weight)),
-                ]
-            })
-            .collect();
-
-        page.table(&["ARM", "TRAFFIC"], rows, "no arms");
-    }
 }
 
 /// `team="payments", level=3`.
@@ -571,7 +576,7 @@ async fn explain(session: &Session, args: ExplainArgs) -> Result<(), Failure> {
             let served = match (&answer.variant, &answer.value) {
                 (Some(variant), Some(value)) => format!("{variant} = {}", value_text(value)),
                 (Some(variant), None) => variant.clone(),
-                _ => "the caller's code default".to_owned(),
+                _ => "the caller's fallback value".to_owned(),
             };
 
             let tone = if answer.error_message.is_empty() {

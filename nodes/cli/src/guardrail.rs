@@ -7,6 +7,7 @@ mod show;
 
 use clap::{Args, Subcommand};
 use featureops_guard::text;
+use featureops_proto::internal::names;
 use featureops_proto::{Collection, v1};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -27,7 +28,7 @@ use crate::listing::{MAX_LISTED, read_pages};
 pub enum GuardrailCommand {
     /// Add guardrails to a flag, or change them. Without --metric, list the series that carry the flag and propose some.
     Set(SetArgs),
-    /// Show a flag's guardrails and their current readings.
+    /// Show a flag's guardrails and their current values.
     #[command(
         alias = "show",
         after_help = "Example:\n  featureops guardrail get checkout"
@@ -127,7 +128,7 @@ pub async fn run(session: &Session, command: GuardrailCommand) -> Result<(), Fai
 fn name(session: &Session, flag: &str) -> Result<String, Failure> {
     let name = session.name(Collection::Flags, flag)?;
     let (parent, key) = name.rsplit_once("/flags/").unwrap_or_default();
-    Ok(format!("{parent}/guards/{key}"))
+    Ok(names::child(parent, "guards", key))
 }
 
 async fn get(session: &Session, flag: &str) -> Result<v1::Guard, Failure> {

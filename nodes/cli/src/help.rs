@@ -137,32 +137,60 @@ const COMMON: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// Moves the other options of a command under a heading of their own.
-fn common_first(command: Command, path: &[&str], common: &[&str]) -> Command {
-    match path {
-        [] => command.mut_args(|arg| {
-            let is_rare = arg.get_long().is_some_and(|long| !common.contains(&long))
-                && arg.get_help_heading().is_none();
-            if is_rare {
-                arg.help_heading("More options")
-            } else {
-                arg
-            }
-        }),
-        [first, rest @ ..] => command.mut_subcommands(|child| {
-            if child.get_name() == *first {
-                common_first(child, rest, common)
-            } else {
-                child
-            }
-        }),
+/// Examples for the commands of a first month that do not define their own.
+/// Each paragraph has a command's path, and then its examples.
+const EXAMPLES: &str = include_str!("help/examples.txt");
+
+fn examples() -> impl Iterator<Item = (&'static str, &'static str)> {
+    EXAMPLES
+        .trim_end()
+        .split("\n\n")
+        .filter_map(|paragraph| paragraph.split_once('\n'))
+}
+
+/// Changes the subcommand at a path such as `flag off`.
+fn change_at(command: Command, path: &str, change: &dyn Fn(Command) -> Command) -> Command {
+    if path.is_empty() {
+        return change(command);
     }
+
+    let (first, rest) = path.split_once(' ').unwrap_or((path, ""));
+    command.mut_subcommands(|child| {
+        if child.get_name() == first {
+            change_at(child, rest, change)
+        } else {
+            child
+        }
+    })
+}
+
+/// Moves the options that are not `common` under a heading of their own.
+fn common_first(command: Command, common: &[&str]) -> Command {
+    command.mut_args(|arg| {
+        let is_rare = arg.get_long().is_some_and(|long| !common.contains(&long))
+            && arg.get_help_heading().is_none();
+        if is_rare {
+            arg.help_heading("More options")
+        } else {
+            arg
+        }
+    })
+}
+
+/// Adds the examples below each command's options.
+pub fn with_examples(command: Command) -> Command {
+    examples().fold(command, |command, (path, lines)| {
+        change_at(command, path, &|command| {
+            let earlier = command.get_after_help().map(|text| format!("{text}\n\n"));
+            command.after_help(format!("{}Examples:\n{lines}", earlier.unwrap_or_default()))
+        })
+    })
 }
 
 /// Replaces the flat list of subcommands, which clap cannot divide under headings. `help all` describes every command.
 pub fn grouped(mut command: Command) -> Command {
     for (path, common) in COMMON {
-        command = common_first(command, &Vec::from_iter(path.split(' ')), common);
+        command = change_at(command, path, &|command| common_first(command, common));
     }
     let header = *command.get_styles().get_header();
     let literal = *command.get_styles().get_literal();
@@ -251,6 +279,29 @@ mod tests {
                 1,
                 "{name}: {help}"
             );
+        }
+    }
+
+    #[test]
+    fn the_first_commands_have_examples() {
+        let paths = FIRST
+            .iter()
+            .map(|(path, _)| *path)
+            .chain(examples().map(|(path, _)| path));
+        for path in paths {
+            let help = find(path).render_long_help().to_string();
+            assert!(help.contains("Example"), "{path}: {help}");
+        }
+    }
+
+    #[test]
+    fn every_example_parses() {
+        let mut command = crate::command();
+        for line in examples().flat_map(|(_, lines)| lines.lines()) {
+            let (example, _comment) = line.split_once(" #").unwrap_or((line, ""));
+            if let Err(error) = command.try_get_matches_from_mut(crate::demo::words(example)) {
+                panic!("{example}: {error}");
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use featureops_api::internal::unary;
+use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::v1;
 use featureops_terminal::failure;
 use featureops_terminal::failure::Failure;
@@ -12,8 +13,6 @@ use featureops_terminal::session::{Session, WriteArgs};
 use featureops_text::format::count_text;
 use featureops_text::span::{moment_text, parse_span};
 use indicatif::HumanBytes;
-
-const DAY_SECONDS: u64 = 86_400;
 
 #[derive(Debug, Subcommand)]
 pub enum HistoryCommand {
@@ -70,9 +69,9 @@ pub struct SetArgs {
 
 fn parse_days(text: &str) -> Result<u32, String> {
     let seconds = parse_span(text)?.as_secs();
-    u32::try_from(seconds / DAY_SECONDS)
+    u32::try_from(seconds / (DAY_SECONDS as u64))
         .ok()
-        .filter(|days| *days > 0 && seconds % DAY_SECONDS == 0)
+        .filter(|days| *days > 0 && seconds % (DAY_SECONDS as u64) == 0)
         .ok_or_else(|| "must be whole days, such as 90d".to_owned())
 }
 

@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use featureops_guard::{suspects, text, wording};
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -60,7 +61,7 @@ pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Fail
         if number.contains('/') {
             number
         } else {
-            format!("{}/incidents/{number}", session.parent())
+            names::child(&session.parent(), "incidents", &number)
         }
     };
 

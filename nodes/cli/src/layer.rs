@@ -52,7 +52,7 @@ pub enum HoldoutCommand {
   featureops experiment create button --holdout prices ...")]
     Set {
         key: String,
-        /// Share of units to hold out, e.g. 5% or 500 basis points.
+        /// Share of users to hold out, e.g. 5% or 500 basis points.
         #[arg(long, value_parser = parse_share)]
         share: Option<u32>,
         /// Apply to all experiments in the environment, not only those created with --holdout.
@@ -82,7 +82,7 @@ pub struct PlacementArgs {
     /// Share of the layer to reserve at the start, e.g. 30% or 3000 basis points.
     #[arg(long, value_name = "SHARE", requires = "layer", value_parser = parse_share)]
     pub layer_share: Option<u32>,
-    /// Exclude this holdout's units, in addition to global holdouts. Repeatable.
+    /// Exclude this holdout's users, in addition to global holdouts. Repeatable.
     #[arg(long)]
     pub holdout: Vec<String>,
 }
@@ -384,7 +384,7 @@ fn describe_holdout(page: &mut Page, holdout: &v1::Holdout) {
     let share = share_text(holdout.basis_points);
     page.line(
         Tone::Strong,
-        format!("{key} holds {share} of units out of experiments"),
+        format!("{key} holds {share} of users out of experiments"),
     );
 
     page.facts([

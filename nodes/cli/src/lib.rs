@@ -101,7 +101,7 @@ struct Cli {
 enum Command {
     /// Run a server node.
     Serve(Box<serve::ServeArgs>),
-    /// Serve one environment beside applications or in another region, also during an outage.
+    /// Run a relay: a local copy of one environment's flags that keeps serving during an outage.
     Relay(Box<relay::RelayArgs>),
     /// Run a guided demo on a temporary node.
     Demo(demo::DemoArgs),
@@ -119,11 +119,11 @@ enum Command {
     Stale(stale::StaleCommand),
     /// Write the environment's flags, segments, metrics and guardrails as one file.
     Export(as_code::ExportArgs),
-    /// Show what applying such a file would change.
+    /// Show what applying a flags file, as `export` writes it, would change.
     Plan(as_code::PlanArgs),
-    /// Apply such a file, or a folder of them, in one change.
+    /// Apply a flags file, or a folder of them, as one change.
     Apply(as_code::ApplyArgs),
-    /// Manage environments and promote flags between them.
+    /// Manage environments, and copy flags between them.
     #[command(subcommand)]
     Environment(environment::EnvironmentCommand),
     /// Manage reusable groups of users.
@@ -138,7 +138,7 @@ enum Command {
     /// Define metrics.
     #[command(subcommand)]
     Metric(metric::MetricCommand),
-    /// Release a flag in stages, under guardrails that retire at the end.
+    /// Release a flag in stages, and roll it back automatically if it does harm.
     #[command(subcommand)]
     Rollout(rollout::RolloutCommand),
     /// Roll a flag back automatically when its metrics get worse.
@@ -180,7 +180,7 @@ enum Command {
     /// See which events arrive, and why some do not count.
     #[command(subcommand)]
     Event(event::EventCommand),
-    /// Keep events for the questions that come later.
+    /// Store individual events, so that you can analyze experiments in new ways later.
     #[command(subcommand)]
     History(history::HistoryCommand),
     /// Erase a user's data, or compute the hash that stands for a user.
@@ -196,7 +196,7 @@ enum Command {
     Replay(replay::ReplayArgs),
     /// Kill switch: serve a flag's safe variant to all users until resumed.
     Trip(trip::TripArgs),
-    /// Resume a tripped flag.
+    /// Turn a flag's kill switch off, so that its rules apply again.
     Resume(trip::TripArgs),
     /// Report an alert on a flag from an external monitor.
     Alarm(alarm::AlarmArgs),
@@ -240,7 +240,7 @@ enum Command {
     Upgrade(upgrade::UpgradeCommand),
     /// Analyze an experiment's data file or summary statistics. Needs no server.
     Analyze(Box<analyze::AnalyzeArgs>),
-    /// Estimate from a data file which users a treatment helps. Needs no server.
+    /// Estimate from a data file which users a variant helps. Needs no server.
     Uplift(Box<uplift::UpliftArgs>),
     /// Plan hypotheses, sample size, power and duration. Only `goal` needs a server.
     #[command(subcommand)]
@@ -268,7 +268,7 @@ enum Command {
 
 /// The commands as clap knows them, with the exit codes below every help.
 fn command() -> clap::Command {
-    help::grouped(with_exit_codes(Cli::command(), 0))
+    help::grouped(with_exit_codes(help::with_examples(Cli::command()), 0))
 }
 
 fn with_exit_codes(command: clap::Command, depth: usize) -> clap::Command {

@@ -179,15 +179,14 @@ pub struct SetArgs {
     /// For retention: the time after the first exposure from which events count, such as 7d.
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     window_start: Option<Duration>,
-    /// Whether higher or lower values are better. Given alone, it changes only that in an existing metric. A guardrail
-    /// without it holds back the verdict when it moves [default: higher]
+    /// Whether higher or lower values are better. Given alone, it changes only that in an existing metric. If a guardrail's metric has no direction and changes, the experiment waits until you give one [default: higher]
     #[arg(long, value_enum)]
     direction: Option<Direction>,
     /// Decimal places kept, 0 to 9 [default: 6].
     #[arg(long, value_name = "PLACES", value_parser = clap::value_parser!(u32).range(0..=9))]
     scale: Option<u32>,
-    /// Attribution window: how long after exposure a unit's events count, 60s to 180d, or `experiment` to count them
-    /// until the experiment ends. A verdict waits for it [default: 7d].
+    /// Attribution window: how long after their first exposure a user's events count, 60s to 180d, or `experiment` to count them
+    /// until the experiment ends. An experiment's recommendation waits for it [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_window)]
     window: Option<Window>,
     /// How late an event may arrive, 60s to 72h [default: 72h].
@@ -211,7 +210,7 @@ pub struct SetArgs {
     /// For a ratio: a metric's key.
     #[arg(long, value_name = "METRIC")]
     denominator: Option<String>,
-    /// Cap each unit's total to limit the influence of outliers (mean and count metrics): a value, or a percentile
+    /// Cap each user's total to limit the influence of outliers (mean and count metrics): a value, or a percentile
     /// of the totals that are not zero, such as p99. A percentile needs the event history.
     #[arg(long, value_name = "VALUE", value_parser = Cap::parse)]
     cap: Option<Cap>,
@@ -403,7 +402,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         if args.kind == Some(Shape::Mean) && is_plain {
             let key = key_of(&metric.name);
             let hint = format!(
-                "An event without a value counts as 1. With --event {key}, it is reported instead."
+                "An event without a value counts as 1. To leave such events out, add --event {key}."
             );
             page.line(Tone::Faint, hint);
         }

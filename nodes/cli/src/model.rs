@@ -51,7 +51,7 @@ pub enum ModelCommand {
     Rollback {
         #[command(flatten)]
         name: Name,
-        /// 0 is the built-in prior [default: the version that the current one replaced].
+        /// 0 is the built-in, untrained model [default: the version that the current one replaced].
         #[arg(long, value_name = "VERSION")]
         to: Option<u32>,
         #[command(flatten)]

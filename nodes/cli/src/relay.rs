@@ -27,7 +27,7 @@ use super::signals::Signals;
 Applications use their own tokens, as on a node. The relay serves its token's environment, and rereads the token file
 every second.")]
 pub struct RelayArgs {
-    /// Comma-separated URLs of nodes. The relay follows one that is current [default: --server].
+    /// Comma-separated URLs of nodes. The relay follows one that is up to date [default: --server].
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
     upstream: Vec<String>,
     /// Folder for the rules and the queue of events.

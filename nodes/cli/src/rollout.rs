@@ -68,9 +68,9 @@ person or an approval, is overdue, or is still running at the time limit."
         #[arg(long)]
         all: bool,
     },
-    /// Keep the present share. The guardrails stay.
+    /// Stop increasing the share. The guardrails keep watching.
     Pause(ChangeArgs),
-    /// Go on after a pause, or try again after a step back.
+    /// Continue after a pause, or try again after the traffic was reduced.
     Resume(ChangeArgs),
     /// Go to the next stage now, whatever the evidence. This also approves a stage that waits for approval.
     Advance(ChangeArgs),
@@ -112,16 +112,16 @@ pub struct StartArgs {
     /// The variant to serve [default: the one that means on].
     #[arg(long)]
     variant: Option<String>,
-    /// Choose users by this attribute, so that all users of an account get the same [default: the targeting key].
+    /// Choose users by this attribute, so that all users of an account get the same variant [default: the targeting key].
     #[arg(long, value_name = "ATTRIBUTE")]
     by: Option<String>,
-    /// The least time at each stage [default: 15m, or 1h without guardrails].
+    /// The minimum time at each stage [default: 15m, or 1h without guardrails].
     #[arg(long, value_name = "SPAN", value_parser = parse_seconds)]
     stage_time: Option<u32>,
-    /// How long the last stage is watched [default: 1h].
+    /// How long the guardrails keep watching at the last stage, before the rollout completes [default: 1h].
     #[arg(long, value_name = "SPAN", value_parser = parse_seconds)]
     watch: Option<u32>,
-    /// What a rollback does [default: the environment's, or else trip].
+    /// What a rollback does: use the kill switch (trip), or return to the share before the rollout (undo) [default: the environment's, or else trip].
     #[arg(long, value_name = "WHAT")]
     on_harm: Option<OnHarmArg>,
     /// How long it may wait beyond a stage's time before an incident opens [default: 1d].

@@ -23,7 +23,7 @@ pub enum SegmentCommand {
     Get { key: String },
     /// List the environment's segments.
     List,
-    /// Create or update a segment. Its list of units is kept.
+    /// Create or update a segment. Its list of users is kept.
     Set(Box<SetArgs>),
     /// Delete a segment and its list. Fails if a flag or another segment uses it.
     Delete {
@@ -34,11 +34,11 @@ pub enum SegmentCommand {
         #[command(flatten)]
         write: WriteArgs,
     },
-    /// Add units to a segment's list.
+    /// Add users to a segment's list.
     Add(units::UnitsArgs),
-    /// Remove units from a segment's list.
+    /// Remove users from a segment's list.
     Remove(units::UnitsArgs),
-    /// Check whether a unit is in a segment, and show every step.
+    /// Check whether a user is in a segment, and show every step.
     Test {
         key: String,
         #[command(flatten)]
@@ -48,7 +48,7 @@ pub enum SegmentCommand {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A unit is in a segment when one of its clauses matches, or when it is on its list (segment add).
+    after_help = "A user is in a segment when one of its clauses matches, or when it is on its list (segment add).
 
 Examples:
   featureops segment set staff --clause 'email ends_with \"@example.com\"'
@@ -118,7 +118,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             [
                 ("SEGMENT", Cell::new(key_of(&segment.name))),
                 ("CLAUSES", Cell::number(segment.clauses.len().to_string())),
-                ("UNITS", Cell::number(count_text(segment.unit_count))),
+                ("USERS", Cell::number(count_text(segment.unit_count))),
                 (
                     "FLAGS",
                     Cell::number(segment.used_by_flags.len().to_string()),
@@ -145,7 +145,7 @@ fn describe(page: &mut Page, segment: &v1::Segment) {
         ("description", segment.description.clone()),
         ("owner", segment.owner.clone()),
         ("tags", segment.tags.join(", ")),
-        ("listed units", count_text(segment.unit_count)),
+        ("listed users", count_text(segment.unit_count)),
         ("used by flags", segment.used_by_flags.join(", ")),
         ("used by segments", segment.used_by_segments.join(", ")),
         (
@@ -275,7 +275,7 @@ async fn test(session: &Session, key: &str, context: &ContextArgs) -> Result<(),
         } else {
             ("is not in", Tone::Plain)
         };
-        page.line(tone, format!("the unit {word} {}", key_of(key)));
+        page.line(tone, format!("the user {word} {}", key_of(key)));
         show_steps(page, &tested.steps);
     })
 }

@@ -17,10 +17,10 @@ const ARMS_MAX: usize = 1_000;
 #[command(after_help = "Example:
   featureops srm --users 50000,51300 --weights .5,.5 -o json")]
 pub struct SrmArgs {
-    /// Observed number of units in each arm.
+    /// Observed number of users in each variant.
     #[arg(long, value_name = "N,N…", value_delimiter = ',', required = true)]
     users: Vec<u64>,
-    /// Planned traffic weights on any scale; 0 for an arm without traffic [default: equal].
+    /// Planned traffic weights on any scale; 0 for a variant without traffic [default: equal].
     #[arg(long, value_name = "W,W…", value_delimiter = ',')]
     weights: Vec<f64>,
     /// The p-value below which a mismatch is reported.
@@ -37,7 +37,7 @@ pub fn run(output: Option<Output>, args: &SrmArgs) -> Result<(), Failure> {
 
     if weights.len() != args.users.len() || !(2..=ARMS_MAX).contains(&weights.len()) {
         return Err(Failure::usage(format!(
-            "--users has {} arms and --weights {}; both need the same number, 2 to {ARMS_MAX}",
+            "--users has {} variants and --weights {}; both need the same number, 2 to {ARMS_MAX}",
             args.users.len(),
             weights.len()
         )));
@@ -63,7 +63,9 @@ pub fn run(output: Option<Output>, args: &SrmArgs) -> Result<(), Failure> {
         units: &args.users,
         expected: &weights,
     }])
-    .ok_or_else(|| Failure::usage("nothing to test: fewer than two arms have units and a share"))?;
+    .ok_or_else(|| {
+        Failure::usage("nothing to test: fewer than two variants have users and a share")
+    })?;
 
     let mismatch = ln_p.exp() < args.threshold;
     let value = json!({
@@ -84,7 +86,7 @@ pub fn run(output: Option<Output>, args: &SrmArgs) -> Result<(), Failure> {
 
             page.line(
                 Tone::Plain,
-                "The arm sizes do not match the planned split. Find the cause before trusting any result.",
+                "The variant sizes do not match the planned split. Find the cause before trusting any result.",
             );
         } else {
             page.line(

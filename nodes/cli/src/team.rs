@@ -80,7 +80,7 @@ pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure>
             owner,
             write,
         } => {
-            let answer = assign(session, &team, (flag, owner.unwrap_or_default()), &write).await?;
+            let answer = assign(session, &team, flag, owner.unwrap_or_default(), &write).await?;
             let verb = verb(write.dry_run, "gave", "would give");
             let flags = plural(answer.changed.into(), "flag");
             let to = if team.is_empty() { "no team" } else { &team };
@@ -102,7 +102,8 @@ pub async fn run(session: &Session, command: TeamCommand) -> Result<(), Failure>
 pub async fn assign(
     session: &Session,
     team: &str,
-    (flags, owner): (Vec<String>, String),
+    flags: Vec<String>,
+    owner: String,
     write: &WriteArgs,
 ) -> Result<v1::AssignTeamResponse, Failure> {
     let request = v1::AssignTeamRequest {

@@ -50,7 +50,7 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
     };
 
     session.show(&flag, |page| {
-        let safe = flag.safe_variant.as_deref().unwrap_or("the caller's code default");
+        let safe = flag.safe_variant.as_deref().unwrap_or("the caller's fallback value");
         let verb = verb(args.write.dry_run, "tripped", "would trip");
         page.line(Tone::Bad, format!("{verb} flag {}: it serves {safe} to all users", key_of(&flag.name)));
         match &reach {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use featureops_api::internal::unary;
 use featureops_datafile::{Options, Table};
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::Tone;
@@ -17,9 +18,9 @@ use serde_json::json;
 
 #[derive(Debug, Subcommand)]
 pub enum UnitCommand {
-    /// Erase units from experiments, samples, segment lists and the event history. Requires a human caller.
+    /// Erase users from experiments, samples, segment lists and the event history. Requires a human caller.
     #[command(
-        after_help = "Deletes the unit's exposures, metric values and pending events, and removes its contribution to experiment results. The audit log records the erasure but not the key. A new exposure enrolls the unit again, so stop sending its events first.
+        after_help = "Deletes the user's exposures, metric values and pending events, and removes its contribution to experiment results. The audit log records the erasure but not the key. A new exposure enrolls the user again, so stop sending its events first.
 
 Examples:
   featureops unit erase --key user-17 --dry-run
@@ -27,7 +28,7 @@ Examples:
   featureops unit erase --file requests.csv --column user_id"
     )]
     Erase {
-        /// The unit's targeting key. Repeatable.
+        /// The user's targeting key. Repeatable.
         #[arg(long, required_unless_present = "file", conflicts_with = "file")]
         key: Vec<String>,
         /// A table with the keys.
@@ -181,7 +182,7 @@ async fn erase(
         return Err(Failure::usage("the file has no keys"));
     }
     let parent = if all_environments {
-        "environments/-".to_owned()
+        names::EVERY_ENVIRONMENT.to_owned()
     } else {
         session.parent()
     };
@@ -194,7 +195,7 @@ async fn erase(
     for (at, unit) in keys.into_iter().enumerate() {
         if at > 0 && at % 500 == 0 {
             progress(&format!(
-                "{} of {} units",
+                "{} of {} users",
                 count_text(at as u64),
                 count_text(total as u64)
             ));
@@ -239,18 +240,18 @@ async fn erase(
         if total > 1 {
             let tone = if found == 0 { Tone::Warn } else { Tone::Good };
             let total = count_text(total as u64);
-            page.line(tone, format!("{verb} {total} units; live experiments or segments had {} of them", count_text(found)));
+            page.line(tone, format!("{verb} {total} users; live experiments or segments had {} of them", count_text(found)));
         } else if found == 0 {
             page.line(
                 Tone::Warn,
                 if erased.history {
-                    "no live experiment or segment has this unit; check that the key matches what your services send"
+                    "no live experiment or segment has this user; check that the key matches what your services send"
                 } else {
-                    "no data found for this unit; check that the key matches what your services send"
+                    "no data found for this user; check that the key matches what your services send"
                 },
             );
         } else {
-            page.line(Tone::Good, format!("{verb} the unit, at position {}", erased.position));
+            page.line(Tone::Good, format!("{verb} the user, at position {}", erased.position));
         }
 
         let some = |count: u32| if count == 0 { "none".to_owned() } else { count_text(u64::from(count)) };
@@ -266,7 +267,7 @@ async fn erase(
         ]);
 
         page.heading("Not erased");
-        if let Some(only) = parent.strip_prefix("environments/").filter(|environment| *environment != "-") {
+        if let Some(only) = parent.strip_prefix(names::ENVIRONMENTS).filter(|environment| *environment != "-") {
             page.line(Tone::Warn, format!("- only {only} was searched; add --all-environments for the others"));
         }
         for stays in &erased.stays_until {

@@ -321,7 +321,8 @@ impl Facts {
         let ending = Arc::new(watch::Sender::new(false));
         let sender = Sender::new(
             settings,
-            (channel, bearer),
+            channel,
+            bearer,
             random,
             hear,
             Arc::clone(&counters),

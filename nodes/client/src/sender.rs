@@ -55,7 +55,8 @@ pub(crate) struct Sender {
 impl Sender {
     pub(crate) fn new(
         settings: Settings,
-        (channel, bearer): (Channel, Option<MetadataValue<Ascii>>),
+        channel: Channel,
+        bearer: Option<MetadataValue<Ascii>>,
         random: u64,
         hear: Hear,
         counters: Arc<Counters>,

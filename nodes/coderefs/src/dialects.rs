@@ -64,7 +64,8 @@ pub fn without_ampersands(text: &str, line: usize) -> String {
 
 /// The kind and field that a C# node has in the other grammars. `None` puts its children in its place.
 pub fn csharp(
-    (kind, field): (&'static str, &'static str),
+    kind: &'static str,
+    field: &'static str,
     parent: &str,
     text: &str,
 ) -> Option<(&'static str, &'static str)> {

@@ -486,30 +486,7 @@ pub fn remove(
     dynamic.retain(|site| dynamic::matches(&site.pattern, key));
 
     // A loop that evaluates each key of a table serves this flag too, if its file has the flag or imports one that does.
-    let is_near = |site: &DynamicKey| {
-        let text = repository
-            .sources
-            .iter()
-            .find(|source| source.path == site.note.path)
-            .map_or("", |source| &source.text);
-
-        relevant
-            .iter()
-            .filter_map(|position| repository.sources.get(*position))
-            .any(|source| {
-                let stem = source
-                    .path
-                    .rsplit('/')
-                    .next()
-                    .and_then(|file| file.split('.').next())
-                    .unwrap_or_default();
-
-                let is_imported = text
-                    .lines()
-                    .any(|line| contains_any(line, "import require") && has_word(line, stem));
-                !is_test(&source.path) && (source.path == site.note.path || is_imported)
-            })
-    };
+    let is_near = |site: &DynamicKey| is_near_flag(repository, &relevant, site);
 
     let may_be_built = !fragments.is_empty()
         || dynamic.iter().any(|site| {
@@ -550,62 +527,10 @@ pub fn remove(
             .chain(fragments.into_iter().map(|fragment| fragment.note)),
     );
 
-    let mut notes = if repository.single_file {
-        Vec::new()
-    } else {
-        rewriter.delete_unused_functions(&mut draft.sources)
-    };
+    let mention_count = draft.note_leftovers(repository);
+    let remaining = remaining_notes(draft.notes, mention_count);
 
-    notes.extend(draft.possible_wrappers());
-    let mut mentions = draft.mentions();
-    let is_unchanged = || {
-        repository
-            .sources
-            .iter()
-            .zip(&draft.sources)
-            .all(|(before, after)| before.text == after.text)
-    };
-
-    if mentions.is_empty() && draft.notes.is_empty() && is_unchanged() {
-        mentions.extend(draft.all_mentions());
-    }
-    let source = |path: &str| draft.sources.iter().find(|source| source.path == path);
-    notes.extend(
-        mentions
-            .iter()
-            .take(MAX_MENTIONS)
-            .map(|mention| mention_note(mention, source(&mention.reference.path))),
-    );
-
-    notes.extend(draft.receivers());
-    draft.add_notes(notes);
-    let mut remaining = draft.notes;
-    remaining.sort_by(|a, b| (&a.path, a.line).cmp(&(&b.path, b.line)));
-    remaining.dedup_by(|a, b| a.path == b.path && a.line == b.line);
-    if mentions.len() > MAX_MENTIONS {
-        remaining.push(Note::new(
-            ".",
-            0,
-            format!(
-                "{} more mentions are not listed",
-                mentions.len() - MAX_MENTIONS
-            ),
-        ));
-    }
-
-    let changed = repository
-        .sources
-        .iter()
-        .zip(draft.sources)
-        .filter(|(before, after)| before.text != after.text);
-
-    let changes = changed
-        .map(|(before, after)| Change {
-            path: after.path,
-            before: before.text.clone(),
-            after: after.text,
-        })
-        .collect();
+    let changes = changed_files(&repository.sources, draft.sources);
 
     Removal {
         changes,
@@ -613,4 +538,100 @@ pub fn remove(
         dynamic: dynamic.into_iter().map(|site| site.note).collect(),
         skipped: index.notes.clone(),
     }
+}
+
+/// Whether the file of a computed key has the flag, or imports a file that has it. `relevant` lists those files.
+fn is_near_flag(repository: &Repository, relevant: &[usize], site: &DynamicKey) -> bool {
+    let text = repository
+        .sources
+        .iter()
+        .find(|source| source.path == site.note.path)
+        .map_or("", |source| &source.text);
+
+    relevant
+        .iter()
+        .filter_map(|position| repository.sources.get(*position))
+        .any(|source| {
+            let stem = source
+                .path
+                .rsplit('/')
+                .next()
+                .and_then(|file| file.split('.').next())
+                .unwrap_or_default();
+
+            let is_imported = text
+                .lines()
+                .any(|line| contains_any(line, "import require") && has_word(line, stem));
+            !is_test(&source.path) && (source.path == site.note.path || is_imported)
+        })
+}
+
+impl Draft<'_> {
+    /// Deletes functions that have lost their callers, and notes what a person must still look at.
+    /// Returns the number of mentions of the flag that remain.
+    fn note_leftovers(&mut self, repository: &Repository) -> usize {
+        let mut notes = if repository.single_file {
+            Vec::new()
+        } else {
+            self.rewriter.delete_unused_functions(&mut self.sources)
+        };
+
+        notes.extend(self.possible_wrappers());
+        let mut mentions = self.mentions();
+        let is_unchanged = || {
+            repository
+                .sources
+                .iter()
+                .zip(&self.sources)
+                .all(|(before, after)| before.text == after.text)
+        };
+
+        if mentions.is_empty() && self.notes.is_empty() && is_unchanged() {
+            mentions.extend(self.all_mentions());
+        }
+        let source = |path: &str| self.sources.iter().find(|source| source.path == path);
+        notes.extend(
+            mentions
+                .iter()
+                .take(MAX_MENTIONS)
+                .map(|mention| mention_note(mention, source(&mention.reference.path))),
+        );
+
+        notes.extend(self.receivers());
+        self.add_notes(notes);
+        mentions.len()
+    }
+}
+
+/// The notes in the order of their files and lines, with at most one for each line.
+fn remaining_notes(mut remaining: Vec<Note>, mention_count: usize) -> Vec<Note> {
+    remaining.sort_by(|a, b| (&a.path, a.line).cmp(&(&b.path, b.line)));
+    remaining.dedup_by(|a, b| a.path == b.path && a.line == b.line);
+    if mention_count > MAX_MENTIONS {
+        remaining.push(Note::new(
+            ".",
+            0,
+            format!(
+                "{} more mentions are not listed",
+                mention_count - MAX_MENTIONS
+            ),
+        ));
+    }
+
+    remaining
+}
+
+fn changed_files(before: &[Source], after: Vec<Source>) -> Vec<Change> {
+    let changed = before
+        .iter()
+        .zip(after)
+        .filter(|(before, after)| before.text != after.text);
+
+    changed
+        .map(|(before, after)| Change {
+            path: after.path,
+            before: before.text.clone(),
+            after: after.text,
+        })
+        .collect()
 }

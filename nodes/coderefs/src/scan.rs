@@ -180,54 +180,8 @@ pub fn survey(
         }
     }
 
-    let called: BTreeSet<_> = scan
-        .references
-        .iter()
-        .filter(|found| !found.test)
-        .map(|found| found.key.clone())
-        .collect();
-
-    for (
-        key,
-        Mentions {
-            clear,
-            ambiguous,
-            dropped,
-        },
-    ) in mentions
-    {
-        let is_known_use = called.contains(&key) || clear.iter().any(|found| !found.test);
-        scan.references.extend(
-            clear
-                .into_iter()
-                .chain(ambiguous.into_iter().filter(|_| !is_known_use)),
-        );
-
-        if dropped > 0 {
-            scan.skipped.push(Note::new(
-                ".",
-                0,
-                format!("{dropped} more mentions of '{key}' are not listed"),
-            ));
-        }
-    }
-
-    // The old code reads a second flag under the first one's key.
-    for (key, original) in known
-        .iter()
-        .filter_map(|key| Some((*key, split_second_flag(key)?.0)))
-    {
-        let uses = scan.references.iter().filter(|found| found.key == original);
-        let copies: Vec<_> = uses
-            .map(|found| Reference {
-                key: key.to_owned(),
-                kind: Kind::Mention,
-                ..found.clone()
-            })
-            .collect();
-
-        scan.references.extend(copies);
-    }
+    add_mentions(&mut scan, mentions);
+    add_second_flags(&mut scan, &known);
 
     scan.references.sort();
     let (sites, unknown) = dynamic.into_sites();
@@ -301,6 +255,60 @@ pub fn survey(
         unread,
         uncertain,
         uncounted,
+    }
+}
+
+/// Adds the mentions of each key. Ambiguous ones count only for a key that nothing else uses.
+fn add_mentions(scan: &mut Scan, mentions: BTreeMap<String, Mentions>) {
+    let called: BTreeSet<_> = scan
+        .references
+        .iter()
+        .filter(|found| !found.test)
+        .map(|found| found.key.clone())
+        .collect();
+
+    for (
+        key,
+        Mentions {
+            clear,
+            ambiguous,
+            dropped,
+        },
+    ) in mentions
+    {
+        let is_known_use = called.contains(&key) || clear.iter().any(|found| !found.test);
+        scan.references.extend(
+            clear
+                .into_iter()
+                .chain(ambiguous.into_iter().filter(|_| !is_known_use)),
+        );
+
+        if dropped > 0 {
+            scan.skipped.push(Note::new(
+                ".",
+                0,
+                format!("{dropped} more mentions of '{key}' are not listed"),
+            ));
+        }
+    }
+}
+
+/// An import can turn one vendor flag into two. Old code reads the second under the first one's key, so both share its uses.
+fn add_second_flags(scan: &mut Scan, known: &BTreeSet<&str>) {
+    for (key, original) in known
+        .iter()
+        .filter_map(|key| Some((*key, split_second_flag(key)?.0)))
+    {
+        let uses = scan.references.iter().filter(|found| found.key == original);
+        let copies: Vec<_> = uses
+            .map(|found| Reference {
+                key: key.to_owned(),
+                kind: Kind::Mention,
+                ..found.clone()
+            })
+            .collect();
+
+        scan.references.extend(copies);
     }
 }
 

@@ -234,7 +234,8 @@ impl Tree {
                     .and_then(|id| entries.get(id))
                     .map_or("", |entry| entry.kind);
                 dialects::csharp(
-                    (kind, field),
+                    kind,
+                    field,
                     parent,
                     text.get(node.byte_range()).unwrap_or_default(),
                 )

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use featureops_proto::internal::names as resource_names;
 use featureops_proto::internal::{ListRpc, Rpc};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Caller, GetChangePolicyRequest};
@@ -214,7 +215,7 @@ impl Context {
     }
 
     pub fn parent(&self) -> String {
-        format!("environments/{}", self.environment)
+        resource_names::environment(&self.environment)
     }
 
     /// A request for the first `size` items of a list in this environment.
@@ -235,7 +236,7 @@ impl Context {
     }
 
     pub fn name(&self, collection: &str, key: &str) -> String {
-        format!("{}/{collection}/{key}", self.parent())
+        resource_names::child(&self.parent(), collection, key)
     }
 
     /// The resource that a path like `flags/KEY` stands for.

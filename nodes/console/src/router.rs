@@ -82,34 +82,7 @@ async fn route(
         )?;
     }
 
-    let session = match jar.get::<Session>() {
-        Some(session)
-            if !posted
-                || (is_same_origin(console, head)
-                    && session::is_csrf_token(&session, form.raw("csrf"))) =>
-        {
-            session
-        }
-        _ if posted => {
-            return Err(Status::permission_denied(
-                "Nothing was changed: the form has expired or came from another site. Reload the page and try again.",
-            ));
-        }
-        _ => {
-            let session = Session::new(String::new())?;
-
-            // Embedded requests from other sites carry no cookie, and must not replace the user's.
-            if head
-                .headers
-                .get("sec-fetch-dest")
-                .is_none_or(|kind| kind == "document" || kind == "empty")
-            {
-                jar.set(&session)?;
-            }
-
-            session
-        }
-    };
+    let session = open_session(console, head, posted.then_some(&form), jar)?;
 
     let mut cx = Context {
         now_ms: backend.now_ms(),
@@ -188,11 +161,58 @@ async fn route(
         .await?;
 
     cx.requires_approval = policy.is_some_and(|policy| policy.require_approval);
+    if policy.is_some() {
+        check_environment_exists(&cx)?;
+    }
+
+    let notice = if head.headers.contains_key("featureops-refresh") {
+        None
+    } else {
+        jar.take::<Notice>()
+    };
+
+    page(&cx, jar, notice).await
+}
+
+/// The browser's session, or a new one. A posted form needs an existing session, and must come from the console itself.
+fn open_session(
+    console: &Console,
+    head: &Parts,
+    posted: Option<&Form>,
+    jar: &mut Jar<'_>,
+) -> Result<Session> {
+    let is_genuine = |session: &Session, form: &Form| {
+        is_same_origin(console, head) && session::is_csrf_token(session, form.raw("csrf"))
+    };
+    match jar.get::<Session>() {
+        Some(session) if posted.is_none_or(|form| is_genuine(&session, form)) => Ok(session),
+        _ if posted.is_some() => Err(Status::permission_denied(
+            "Nothing was changed: the form has expired or came from another site. Reload the page and try again.",
+        )),
+        _ => {
+            let session = Session::new(String::new())?;
+
+            // Embedded requests from other sites carry no cookie, and must not replace the user's.
+            if head
+                .headers
+                .get("sec-fetch-dest")
+                .is_none_or(|kind| kind == "document" || kind == "empty")
+            {
+                jar.set(&session)?;
+            }
+
+            Ok(session)
+        }
+    }
+}
+
+/// Refuses an environment that the caller's list lacks, and suggests a similar one.
+fn check_environment_exists(cx: &Context) -> Result<()> {
     let known = &cx.caller.environments;
     let is_known = cx.environment == DEFAULT_ENVIRONMENT
         || known.contains(&cx.environment)
         || known.len() >= LISTED_ENVIRONMENTS_MAX;
-    if policy.is_some() && !is_known {
+    if !is_known {
         let near =
             featureops_text::nearest::nearest(&cx.environment, known.iter().map(String::as_str));
         let hint = near.map_or_else(
@@ -206,13 +226,7 @@ async fn route(
         )));
     }
 
-    let notice = if head.headers.contains_key("featureops-refresh") {
-        None
-    } else {
-        jar.take::<Notice>()
-    };
-
-    page(&cx, jar, notice).await
+    Ok(())
 }
 
 /// Whether a redirect to this address stays in the console.

@@ -30,7 +30,7 @@ pub enum Changed {
 
 /// `base` has the digests of the file and of the live part at the last merge.
 #[must_use]
-pub fn changed((said, here): (u64, u64), file: u64, live: u64) -> Changed {
+pub fn changed(said: u64, here: u64, file: u64, live: u64) -> Changed {
     match (file == said, live == here) {
         (_, true) => Changed::File,
         (true, false) => Changed::Here,

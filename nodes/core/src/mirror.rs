@@ -64,7 +64,8 @@ pub fn apply(core: &Core, update: RulesUpdate) {
         &mirror.rules.load(),
         &sets,
         rules.is_some() || sets.lists_digest() != held_sets.lists_digest(),
-        (update.position, update.log_time.as_ref().map_or(0, unix_ms)),
+        update.position,
+        update.log_time.as_ref().map_or(0, unix_ms),
     );
 
     let until_ms = if update.current {

@@ -1,5 +1,6 @@
 //! Checks and formats the fields that many requests share.
 
+use featureops_proto::internal::names;
 use featureops_proto::v1::Decision;
 use featureops_proto::{Collection, Name, environment_of};
 use featureops_state::State;
@@ -24,11 +25,11 @@ pub fn environment<'a>(text: &'a str, field: &str) -> Result<&'a str, Status> {
             "is required; name an environment, e.g. production",
         ));
     }
-    if text.starts_with("environments/") {
+    if text.starts_with(names::ENVIRONMENTS) {
         return environment_of(text).map_err(refusal::bad_name(field));
     }
     // Validate the id as part of a full name, so that there is only one rule.
-    environment_of(&format!("environments/{text}"))
+    environment_of(&names::environment(text))
         .map(|_| text)
         .map_err(|error| refusal::invalid(field, "", error))
 }

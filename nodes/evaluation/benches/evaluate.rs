@@ -132,6 +132,7 @@ fn compiled(nth: usize, flag_version: u64) -> CompiledFlag {
     .unwrap()
 }
 
+#[expect(clippy::too_many_lines, reason = "a table of cases")]
 fn main() {
     let keys: Vec<String> = (0..FLAGS).map(key_of).collect();
     let units: Vec<Struct> = (0..1_024)

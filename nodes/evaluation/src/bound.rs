@@ -5,6 +5,7 @@
 
 use std::cmp::Ordering;
 
+use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator;
 use prost_types::value::Kind;
@@ -14,7 +15,6 @@ use crate::logic::semver;
 
 /// Larger Unix times are milliseconds. As seconds this is the year 5138.
 pub(crate) const MAX_UNIX_SECONDS: f64 = 1e11;
-pub(crate) const DAY_SECONDS: i64 = 86_400;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -8,21 +8,22 @@ use featureops_proto::v1::FractionalVersion;
 use crate::logic::Generation;
 use crate::murmur::Murmur3;
 
-/// Buckets of a flag: one for each basis point.
+/// The number of buckets that users are hashed into. Each bucket is 0.01% of the users.
 pub const BUCKETS: u32 = 10_000;
 
-/// The bucket of a unit, 0 to 9,999, given the state after the flag's key.
+/// Finishes the hash of a user's id, and returns their bucket, from 0 to 9,999.
+/// `seed` is the hash's state after the flag's key.
 pub(crate) fn bucket_after(generation: Generation, seed: Murmur3, unit: &str) -> u16 {
     spread(generation.hash_of_unit(seed, unit))
 }
 
-/// The bucket of a unit under a flag's key, 0 to 9,999, by the second generation of `fractional`.
+/// A user's bucket for a flag, from 0 to 9,999, as version 2 of flagd's `fractional` computes it.
 #[must_use]
 pub fn bucket_of(flag_key: &str, unit: &str) -> u16 {
     bucket_of_version(FractionalVersion::FractionalVersion2, flag_key, unit)
 }
 
-/// The bucket of a unit under a flag's key, 0 to 9,999, by the environment's generation of `fractional`.
+/// A user's bucket for a flag, from 0 to 9,999, as this version of flagd's `fractional` computes it.
 #[must_use]
 pub fn bucket_of_version(version: FractionalVersion, flag_key: &str, unit: &str) -> u16 {
     let generation = Generation::of(version);
@@ -34,15 +35,15 @@ pub(crate) fn spread(hash: u32) -> u16 {
     ((u64::from(hash) * u64::from(BUCKETS)) >> 32) as u16
 }
 
-/// A range of buckets with the same target, ending before `end`.
+/// A range of buckets that all get the same variant. It ends before `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stretch {
     pub(crate) end: u16,
-    /// A variant's index in a rule's split, an arm's in an allocation.
+    /// The variant's position in the rule's split, or in the experiment.
     pub(crate) target: u16,
 }
 
-/// A bucket's target: that of the first range that ends after it.
+/// The position of the variant that a bucket gets: that of the first range that ends after the bucket.
 pub(crate) fn target_of(stretches: &[Stretch], bucket: u16) -> Option<u16> {
     let at = stretches.partition_point(|stretch| stretch.end <= bucket);
     stretches.get(at).map(|stretch| stretch.target)

@@ -716,7 +716,7 @@ fn allocation(
             return refused(
                 format_args!("allocation.runs[{nth}].arm"),
                 run.arm,
-                "no such arm in the allocation",
+                "no such variant in the allocation",
             );
         };
 
@@ -738,7 +738,7 @@ fn allocation(
         return refused(
             "allocation.weights_basis_points",
             format_args!("{:?}", given.weights_basis_points),
-            "must be the sums over each arm's runs, in the order of the arms",
+            "must be the sums over each variant's runs, in the order of the variants",
         );
     }
 

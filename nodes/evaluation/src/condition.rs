@@ -24,7 +24,7 @@ use crate::number::long_id;
 
 #[derive(Debug)]
 pub(crate) struct Condition {
-    /// Index into the flag's attributes, since a few attributes are usually tested many times.
+    /// The attribute's position in the flag's list of attributes, which several conditions can share.
     pub(crate) attribute: u32,
     pub(crate) test: Test,
 }
@@ -43,14 +43,14 @@ pub(crate) enum Test {
     EndsWith(Box<str>),
     Contains(Scalar),
     Ordered(Operator, Bound),
-    /// Two or more tests of one operator.
+    /// Holds if any of two or more tests with the same operator holds.
     Any(Box<[Test]>),
     Exists,
     NotExists,
-    /// In any of these segments, or in none. [`crate::segment`] evaluates these.
+    /// Tests whether the user is in any of these segments, or in none if negated. [`crate::segment`] evaluates it.
     InSegment(Box<[Box<str>]>),
     NotInSegment(Box<[Box<str>]>),
-    /// It needs the context, so [`crate::evaluate`] asks it directly.
+    /// A test that needs the whole context and not one attribute, so [`crate::evaluate`] runs it directly.
     Extended(Box<crate::extended::Extended>),
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum Scalar {
 }
 
 impl Scalar {
-    /// The scalar of a value; null, lists and objects are none.
+    /// Converts a string, number or boolean. Null, lists and objects give `None`.
     pub(crate) fn of(value: &Value) -> Option<Self> {
         match &value.kind {
             Some(Kind::BoolValue(value)) => Some(Self::Boolean(*value)),
@@ -101,11 +101,11 @@ impl Scalar {
 /// a thousand strings would touch ten cache lines.
 #[derive(Debug, Default)]
 pub(crate) struct Set {
-    /// Sorted.
+    /// The hashes of the strings, sorted for binary search.
     hashes: Box<[u32]>,
-    /// In the order of their hashes.
+    /// The strings, in the order of `hashes`.
     texts: Box<[Box<str>]>,
-    /// Sorted.
+    /// The numbers, sorted for binary search.
     numbers: Box<[f64]>,
     has_true: bool,
     has_false: bool,
@@ -170,7 +170,7 @@ fn hash_of(text: &str) -> u32 {
     Murmur3::new().with(text.as_bytes()).finish()
 }
 
-/// −0 and 0 are equal, but not to the total order that the search needs.
+/// Turns −0 into 0. They are equal as numbers, but the order that the binary search uses tells them apart.
 fn one_zero(number: f64) -> f64 {
     if number == 0.0 { 0.0 } else { number }
 }
@@ -217,7 +217,7 @@ impl Test {
         }
     }
 
-    /// The operator, as it is written.
+    /// The operator as a person writes it in a rule.
     pub(crate) fn operator(&self) -> &'static str {
         match self {
             Self::Equals(_) => "EQUALS",

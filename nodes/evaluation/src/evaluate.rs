@@ -43,43 +43,46 @@ use crate::segment::{Asking, Members, NobodyAsks};
 use crate::shares::{find_bucket, serve_hashed, serve_ramp, split_bucket};
 use crate::snapshot::Snapshot;
 
-/// The answer. It borrows from the snapshot.
+/// The result of evaluating one flag for one user. It borrows its strings from the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Evaluation<'s> {
-    /// Absent: the caller's code default.
+    /// The variant that the user gets. `None` tells the caller to use its fallback value.
     pub variant: Option<&'s str>,
-    /// Absent exactly when the variant is.
+    /// The variant's value. It is `None` exactly when `variant` is.
     pub value: Option<&'s Value>,
-    /// Why this variant.
+    /// Why the user gets this variant, such as a matching rule or the kill switch.
     pub reason: Reason,
-    /// Set exactly when the reason is `Error`.
+    /// What went wrong. It is set exactly when `reason` is `Error`.
     pub error: Option<EvaluationError>,
-    /// The version the answer rests on; 0 for an unknown flag.
+    /// The version of the flag that was evaluated. It is 0 for an unknown flag.
     pub flag_version: u64,
-    /// The unit's bucket, when it was hashed.
+    /// The user's bucket, from 0 to 9,999, if a percentage needed it.
     pub bucket: Option<u16>,
-    /// Present when an experiment's allocation chose the variant: what an exposure and a receipt are made of.
+    /// The user's place in the experiment, if an experiment chose the variant.
+    /// Exposures and receipts are built from it.
     pub assignment: Option<Assignment>,
 }
 
-/// A unit's arm in a running experiment.
+/// The variant that a running experiment has assigned to a user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Assignment {
     /// The experiment's number in the cluster.
     pub experiment: u32,
-    /// The arm's index.
+    /// The variant's position in the experiment. Control is 0.
     pub arm: u16,
-    /// The living generation.
+    /// The experiment's current generation. A new one begins when the experiment resumes after a kill switch.
     pub generation: u32,
-    /// The allocation in force now.
+    /// The version of the experiment's current traffic split.
     pub allocation_version: u32,
-    /// The arm's share of traffic when the unit was assigned: now, or as the receipt recorded it.
+    /// The variant's share of traffic when the user was assigned.
+    /// With a receipt, it is the share that the receipt recorded.
     pub propensity_basis_points: u32,
-    /// A receipt chose the arm, not the bucket.
+    /// Whether the user's receipt chose the variant, instead of their bucket.
     pub from_receipt: bool,
 }
 
-/// Evaluates a flag for a context at a time. Total: it cannot fail, wait, allocate, read a clock or draw a number.
+/// Evaluates a flag for a context at a time.
+/// It always returns an answer, and never waits, allocates, reads a clock or draws a random number.
 #[must_use]
 pub fn evaluate<'s>(
     snapshot: &'s Snapshot,
@@ -94,7 +97,7 @@ pub fn evaluate<'s>(
     }
 }
 
-/// Like [`evaluate`], for a flag of the snapshot that the caller has already looked up.
+/// Evaluates a flag that the caller has already looked up in the snapshot.
 #[must_use]
 pub fn evaluate_flag<'s>(
     snapshot: &'s Snapshot,
@@ -116,7 +119,7 @@ pub fn experiment_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u
     }
 }
 
-/// The user's bucket under a flag. `None` without a targeting key.
+/// The user's bucket for this flag, from 0 to 9,999. `None` without a targeting key.
 #[must_use]
 pub fn flag_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
     find_bucket(flag, context, &mut Untraced)
@@ -128,7 +131,8 @@ pub const fn counts_users(flag: &CompiledFlag) -> bool {
     flag.rollout_measurement.is_some()
 }
 
-/// The measurement of the flag's rollout, if the rollout's split gives this user the variant `served`.
+/// If a rollout's percentage gave this user the variant `served`, returns the assignment under which the user is
+/// counted for that rollout.
 #[inline]
 #[must_use]
 pub fn rollout_exposure<'s>(
@@ -150,8 +154,8 @@ pub fn rollout_exposure<'s>(
     }
 }
 
-/// The variant that a split or ramp serves the user, and its share in that rule. `None` unless the rule divides its users
-/// between `control` and another variant.
+/// The variant that a percentage rule gives the user, with that variant's share of the rule.
+/// `None` unless the rule divides its users between `control` and another variant.
 #[must_use]
 pub fn split_share<'s>(
     snapshot: &'s Snapshot,
@@ -212,7 +216,7 @@ pub fn split_share<'s>(
         .map(|share| (variant, share))
 }
 
-/// Evaluates every flag of an environment that is not archived, sorted by key. As total as [`evaluate`].
+/// Evaluates every flag of an environment that is not archived, sorted by key. Like [`evaluate`], it cannot fail.
 pub fn evaluate_all<'s>(
     snapshot: &'s Snapshot,
     environment: &str,
@@ -226,7 +230,8 @@ pub fn evaluate_all<'s>(
 }
 
 impl Evaluation<'_> {
-    /// This answer, or TYPE_MISMATCH when it has a value of another type. `Unspecified` expects nothing.
+    /// Checks the value's type, and turns the answer into a TYPE_MISMATCH error if it is not the expected one.
+    /// `Unspecified` accepts any type.
     ///
     /// A mismatch serves nothing, so it carries no assignment: it is no exposure.
     #[must_use]
@@ -258,7 +263,7 @@ impl Evaluation<'_> {
     }
 }
 
-/// As in OpenFeature, a list counts as an object.
+/// Whether a value has the expected type. As in OpenFeature, a list counts as an object.
 pub(crate) fn has_type(value: &Value, expected: ValueType) -> bool {
     let is_list = matches!(value.kind, Some(prost_types::value::Kind::ListValue(_)));
     expected
@@ -281,7 +286,7 @@ pub(crate) fn type_of(value: &Value) -> ValueType {
     }
 }
 
-/// What an evaluation knows beside its flag: the other flags, the caller's time, and how old the snapshot is at that time.
+/// What an evaluation needs besides its flag: the other flags, the caller's time, and the snapshot's age.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now<'s> {
     pub(crate) snapshot: &'s Snapshot,
@@ -372,7 +377,7 @@ pub(crate) fn before_prerequisites<'s>(
     }
 
     if flag.state == State::Disabled {
-        trace.step(|| step("flag", "disabled: the code default is used", true));
+        trace.step(|| step("flag", "disabled: the fallback value is used", true));
         return Some(Evaluation::nothing(Reason::Disabled, flag.flag_version));
     }
 
@@ -380,7 +385,7 @@ pub(crate) fn before_prerequisites<'s>(
         return None;
     }
     let variant = prerequisite::forced_for(flag, context.unit()?)?;
-    trace.step(|| step("forced", "this unit has an override", true));
+    trace.step(|| step("forced", "this user has an override", true));
     Some(serve(flag, Some(variant), Reason::TargetingMatch, trace))
 }
 
@@ -410,7 +415,7 @@ pub(crate) fn after_prerequisites<'s>(
                     stretches,
                     hashed: Some(split),
                     ..
-                } => serve_hashed(flag, (split, stretches), context, trace),
+                } => serve_hashed(flag, split, stretches, context, trace),
                 Serve::Split {
                     stretches,
                     sticky,
@@ -511,7 +516,7 @@ fn by_bucket<'s>(
             trace.step(|| {
                 step(
                     "sticky",
-                    "the user is already enrolled and keeps their arm",
+                    "the user is already enrolled and keeps their variant",
                     true,
                 )
             });
@@ -527,14 +532,15 @@ fn by_bucket<'s>(
     serve_default(flag, trace)
 }
 
-/// The first attributes that rules ask about are looked up once, however often they are asked about.
+/// How many looked-up attributes one evaluation remembers, so that several rules can share one lookup.
 pub(crate) const KEPT: usize = 8;
 
-/// The first rule whose conditions all hold.
+/// The outcome of looking for the first rule whose conditions all hold.
 enum Matching<'s> {
     Rule(&'s Rule),
     None,
-    /// The counts do not sum to the conditions: no rule may seem to have none.
+    /// The compiled rules and their conditions do not line up.
+    /// Nothing matches, because a rule without conditions would match everyone.
     Miscounted,
     /// A segment's list cannot be read here, so any rule could be the first.
     Unreadable,
@@ -579,7 +585,8 @@ fn matching<'s>(
     Matching::None
 }
 
-/// Out of the way of flags that ask about no segment: what was found lies on the stack.
+/// Finds the first matching rule of a flag that uses segments.
+/// It is a separate function, so that other flags do not pay for its cache of segment results.
 #[inline(never)]
 fn matching_asking<'s>(
     flag: &'s CompiledFlag,
@@ -652,13 +659,13 @@ pub(crate) fn bucket_step(bucket: Option<u16>) -> featureops_proto::v1::ExplainS
         Some(bucket) => step("bucket", format!("{bucket} of 10,000"), true),
         None => step(
             "bucket",
-            "the context has no targetingKey, so there is no unit to assign",
+            "the context has no targetingKey, so there is no user to assign",
             false,
         ),
     }
 }
 
-/// The hash of the unit under the flag's key, told as the bucket it falls into.
+/// Hashes the user's targeting key with the flag's key, and reports the resulting bucket to `trace`.
 pub(crate) fn find_hash(
     flag: &CompiledFlag,
     context: &Context<'_>,
@@ -676,7 +683,7 @@ pub(crate) fn serve_default<'s>(flag: &'s CompiledFlag, trace: &mut impl Trace) 
         let finding = if flag.default.is_some() {
             "the default variant"
         } else {
-            "none: the code default is used"
+            "none: the fallback value is used"
         };
         step("default", finding, true)
     });
@@ -710,7 +717,8 @@ pub(crate) fn serve<'s>(
 }
 
 impl From<&Evaluation<'_>> for v1::EvaluateResponse {
-    /// Everything but the flag's key, the receipt, the error's message and the state's age, which are the caller's to add.
+    /// Converts an evaluation to its message.
+    /// The caller must add the flag's key, the receipt, the error's text and the state's age.
     fn from(evaluation: &Evaluation<'_>) -> Self {
         Self {
             value: evaluation.value.cloned(),

@@ -235,7 +235,8 @@ fn propensity(allocation: &Allocation, choice: Choice<'_>, variant: usize) -> u3
 #[inline(never)]
 pub(crate) fn resolve(
     flag: &CompiledFlag,
-    (allocation, model): (&Allocation, &ContextModel),
+    allocation: &Allocation,
+    model: &ContextModel,
     arm: usize,
     context: &Context<'_>,
     trace: &mut impl Trace,

@@ -160,7 +160,7 @@ impl Placement {
             return true;
         };
         if let Some(layer) = &self.layer
-            && !self.layer_admits(layer, flag, (context, unit), trace)
+            && !self.layer_admits(layer, flag, context, unit, trace)
         {
             return false;
         }
@@ -180,7 +180,8 @@ impl Placement {
         &self,
         layer: &Layer,
         flag: &CompiledFlag,
-        (context, unit): (&Context<'_>, &str),
+        context: &Context<'_>,
+        unit: &str,
         trace: &mut impl Trace,
     ) -> bool {
         let subject = || format!("layer {}", layer.id);

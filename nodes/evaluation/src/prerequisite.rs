@@ -92,7 +92,7 @@ pub(crate) fn forced(flag: &v1::Flag, variants: &[Variant]) -> Outcome<Box<[Forc
         "forced",
         flag.forced.len(),
         limits::MAX_FORCED,
-        "forced units",
+        "forced users",
     )?;
 
     let one = |(unit, variant): (&String, &String)| {
@@ -101,7 +101,7 @@ pub(crate) fn forced(flag: &v1::Flag, variants: &[Variant]) -> Outcome<Box<[Forc
             return refused(
                 "forced",
                 unit,
-                format_args!("a unit must have 1 to {max} bytes"),
+                format_args!("a user must have 1 to {max} bytes"),
             );
         }
 

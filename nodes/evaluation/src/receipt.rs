@@ -130,7 +130,7 @@ pub enum ReceiptError {
     #[error("receipt was signed with a key that is no longer active")]
     UnknownKey,
     /// Changed, or given to another unit.
-    #[error("receipt was changed or belongs to another unit")]
+    #[error("receipt was changed or belongs to another user")]
     BadTag,
     /// Issued by the cluster that this one was restored from, after the backup's position.
     #[error("receipt was issued by the original cluster after the restored backup was taken")]

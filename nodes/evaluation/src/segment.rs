@@ -200,7 +200,7 @@ fn check_size(segment: &v1::Segment) -> Outcome<()> {
     if bytes > limits::MAX_SEGMENT_BYTES {
         let max = limits::MAX_SEGMENT_BYTES;
         let hint = format_args!(
-            "a definition has at most {max} bytes; put units on the list, or split the segment"
+            "a definition has at most {max} bytes; put users on the list, or split the segment"
         )
         .to_string();
         return refused("segment", bytes, hint);
@@ -427,14 +427,14 @@ impl<'s, 'c> Asking<'s, 'c> {
 
         trace.step(|| {
             let finding = match hashed {
-                _ if contained => "member: the unit is on the list".to_owned(),
+                _ if contained => "member: the user is on the list".to_owned(),
                 Some((key, _)) if key != list.unit_key_id => {
                     "unknown: the list was hashed with a different unit key than this node's"
                         .to_owned()
                 }
                 Some(_) => {
                     format!(
-                        "not a member: no clause matches and the unit is not on the list of {}",
+                        "not a member: no clause matches and the user is not on the list of {}",
                         list.len()
                     )
                 }

@@ -73,7 +73,8 @@ pub(crate) fn find_bucket(
 #[inline(never)]
 pub(crate) fn serve_hashed<'s>(
     flag: &'s CompiledFlag,
-    (split, stretches): (&HashedSplit, &[Stretch]),
+    split: &HashedSplit,
+    stretches: &[Stretch],
     context: &Context<'_>,
     trace: &mut impl Trace,
 ) -> Evaluation<'s> {

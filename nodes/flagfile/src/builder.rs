@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::units::DAY_SECONDS;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
@@ -542,19 +543,18 @@ fn slug(text: &str) -> String {
 
 /// Seconds from `time` to an RFC 3339 time with an offset. More than a day apart, only the sign is exact.
 fn seconds_after(subject: &Value, time: Timestamp) -> Value {
-    const DAY: i64 = 86_400;
     let part = |at: i32, length: i32| json!({"substr": [subject, at, length]});
     let scaled = |at: i32, unit: i32| json!({"*": [part(at, 2), unit]});
     let mut days = Vec::new();
-    for shift in [-2 * DAY, -DAY, 0, DAY] {
+    for shift in [-2 * DAY_SECONDS, -DAY_SECONDS, 0, DAY_SECONDS] {
         let day = Timestamp::from_second(time.as_second() + shift).unwrap_or(time);
         let date = day.strftime("%Y-%m-%d").to_string();
         days.extend([json!({"<=": [part(0, 10), date]}), json!(shift)]);
     }
-    days.push(json!(2 * DAY));
+    days.push(json!(2 * DAY_SECONDS));
     let sign = json!({"if": [{"===": [part(-6, 1), "-"]}, 1, -1]});
     let to_utc = json!({"*": [sign, {"+": [scaled(-5, 3_600), scaled(-2, 60)]}]});
-    let start = -time.as_second().rem_euclid(DAY);
+    let start = -time.as_second().rem_euclid(DAY_SECONDS);
     json!({"+": [{"if": days}, scaled(11, 3_600), scaled(14, 60), scaled(17, 1), to_utc, start]})
 }
 

@@ -185,7 +185,7 @@ pub(crate) fn requires(flag: &str, variants: &[Value]) -> Value {
     }
 }
 
-/// A flag that is off: its rule for when it is on, and whether it serves its off variant or the default in code.
+/// A flag that is off: its rule for when it is on, and whether it serves its off variant or the fallback value.
 pub(crate) fn off(rule: Value, serves_variant: bool) -> Value {
     json!({OFF: [rule, serves_variant]})
 }

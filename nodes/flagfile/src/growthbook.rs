@@ -116,7 +116,7 @@ impl Export<'_> {
             flag.off = otherwise.clone();
         }
         if !enabled {
-            out.note("is disabled, so callers get their code default; its rules are left out");
+            out.note("is disabled, so callers get their fallback value; its rules are left out");
             flag.rule = both(forms::off(otherwise, false), Value::Null);
             return Ok(flag);
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::{check, check_segment, flagd};
+use featureops_proto::internal::names;
 use featureops_proto::v1::import_flags_request::ImportedSegment;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest, Segment, SegmentClause};
@@ -299,29 +300,7 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
         })
         .collect();
 
-    // A prerequisite that is skipped takes the rules of its dependants with it.
-    while let Some((key, missing)) = flags.iter().find_map(|(key, (flag, _))| {
-        let is_there = |key: &str| {
-            flags
-                .get(key)
-                .is_some_and(|(flag, has_logic)| flag.is_ok() || *has_logic)
-        };
-
-        Some((
-            *key,
-            flag.as_ref()
-                .ok()?
-                .prerequisites
-                .iter()
-                .find(|prerequisite| !is_there(&prerequisite.flag))?
-                .flag
-                .clone(),
-        ))
-    }) {
-        flags.entry(key).and_modify(|outcome| {
-            outcome.0 = Err(format!("its prerequisite '{missing}' is skipped"))
-        });
-    }
+    skip_dependants(&mut flags);
 
     let mut document = serde_json::Map::new();
     for converted in &out.flags {
@@ -401,6 +380,45 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
         &mut import.request.segments,
     );
 
+    add_archived(out, target, import);
+
+    import.skipped.extend(out.skipped.iter().cloned());
+    let skipped_keys = import
+        .skipped
+        .iter()
+        .filter_map(|note| note.path.strip_prefix("flags."));
+    import.request.skipped = skipped_keys.map(str::to_owned).collect();
+    out.document(document)
+}
+
+/// Gives up the rules of each flag whose prerequisite is skipped. The `bool` says whether a flag can fall back to JsonLogic.
+fn skip_dependants(flags: &mut BTreeMap<&str, (Result<Flag>, bool)>) {
+    while let Some((key, missing)) = flags.iter().find_map(|(key, (flag, _))| {
+        let is_there = |key: &str| {
+            flags
+                .get(key)
+                .is_some_and(|(flag, has_logic)| flag.is_ok() || *has_logic)
+        };
+
+        Some((
+            *key,
+            flag.as_ref()
+                .ok()?
+                .prerequisites
+                .iter()
+                .find(|prerequisite| !is_there(&prerequisite.flag))?
+                .flag
+                .clone(),
+        ))
+    }) {
+        flags.entry(key).and_modify(|outcome| {
+            outcome.0 = Err(format!("its prerequisite '{missing}' is skipped"))
+        });
+    }
+}
+
+/// Archives the flags that the vendor has archived. An older cluster cannot, so it gets a note instead.
+fn add_archived(out: &Builder, target: &Target<'_>, import: &mut Import) {
     for key in &out.archived {
         if target.takes_rules {
             import.request.archived.push(key.clone());
@@ -415,14 +433,6 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
             });
         }
     }
-
-    import.skipped.extend(out.skipped.iter().cloned());
-    let skipped_keys = import
-        .skipped
-        .iter()
-        .filter_map(|note| note.path.strip_prefix("flags."));
-    import.request.skipped = skipped_keys.map(str::to_owned).collect();
-    out.document(document)
 }
 
 /// Puts shared rules where they are named, while `room` lasts.
@@ -531,7 +541,7 @@ pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<
 
     import.notes.extend(file.notes);
     import.source.clone_into(&mut import.request.source);
-    import.request.parent = format!("environments/{}", target.environment);
+    import.request.parent = names::environment(target.environment);
     import.request.document = file.document.to_string();
     Ok(import)
 }

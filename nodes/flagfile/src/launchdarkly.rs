@@ -183,14 +183,14 @@ impl Export<'_> {
             if !rule.is("disabled")? {
                 branches.push((
                     self.clauses(rule, out)?,
-                    serve((key, salt), rule, names, out)?,
+                    serve(key, salt, rule, names, out)?,
                 ));
             }
         }
 
         Ok(first_match(
             branches,
-            serve((key, salt), settings.at("fallthrough"), names, out)?,
+            serve(key, salt, settings.at("fallthrough"), names, out)?,
         ))
     }
 
@@ -486,12 +486,7 @@ fn variation(names: &[Value], index: &Value) -> Result<Value> {
         .ok_or_else(|| format!("variation {index} does not exist"))
 }
 
-fn serve(
-    (key, salt): (&str, &str),
-    rule: &Value,
-    names: &[Value],
-    out: &mut Builder,
-) -> Result<Value> {
+fn serve(key: &str, salt: &str, rule: &Value, names: &[Value], out: &mut Builder) -> Result<Value> {
     let rollout = rule.at("rollout");
     if rule.has("variation") || rollout.list("variations")?.is_empty() {
         return variation(names, rule.at("variation"));

@@ -237,7 +237,7 @@ fn unmet(rule: &Value, required: &[&Value]) -> Result<Option<Option<String>>> {
     }
 }
 
-/// A rule cannot serve the default in code, so the later rules exclude its users instead.
+/// A rule cannot serve the fallback value, so the later rules exclude its users instead.
 fn without_nulls(all: Vec<Branch>) -> Result<Vec<(Clause, Serve)>> {
     let mut rules = Vec::new();
     let mut others = vec![Vec::new()];
@@ -372,7 +372,7 @@ pub(crate) fn lower(expression: &Value, flag: &mut Flag) -> Result<()> {
     ) {
         (Some(Some(_)), _) if has_nulls => {
             return Err(
-                "it serves the default in code, but not for an unmet prerequisite".to_owned(),
+                "it serves the fallback value, but not for an unmet prerequisite".to_owned(),
             );
         }
         (Some(served), _) => served,

@@ -583,7 +583,8 @@ fn networks(subject: &Value, values: &[Value]) -> Value {
 fn condition(
     subject: &Value,
     operator: &str,
-    (value, values): (&Value, &[Value]),
+    value: &Value,
+    values: &[Value],
     ignore_case: bool,
 ) -> Result<Value> {
     let texts: Vec<Value> = values.iter().map(|value| plain(value).into()).collect();
@@ -698,7 +699,7 @@ fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
         "IN" => among(name, values),
         "NOT_IN" => not(among(name, values)),
         _ => both(
-            or_impossible(condition(&subject, operator, (value, values), ignore_case)),
+            or_impossible(condition(&subject, operator, value, values, ignore_case)),
             or_impossible(logic()),
         ),
     };

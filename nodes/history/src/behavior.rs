@@ -85,7 +85,7 @@ fn signed_in(source: &Source, environment: &str) -> Result<(IdMap<i64>, i64)> {
         users.extend(
             columns
                 .rows()
-                .map(|row| (row.other, row.user))
+                .map(|row| (row.unit(), row.user))
                 .filter(|link| is_needed(link.0, link.1, *mask)),
         );
 
@@ -104,9 +104,11 @@ fn signed_in(source: &Source, environment: &str) -> Result<(IdMap<i64>, i64)> {
 /// The query was cancelled.
 pub fn explore(
     source: &Source,
-    (environment, since_ms): (&str, i64),
+    environment: &str,
+    since_ms: i64,
     goal: &Measure,
-    (events, is_given): (&[String], bool),
+    events: &[String],
+    is_given: bool,
 ) -> Result<Behavior> {
     let (users, mask) = signed_in(source, environment)?;
     let people = Mutex::new(People {

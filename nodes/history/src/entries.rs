@@ -136,11 +136,7 @@ pub fn encode_entries<'e>(
 
         let decoded = HistoryEntry::decode(entry.value.as_slice())
             .map_err(|error| format!("the buffer is damaged: {error}"))?;
-        let arrival = Row {
-            time: entry.time_ms,
-            position: decoded.position as i64,
-            ..Row::default()
-        };
+        let arrival = Row::arrival(entry.time_ms, decoded.position as i64);
 
         for events in decoded.events {
             tables.add_events(&events.environment, events.log.unwrap_or_default(), arrival);
@@ -216,13 +212,16 @@ impl Tables<'_> {
             // Both kinds of load have these from feature level 7 on.
             let row_id = id
                 .filter(|_| receipt == 0 && (log.replacing_load != 0 || !log.contents.is_empty()));
-            let row = Row {
-                event_time: own_ms.unwrap_or(arrival.time),
-                user: user.cast_signed(),
-                other: log.anonymous.get(at).map_or(0, |hash| hash.cast_signed()),
-                kind: own_ms.is_some().into(),
-                detail: row_id.map_or(receipt.into(), |id| id.cast_signed() | i64::MIN),
-                ..arrival
+            let anonymous = log.anonymous.get(at).copied().unwrap_or(0);
+            let row = arrival.event(
+                own_ms.unwrap_or(arrival.time),
+                *user,
+                anonymous,
+                own_ms.is_some().into(),
+            );
+            let row = match row_id {
+                Some(id) => row.with_loaded_id(*id),
+                None => row.with_receipt(receipt),
             };
 
             let columns =
@@ -234,13 +233,8 @@ impl Tables<'_> {
             );
 
             if let Some(id) = id.filter(|_| log.replacing_load == 0) {
-                ids.push(Row {
-                    event_time: arrival.time,
-                    user: row.user,
-                    other: id.cast_signed(),
-                    detail: log.contents.get(at).map_or(0, |content| (*content).into()),
-                    ..arrival
-                });
+                let fingerprint = log.contents.get(at).copied().unwrap_or(0);
+                ids.push(arrival.id_of_event(row.user, *id, fingerprint));
             }
 
             self.part.events += 1;
@@ -306,18 +300,19 @@ impl Tables<'_> {
             ),
         };
 
-        let row = Row {
-            event_time: if identity.is_link {
-                arrival.time
-            } else {
-                identity.time_ms
-            },
-            user: identity.user_hash.cast_signed(),
-            other: identity.unit_hash.cast_signed(),
-            kind: identity.phase.into(),
-            detail: identity.allocation_version.into(),
-            ..arrival
+        let event_time = if identity.is_link {
+            arrival.time
+        } else {
+            identity.time_ms
         };
+        let row = arrival
+            .identity(
+                event_time,
+                identity.user_hash,
+                identity.unit_hash,
+                identity.phase.into(),
+            )
+            .with_allocation_version(identity.allocation_version.into());
 
         let columns = self
             .groups
@@ -347,15 +342,9 @@ pub fn encode_own(
     for event in events {
         let (user, anonymous) = hash(event);
         let time = event.event_time.as_ref().map(unix_ms);
-        let row = Row {
-            time: time.unwrap_or(0),
-            event_time: time.unwrap_or(0),
-            position: i64::MAX - 1,
-            user: user.cast_signed(),
-            other: anonymous.cast_signed(),
-            kind: if time.is_some() { 1 } else { TIMELESS },
-            detail: 0,
-        };
+        let kind = if time.is_some() { 1 } else { TIMELESS };
+        let time = time.unwrap_or(0);
+        let row = Row::arrival(time, i64::MAX - 1).event(time, user, anonymous, kind);
 
         let flattened = featureops_evaluation::events::with_list_fields(&event.attributes);
         let properties: BTreeMap<_, _> = flattened

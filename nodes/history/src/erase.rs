@@ -76,7 +76,7 @@ impl Erased {
                 for row in columns.rows() {
                     let until = asked.unwrap_or(self).until(row.user, &key.environment);
                     if let Some(until) = until.filter(|until| row.position < *until) {
-                        is_growing |= self.add(row.other, &key.environment, until);
+                        is_growing |= self.add(row.unit(), &key.environment, until);
                     }
                 }
             },
@@ -115,8 +115,8 @@ impl Erased {
         match table {
             Table::Events => is_erased(row.user) || crate::json::hashes(json).any(is_erased),
             // An account stays enrolled when its first user is erased.
-            Table::Exposures => is_erased(row.other),
-            Table::Links => is_erased(row.user) || is_erased(row.other),
+            Table::Exposures => is_erased(row.unit()),
+            Table::Links => is_erased(row.user) || is_erased(row.unit()),
         }
     }
 
@@ -132,7 +132,7 @@ impl Erased {
             }
             let mut json = json.clone();
             if table == Table::Exposures && self.holds(Table::Links, key, row, &[]) {
-                row.user = row.other;
+                row.user = row.unit();
                 json = json_cell(Bytes::new());
                 changed = true;
             }

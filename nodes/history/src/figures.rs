@@ -2,9 +2,9 @@
 
 use featureops_decision::analysis::sketch::{Ranked, Sketch};
 use featureops_proto::AGE_BIN_MINUTES;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{MetricSums, SumsCell};
 
-use crate::DAY_MS;
 use crate::grouping::Group;
 use crate::job::{Job, Purpose};
 use crate::plan::{LATE_MS, MetricPlan, Plan, Shape};
@@ -140,7 +140,7 @@ impl Figures {
     }
 
     #[inline]
-    pub fn events_at(&mut self, arms: usize, (group, arm): (u16, u8)) -> Option<&mut Events> {
+    pub fn events_at(&mut self, arms: usize, group: u16, arm: u8) -> Option<&mut Events> {
         let at = usize::from(group) * arms + usize::from(arm);
         if self.events.len() <= at {
             self.events.resize(at + 1, Events::default());

@@ -96,12 +96,124 @@ pub(crate) struct Row {
     pub position: i64,
     pub user: i64,
     /// An event's anonymous id, or the unit of an exposure or link.
-    pub other: i64,
+    other: i64,
     /// Whether an event has its own time, or the phase.
     pub kind: i64,
     /// The experiment in an event's receipt, the allocation's version, or the fingerprint of the row that an id stands for.
     /// In a loaded event, a negative number is the row's keyed id.
-    pub detail: i64,
+    detail: i64,
+}
+
+/// The three tables share their columns. These methods name what `other` and `detail` hold in each.
+impl Row {
+    /// A row that arrived at this time and log position, and has no content yet.
+    pub fn arrival(time: i64, position: i64) -> Self {
+        Self {
+            time,
+            position,
+            ..Self::default()
+        }
+    }
+
+    /// An event of a user. `anonymous` is the hash of the event's anonymous id, or 0.
+    pub fn event(self, event_time: i64, user: u64, anonymous: u64, kind: i64) -> Self {
+        Self {
+            event_time,
+            user: user.cast_signed(),
+            other: anonymous.cast_signed(),
+            kind,
+            ..self
+        }
+    }
+
+    /// Adds the number of the experiment that an event's receipt names.
+    pub fn with_receipt(self, experiment: u32) -> Self {
+        Self {
+            detail: experiment.into(),
+            ..self
+        }
+    }
+
+    /// Adds the hashed id of a loaded event. Its highest bit is set, which tells it from a receipt.
+    pub fn with_loaded_id(self, id: u64) -> Self {
+        Self {
+            detail: id.cast_signed() | i64::MIN,
+            ..self
+        }
+    }
+
+    /// An exposure or a link. `unit` is the hash of whom the experiment counts: the user, or an account.
+    pub fn identity(self, event_time: i64, user: u64, unit: u64, phase: i64) -> Self {
+        Self {
+            event_time,
+            user: user.cast_signed(),
+            other: unit.cast_signed(),
+            kind: phase,
+            ..self
+        }
+    }
+
+    /// Moves an exposure or a link to another phase.
+    pub fn with_phase(self, phase: i64) -> Self {
+        Self {
+            kind: phase,
+            ..self
+        }
+    }
+
+    /// Adds the version of the traffic split that assigned an exposure.
+    pub fn with_allocation_version(self, version: i64) -> Self {
+        Self {
+            detail: version,
+            ..self
+        }
+    }
+
+    /// A row of the links table that remembers an event's id, and a fingerprint of the event's content.
+    pub fn id_of_event(self, user: i64, id: u64, fingerprint: u32) -> Self {
+        Self {
+            event_time: self.time,
+            user,
+            other: id.cast_signed(),
+            detail: fingerprint.into(),
+            ..self
+        }
+    }
+
+    /// Of an event: the hash of its anonymous id, or 0.
+    pub fn anonymous(&self) -> i64 {
+        self.other
+    }
+
+    /// Of an event: the number of the experiment that its receipt names.
+    pub fn receipt_experiment(&self) -> Option<i64> {
+        (self.detail > 0).then_some(self.detail)
+    }
+
+    /// Of a loaded event: the hash of its id.
+    pub fn loaded_id(&self) -> Option<i64> {
+        (self.detail < 0).then_some(self.detail)
+    }
+
+    /// Of an exposure or a link: the hash of whom the experiment counts. For a sign-in, that is the visitor.
+    pub fn unit(&self) -> i64 {
+        self.other
+    }
+
+    /// Of an exposure: the version of the traffic split that assigned it, or 0 if another system did.
+    pub fn allocation_version(&self) -> i64 {
+        self.detail
+    }
+
+    /// Of a remembered event id: the hash of that id.
+    pub fn event_id(&self) -> i64 {
+        self.other
+    }
+
+    /// Of a remembered event id: the fingerprint of the event's content.
+    pub fn fingerprint(&self) -> u32 {
+        self.detail as u32
+    }
 }
 
 /// Rows of one group, by column.
@@ -225,9 +337,12 @@ pub(crate) fn encode(table: Table, groups: &Groups) -> Result<Vec<u8>> {
         }
     };
 
-    let has_ids = groups
-        .values()
-        .any(|columns| columns.rows().next().is_some_and(|row| row.detail < 0));
+    let has_ids = groups.values().any(|columns| {
+        columns
+            .rows()
+            .next()
+            .is_some_and(|row| row.loaded_id().is_some())
+    });
     let schema = [
         ("environment", Kind::Text),
         (name, Kind::Text),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::AGE_BIN_MINUTES;
+use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::v1::WeightRun;
 
-use crate::MINUTE_MS;
 use crate::format::Row;
 use crate::plan::{Plan, Shape, Subject};
 use crate::selection::MAX_SEGMENTS;
@@ -212,7 +212,7 @@ impl Grouping {
             Cohorts::Runs(runs) => {
                 let begun = runs
                     .partition_point(|run| {
-                        run.start_ms <= time_ms && run.version <= exposure.detail
+                        run.start_ms <= time_ms && run.version <= exposure.allocation_version()
                     })
                     .max(1);
 
@@ -222,9 +222,10 @@ impl Grouping {
                 runs.get(begun - 1)
                     .map_or((0, 0), |run| (run.cohort, run.closed_variants))
             }
-            Cohorts::Versions { each, last } => {
-                (((exposure.detail - 1).max(0) / each).min(*last) as u32, 0)
-            }
+            Cohorts::Versions { each, last } => (
+                ((exposure.allocation_version() - 1).max(0) / each).min(*last) as u32,
+                0,
+            ),
         };
 
         let minutes = (self.end_ms - exposure.event_time) / MINUTE_MS;

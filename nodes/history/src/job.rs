@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use featureops_decision::analysis::sketch::Sketch;
+use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::v1::LoadGap;
 use parking_lot::Mutex;
 
-use crate::MINUTE_MS;
 use crate::figures::Figures;
 use crate::grouping::Grouping;
 use crate::measure::{Meter, user_bytes};
@@ -266,7 +266,7 @@ impl<'a> Job<'a> {
         let listener = |(metric, figures): (&'s MetricPlan, &'s mut Figures)| Listener {
             metric,
             last_ms: figures.last_ms,
-            meter: Mutex::new(Meter::new((plan, metric), population, figures, stage)),
+            meter: Mutex::new(Meter::new(plan, metric, population, figures, stage)),
         };
 
         let metrics = plan.metrics.iter().zip(&mut self.figures);

@@ -12,6 +12,7 @@
 
 pub mod audience;
 pub mod behavior;
+
 #[doc(hidden)]
 pub mod dates;
 pub mod entries;
@@ -46,9 +47,6 @@ pub mod tables;
 
 /// Errors are messages for the person who asked.
 pub type Result<T> = std::result::Result<T, String>;
-
-const MINUTE_MS: i64 = 60_000;
-const DAY_MS: i64 = 86_400_000;
 
 /// The UTC date of a time, as `2026-06-01`.
 #[must_use]

@@ -87,9 +87,9 @@ pub fn contents(source: &Source, environment: &str, ids: &[u64]) -> Result<Vec<O
         (key.environment == environment && key.tag == EVENT_ID).then_some(Read::Numbers)
     };
     source.each(Table::Links, &wanted, &|_, columns| {
-        let asked_rows = columns.rows().filter(|row| asked.contains(&row.other));
+        let asked_rows = columns.rows().filter(|row| asked.contains(&row.event_id()));
         let fingerprints: Vec<(i64, u32)> = asked_rows
-            .map(|row| (row.other, row.detail as u32))
+            .map(|row| (row.event_id(), row.fingerprint()))
             .collect();
         found.lock().extend(fingerprints);
     })?;

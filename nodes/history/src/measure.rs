@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use featureops_evaluation::events::number;
+use featureops_proto::internal::units::{DAY_MS, MINUTE_MS};
 
 use crate::figures::Figures;
 use crate::funnel::{self, Funnel};
 use crate::job::Stage;
+use crate::json;
 use crate::plan::{Measure, MetricPlan, Plan, Shape};
 use crate::population::{Population, Unit};
 use crate::scan::{BEFORE, Hit, Tally};
 use crate::selection::LEFT_OUT;
-use crate::{DAY_MS, MINUTE_MS, json};
 
 /// The periods that a user has totals for. Days since the exposure follow them.
 const WINDOW: usize = 0;
@@ -86,7 +87,8 @@ pub struct Meter<'a> {
 
 impl<'a> Meter<'a> {
     pub fn new(
-        (plan, metric): (&'a Plan, &'a MetricPlan),
+        plan: &'a Plan,
+        metric: &'a MetricPlan,
         population: &'a Population,
         figures: &'a mut Figures,
         stage: Stage,
@@ -200,7 +202,7 @@ impl<'a> Meter<'a> {
         {
             if let Some(age) = self.conversion_ages.get_mut(hit.subject as usize) {
                 *age = hit.age.min(*age);
-            } else if let Some(events) = self.figures.events_at(arms, (hit.group, hit.arm)) {
+            } else if let Some(events) = self.figures.events_at(arms, hit.group, hit.arm) {
                 if is_primary {
                     events.add_aged(hit.age, hit.value.unsigned_abs());
                 } else {
@@ -392,7 +394,7 @@ impl<'a> Meter<'a> {
 
             self.figures
                 .total
-                .add(unit.segment.into(), (unit.group, unit.arm), &row);
+                .add(unit.segment.into(), unit.group, unit.arm, &row);
             self.add_conversion(at, unit);
             if let Some(sampler) = &mut self.figures.sampler {
                 sampler.add(unit, population.attributes_of(unit), outcome);
@@ -419,7 +421,7 @@ impl<'a> Meter<'a> {
         };
         match self
             .figures
-            .events_at(self.plan.subject.variants.len(), (unit.group, unit.arm))
+            .events_at(self.plan.subject.variants.len(), unit.group, unit.arm)
         {
             Some(events) if is_primary => events.add_aged(age, 1),
             Some(events) => events.count += 1,
@@ -428,17 +430,19 @@ impl<'a> Meter<'a> {
     }
 
     fn add_details(&mut self, at: usize, unit: &Unit, row: &[f64]) {
-        let cell = (unit.group, unit.arm);
         let (reached, _) = self.funnel.reached(at);
         for (step, table) in self.figures.steps.iter_mut().enumerate() {
             table.add(
                 unit.segment.into(),
-                cell,
+                unit.group,
+                unit.arm,
                 &[f64::from(u8::from(reached > step))],
             );
         }
 
-        self.figures.by_day.add(unit.time_ms / DAY_MS, cell, row);
+        self.figures
+            .by_day
+            .add(unit.time_ms / DAY_MS, unit.group, unit.arm, row);
 
         // A user counts for a day once it has begun for them.
         let begun = ((self.plan.subject.end_ms() - unit.time_ms).max(0) / DAY_MS + 1) as usize;
@@ -446,7 +450,8 @@ impl<'a> Meter<'a> {
             let outcome = self.outcome(at, unit, FIRST_DAY + day);
             self.figures.by_days_since.add(
                 day as i64,
-                cell,
+                unit.group,
+                unit.arm,
                 outcome.split_at(self.metric.outcomes()).0,
             );
         }

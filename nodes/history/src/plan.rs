@@ -1,14 +1,15 @@
 //! What a query asks: whom, over which time, and under which metrics.
 
 use featureops_evaluation::events::EventReader;
+use featureops_proto::internal::units::{DAY_MS, MINUTE_MS};
 use featureops_proto::log::GenerationRecord;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{Condition, LoadCoverage, LoadGap, Metric, ResultMetric, WeightRun};
 use featureops_proto::{Collection, id_of};
 
+use crate::Result;
 use crate::audience::Audience;
-use crate::{DAY_MS, MINUTE_MS, Result};
 
 /// CUPED uses each user's events from this long before their exposure.
 pub const PRE_PERIOD_MS: i64 = 14 * DAY_MS;
@@ -243,7 +244,8 @@ impl MetricPlan {
     /// A part is missing or of the wrong kind, or the cap does not apply.
     pub fn new(
         metric: &Metric,
-        (event_filter, cap): (&[Condition], Option<f64>),
+        event_filter: &[Condition],
+        cap: Option<f64>,
         find: &dyn Fn(&str) -> Option<Metric>,
     ) -> Result<Self> {
         let key = id_of(&metric.name, Collection::Metrics).to_owned();

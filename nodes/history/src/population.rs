@@ -134,10 +134,10 @@ impl Population {
                 of_user.filter(|user_match| self.units.find(account) == Some(user_match.unit))
             }
             Some(account) => self.units.find(account).map(|unit| direct(unit, true)),
-            None if row.other == 0 || self.is_holdout => of_user,
-            None => match self.units.find(row.other) {
+            None if row.anonymous() == 0 || self.is_holdout => of_user,
+            None => match self.units.find(row.anonymous()) {
                 Some(unit) => Some(direct(unit, true)),
-                None => of_user.filter(|_| self.directory.binary_search(&row.other).is_err()),
+                None => of_user.filter(|_| self.directory.binary_search(&row.anonymous()).is_err()),
             },
         }
     }
@@ -174,7 +174,7 @@ fn in_phase(subject: &Subject, row: &Row) -> bool {
 
 fn in_sample(subject: &Subject, row: &Row) -> bool {
     in_phase(subject, row)
-        && row.other.cast_unsigned() <= subject.last_hash()
+        && row.unit().cast_unsigned() <= subject.last_hash()
         && subject
             .last_exposure_ms()
             .is_none_or(|ms| row.event_time <= ms)
@@ -281,7 +281,7 @@ pub fn directory(
                     found.take_if(|hashes| hashes.len() > most - most / 8);
                 }
 
-                found.iter_mut().for_each(|hashes| hashes.push(row.other));
+                found.iter_mut().for_each(|hashes| hashes.push(row.unit()));
             }
         },
     )?;
@@ -375,7 +375,7 @@ impl<'a> Loading<'a> {
 
     fn add_unit(&mut self, row: &Row, arm: u8, attributes: &[u8]) {
         // Only a holdout has links by now. A person counts for what they met first, under any of their ids.
-        let id = row.other;
+        let id = row.unit();
         let links = &self.population.links;
         let key = links
             .find(id)
@@ -405,12 +405,7 @@ impl<'a> Loading<'a> {
         let subject = self.order.subject;
         let time = subject.span.opened_ms;
         for (hash, attributes) in &subject.listed {
-            let row = Row {
-                other: hash.cast_signed(),
-                time,
-                event_time: time,
-                ..Row::default()
-            };
+            let row = Row::arrival(time, 0).identity(time, 0, *hash, 0);
             self.add_unit(&row, 0, attributes.as_bytes());
         }
     }
@@ -457,9 +452,9 @@ impl<'a> Loading<'a> {
         {
             // A device belongs to its first user.
             let (id, target, rank) = if population.is_holdout {
-                (row.other, row.user, (row.position, number))
+                (row.unit(), row.user, (row.position, number))
             } else {
-                (row.user, row.other, (-row.position, -number))
+                (row.user, row.unit(), (-row.position, -number))
             };
 
             let is_needed = match (population.is_holdout, outward) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use featureops_decision::internal::result;
 use featureops_decision::sample_ratio::same_shares;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{
     ExperimentResult, HistoryGap, QueryNote, QueryResult, QueryRow, experiment_result,
@@ -19,7 +20,7 @@ use crate::scan::Tally;
 use crate::selection::{ALL, Selection};
 use crate::source::Source;
 use crate::table::{Comparing, Table};
-use crate::{DAY_MS, Result, passes};
+use crate::{Result, passes};
 
 const MAX_ENROLLMENT_DAYS: usize = 400;
 const MISMATCH_P: f64 = 0.001;

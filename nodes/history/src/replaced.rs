@@ -9,15 +9,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_proto::REPLACING_LOAD_IDS;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{ReplacedPeriod, ReplacedRows};
 use parking_lot::Mutex;
 
+use crate::Result;
 use crate::entries::LOAD;
 use crate::format::{Columns, Key, Read, Row, Table};
 use crate::ids::IdSet;
 use crate::loads::require_all_files;
 use crate::source::Source;
-use crate::{DAY_MS, Result};
 
 /// The one phase of an experiment that another system assigned.
 pub(crate) const PHASE: i64 = 1;
@@ -42,7 +43,7 @@ fn load_of_exposure(row: &Row) -> Option<u32> {
     let replacing = u32::try_from(row.kind)
         .ok()
         .filter(|id| REPLACING_LOAD_IDS.contains(id));
-    replacing.or((row.detail == 0).then_some(0))
+    replacing.or((row.allocation_version() == 0).then_some(0))
 }
 
 /// The committed periods of all events and experiments.
@@ -105,7 +106,7 @@ impl Replaced {
             if table == Table::Events {
                 row
             } else {
-                Row { kind: PHASE, ..row }
+                row.with_phase(PHASE)
             }
         };
 
@@ -160,7 +161,7 @@ impl Rows<'_> {
                 {
                     match self.table {
                         Table::Events if !is_loaded => found.live += 1,
-                        Table::Exposures if row.kind != PHASE || row.detail != 0 => {}
+                        Table::Exposures if row.kind != PHASE || row.allocation_version() != 0 => {}
                         _ => {
                             let [before, after] = &mut found.outside;
                             *found
@@ -189,8 +190,10 @@ impl Rows<'_> {
     /// A file cannot be read.
     pub fn moved(
         &self,
-        [load_source, others]: [&Source; 2],
-        (load, sent): (u32, u64),
+        load_source: &Source,
+        others: &Source,
+        load: u32,
+        sent: u64,
         period: &Range<i64>,
     ) -> Result<Option<(u64, i64, i64)>> {
         let passes = sent.div_ceil(IDS_PER_PASS);
@@ -202,10 +205,13 @@ impl Rows<'_> {
                     (self.has(key) && load_of_tag(&key.tag) == Some(load)).then_some(Read::Numbers)
                 };
                 file.each(&wanted, &mut |_, columns| {
-                    let is_taken =
-                        |id: &i64| *id < 0 && (id.cast_unsigned() >> 32) % passes == pass;
-                    ids.lock()
-                        .extend(columns.rows().map(|row| row.detail).filter(is_taken));
+                    let is_taken = |id: &i64| (id.cast_unsigned() >> 32) % passes == pass;
+                    ids.lock().extend(
+                        columns
+                            .rows()
+                            .filter_map(|row| row.loaded_id())
+                            .filter(is_taken),
+                    );
                 })
             })?;
 
@@ -219,13 +225,15 @@ impl Rows<'_> {
             };
             others.each(Table::Events, &wanted, &|_, columns| {
                 let outside = || {
-                    columns
-                        .rows()
-                        .filter(|row| row.detail < 0 && !period.contains(&row.event_time))
+                    columns.rows().filter(|row| {
+                        row.loaded_id().is_some() && !period.contains(&row.event_time)
+                    })
                 };
 
                 has_others.fetch_or(outside().next().is_some(), Relaxed);
-                for row in outside().filter(|row| ids.contains(&row.detail)) {
+                for row in
+                    outside().filter(|row| row.loaded_id().is_some_and(|id| ids.contains(&id)))
+                {
                     let found = &mut *found.lock();
                     let time = row.event_time;
                     let (count, first, last) = found.unwrap_or((0, time, time));
@@ -270,8 +278,7 @@ impl Rows<'_> {
                     columns
                         .rows()
                         .filter(is_sampled)
-                        .map(|row| row.detail)
-                        .filter(|id| *id < 0),
+                        .filter_map(|row| row.loaded_id()),
                 );
             })
         })?;
@@ -285,7 +292,8 @@ impl Rows<'_> {
                 .rows()
                 .filter(|row| period.contains(&row.event_time) && is_sampled(row))
             {
-                let lacks_id = row.detail < 0 && !ids.is_empty() && !ids.contains(&row.detail);
+                let lacks_id =
+                    !ids.is_empty() && row.loaded_id().is_some_and(|id| !ids.contains(&id));
                 *all += 1;
                 *lacking += u64::from(lacks_id || !users.contains(&row.user));
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use featureops_evaluation::events::Reading;
+use featureops_proto::internal::units::{DAY_MS, MINUTE_MS};
 use featureops_proto::log::event_log::Source as Origin;
 use featureops_proto::v1::metric::Kind as MetricKind;
 use parking_lot::Mutex;
@@ -18,7 +19,7 @@ use crate::plan::{
 use crate::population::{Match, Population, Unit};
 use crate::selection::LEFT_OUT;
 use crate::source::Source;
-use crate::{DAY_MS, MINUTE_MS, Result, json};
+use crate::{Result, json};
 
 /// How long the ledger holds an event for its exposure or link.
 const WAIT_MS: i64 = 60_000;
@@ -498,7 +499,7 @@ impl Scan<'_> {
         let age = minute - unit.time_ms.div_euclid(MINUTE_MS);
         if age < 0 {
             // Whether a user signs in may depend on the variant, so their past is not read through a link.
-            let is_own = joined.found.is_named || unit.id == row.user || unit.id == row.other;
+            let is_own = joined.found.is_named || unit.id == row.user || unit.id == row.anonymous();
             return (with_past && is_own && row.event_time >= unit.time_ms - PRE_PERIOD_MS)
                 .then_some((BEFORE, 0));
         }
@@ -637,8 +638,10 @@ impl Scan<'_> {
                     || row.position < plan.subject.span.opened_position as i64,
             );
 
-            tally.other_receipts +=
-                u64::from(row.detail > 0 && row.detail != i64::from(plan.subject.number));
+            tally.other_receipts += u64::from(
+                row.receipt_experiment()
+                    .is_some_and(|number| number != i64::from(plan.subject.number)),
+            );
         }
 
         tally.types = values.properties.names.iter().cloned().zip(types).collect();

@@ -44,7 +44,7 @@ impl Table {
     }
 
     #[inline]
-    pub fn add(&mut self, slice: i64, (group, arm): (u16, u8), row: &[f64]) {
+    pub fn add(&mut self, slice: i64, group: u16, arm: u8, row: &[f64]) {
         self.has_negative |= row.iter().take(self.pasts.start).any(|value| *value < 0.0);
         self.at(slice, group.into(), arm.into())
             .into_iter()

@@ -1,5 +1,6 @@
 //! What an agent may do without a person: apply edits where no approval is required, withdraw its request, and read code.
 
+use featureops_proto::internal::names;
 use serde_json::{Value, json};
 
 use crate::calls::field;
@@ -13,7 +14,8 @@ const ALLOWED: &str = "setflag editflag archiveflag revertflag createschedule ca
 
 /// Refuses steps that a person must see first.
 pub async fn check_may_apply(
-    (permissions, server): (&Permissions, &Node),
+    permissions: &Permissions,
+    server: &Node,
     steps: &[Value],
 ) -> Result<(), String> {
     let refuse = |reason: String| {
@@ -29,7 +31,7 @@ pub async fn check_may_apply(
         ));
     }
 
-    let request = json!({"parent": format!("environments/{}", server.environment)});
+    let request = json!({"parent": names::environment(&server.environment)});
     if field(
         &rpc::call(server, "ChangeService/GetChangePolicy", request).await?,
         "/requireApproval",
@@ -99,7 +101,8 @@ pub async fn check_is_author(server: &Node, name: &Value) -> Result<(), String> 
 
 pub async fn read_code(
     permissions: &Permissions,
-    (folder, flag): (String, String),
+    folder: String,
+    flag: String,
     assessment: Option<Value>,
 ) -> Result<Value, String> {
     let (top, reader) = permissions

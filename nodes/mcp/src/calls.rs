@@ -1,31 +1,13 @@
 //! Runs a tool: its request, the write that some tools add to a plan, and the trimming of its reply.
 
+use featureops_proto::internal::names;
 use prost_reflect::DynamicMessage;
 use rmcp::model::JsonObject;
 use serde_json::{Value, json};
 
 use crate::rpc::Node;
-use crate::tools::Tool;
+use crate::tools::{Delivery, Handler, Tool};
 use crate::{Permissions, alone, catalogue, rpc};
-
-/// The tools that send their plan on.
-pub const APPLYING: [&str; 3] = ["create_flag", "queue_change", "apply_change"];
-/// The tools whose replies leave out empty fields. The others have always had them.
-const COMPACT: [&str; 13] = [
-    "list_environments",
-    "list_teams",
-    "count_events",
-    "assess_impact",
-    "ask",
-    "list_metrics",
-    "list_changes",
-    "get_incident",
-    "create_flag",
-    "queue_change",
-    "apply_change",
-    "get_rollout",
-    "withdraw_change",
-];
 
 pub fn field(reply: &Value, path: &str) -> Value {
     reply.pointer(path).cloned().unwrap_or_default()
@@ -65,19 +47,21 @@ fn reach(review: &Value) -> Vec<String> {
 
 /// Previews typed operations, and stores them if the tool writes.
 async fn change(
-    (permissions, server): (&Permissions, &Node),
-    tool: &Tool,
-    (operations, reason): (&[Value], &str),
+    permissions: &Permissions,
+    server: &Node,
+    delivery: Delivery,
+    operations: &[Value],
+    reason: &str,
 ) -> Result<Value, String> {
-    let parent = format!("environments/{}", server.environment);
+    let parent = names::environment(&server.environment);
     let steps = operations
         .iter()
         .map(|operation| catalogue::step(&server.environment, operation).map(|(_, step)| step));
     let steps = steps.collect::<Result<Vec<_>, _>>()?;
-    if tool.name == "apply_change" {
-        alone::check_may_apply((permissions, server), &steps).await?;
+    if delivery == Delivery::Apply {
+        alone::check_may_apply(permissions, server, &steps).await?;
     }
-    let preview = json!({"change": {"name": format!("{parent}/changes/preview"), "reason": reason, "operations": steps}});
+    let preview = json!({"change": {"name": names::child(&parent, "changes", "preview"), "reason": reason, "operations": steps}});
     let review = field(
         &rpc::call(server, "ChangeService/PreviewChange", preview).await?,
         "/review",
@@ -113,8 +97,8 @@ async fn change(
         .collect();
 
     let mut done = Value::Null;
-    if APPLYING.contains(&tool.name) {
-        let request = json!({"parent": parent, "plan": {"steps": steps, "reason": reason}, "request_approval": tool.name == "queue_change"});
+    if delivery != Delivery::Preview {
+        let request = json!({"parent": parent, "plan": {"steps": steps, "reason": reason}, "request_approval": delivery == Delivery::Queue});
         done = rpc::call(server, "AskService/ApplyPlan", request).await?;
     }
 
@@ -151,8 +135,8 @@ async fn add_comments(server: &Node, reply: &mut Value) -> Result<(), String> {
 
 /// Creates a flag in the server's environment, and then in the others that the token reaches.
 async fn create_everywhere(
-    (permissions, server): (&Permissions, &Node),
-    tool: &Tool,
+    permissions: &Permissions,
+    server: &Node,
     operations: &[Value],
 ) -> Result<Value, String> {
     let caller = rpc::call(server, "OverviewService/GetCaller", json!({})).await?;
@@ -166,7 +150,15 @@ async fn create_everywhere(
             ..server.clone()
         };
 
-        let reply = match change((permissions, &there), tool, (operations, "New flag")).await {
+        let reply = match change(
+            permissions,
+            &there,
+            Delivery::Create,
+            operations,
+            "New flag",
+        )
+        .await
+        {
             Err(error) if replies.is_empty() => return Err(error),
             reply => reply.unwrap_or_else(|error| json!({"notCreated": error})),
         };
@@ -177,6 +169,7 @@ async fn create_everywhere(
     Ok(json!({"environments": replies}))
 }
 
+/// Runs a tool with an agent's arguments, in the environment that they name.
 pub async fn run(
     permissions: &Permissions,
     tool: &Tool,
@@ -196,123 +189,184 @@ pub async fn run(
         ..server.clone()
     };
 
-    let text = |name: &str| {
-        arguments
+    let request = tool.request(&server.environment, arguments.clone())?;
+    let call = Call {
+        permissions,
+        server,
+        tool,
+        arguments,
+    };
+    let mut reply = match tool.handler {
+        Handler::Call => call.send(request).await?,
+        Handler::Answer => answer_only(&call.send(request).await?),
+        Handler::Change(delivery) => match call.operations() {
+            operations if operations.is_some() == call.text("text").is_some() => {
+                return Err(format!("{} needs either operations or text", tool.name));
+            }
+            Some(operations) => {
+                return change(permissions, server, delivery, operations, call.reason()).await;
+            }
+            None => call.change_from_sentence(delivery, request).await?,
+        },
+        Handler::CreateFlag => return call.create_flag(&request).await,
+        Handler::Withdraw => {
+            alone::check_is_author(server, &field(&request, "/name")).await?;
+            call.send(request).await?
+        }
+        Handler::Analyze => call.analyze(request).await?,
+        Handler::AssessImpact => {
+            let method = rpc::method(tool.method).ok_or("unknown method")?;
+            call.send(catalogue::without_shorthands(&method.input(), request)?)
+                .await?
+        }
+        Handler::StaleFlags => removable_only(call.send(request).await?),
+        Handler::ListChanges => {
+            let mut changes = call.send(request).await?;
+            add_comments(server, &mut changes).await?;
+            changes
+        }
+        Handler::DescribeOperations => describe(&request)?,
+        Handler::RemovalTask => call.read_code(Some(call.send(request).await?)).await?,
+        Handler::CheckRemoval => call.read_code(None).await?,
+    };
+
+    if tool.omits_empty_fields {
+        drop_empty(&mut reply);
+    }
+    Ok(reply)
+}
+
+/// One call of a tool, whose arguments have been checked.
+struct Call<'a> {
+    permissions: &'a Permissions,
+    server: &'a Node,
+    tool: &'a Tool,
+    arguments: JsonObject,
+}
+
+impl Call<'_> {
+    /// An argument that is text, unless it is empty.
+    fn text(&self, name: &str) -> Option<&str> {
+        self.arguments
             .get(name)
             .and_then(Value::as_str)
             .filter(|text| !text.is_empty())
-            .map(str::to_owned)
-    };
-
-    let reason = text("reason");
-    let by = text("by");
-    let has_text = text("text").is_some();
-    let code = (
-        text("path").unwrap_or_default(),
-        text("flag").unwrap_or_default(),
-    );
-
-    let is_everywhere = arguments
-        .get("everywhere")
-        .is_some_and(|argument| argument == true);
-    let operations = arguments
-        .get("operations")
-        .and_then(Value::as_array)
-        .cloned();
-
-    let mut method = tool.method;
-    let mut request = tool.request(&server.environment, arguments)?;
-    let operations = operations.filter(|all| !all.is_empty()).or_else(|| {
-        request
-            .as_array()
-            .filter(|_| tool.name == "create_flag")
-            .cloned()
-    });
-
-    match (tool.name, operations, by) {
-        ("describe_operations", ..) => return describe(&request),
-        ("check_removal", ..) => return alone::read_code(permissions, code, None).await,
-        ("withdraw_change", ..) => {
-            alone::check_is_author(server, &field(&request, "/name")).await?
-        }
-        (_, Some(operations), _) if is_everywhere => {
-            return create_everywhere((permissions, server), tool, &operations).await;
-        }
-        ("propose_change" | "queue_change" | "apply_change", operations, _)
-            if operations.is_some() == has_text =>
-        {
-            return Err(format!("{} needs either operations or text", tool.name));
-        }
-        (_, Some(operations), _) => {
-            let reason = reason.as_deref().unwrap_or("Requested by an agent");
-            return change((permissions, server), tool, (&operations, reason)).await;
-        }
-        (_, _, Some(by)) => {
-            method = "HistoryService/QueryExperiment";
-            request = json!({"name": field(&request, "/name"), "by": by});
-        }
-        _ => {}
     }
 
-    if tool.name == "assess_impact" {
-        request = catalogue::without_shorthands(
-            &rpc::method(method).ok_or("unknown method")?.input(),
-            request,
-        )?;
+    fn reason(&self) -> &str {
+        self.text("reason").unwrap_or("Requested by an agent")
     }
 
-    let mut reply = rpc::call(server, method, request).await?;
-    if tool.name == "get_removal_task" {
-        return alone::read_code(permissions, code, Some(reply)).await;
+    fn operations(&self) -> Option<&[Value]> {
+        let operations = self.arguments.get("operations")?.as_array()?;
+        (!operations.is_empty()).then_some(operations)
     }
-    if APPLYING.contains(&tool.name) {
-        let Value::Object(mut plan) = field(&reply, "/plan") else {
+
+    /// Calls the tool's own method.
+    async fn send(&self, request: Value) -> Result<Value, String> {
+        rpc::call(self.server, self.tool.method, request).await
+    }
+
+    async fn analyze(&self, request: Value) -> Result<Value, String> {
+        let Some(attribute) = self.text("by") else {
+            return self.send(request).await;
+        };
+
+        let query = json!({"name": field(&request, "/name"), "by": attribute});
+        rpc::call(self.server, "HistoryService/QueryExperiment", query).await
+    }
+
+    async fn read_code(&self, assessment: Option<Value>) -> Result<Value, String> {
+        let [folder, flag] =
+            ["path", "flag"].map(|name| self.text(name).unwrap_or_default().to_owned());
+        alone::read_code(self.permissions, folder, flag, assessment).await
+    }
+
+    async fn create_flag(&self, operations: &Value) -> Result<Value, String> {
+        let operations = operations.as_array().map_or(&[][..], Vec::as_slice);
+        if self.arguments.get("everywhere") == Some(&Value::Bool(true)) {
+            return create_everywhere(self.permissions, self.server, operations).await;
+        }
+        change(
+            self.permissions,
+            self.server,
+            Delivery::Create,
+            operations,
+            self.reason(),
+        )
+        .await
+    }
+
+    /// Lets the node plan a change from a sentence, and stores the plan unless the tool only previews.
+    async fn change_from_sentence(
+        &self,
+        delivery: Delivery,
+        request: Value,
+    ) -> Result<Value, String> {
+        let answer = self.send(request).await?;
+        if delivery == Delivery::Preview {
+            return Ok(answer);
+        }
+
+        let Value::Object(mut plan) = field(&answer, "/plan") else {
+            let text = field(&answer, "/text");
             return Err(format!(
                 "nothing was stored: {}",
-                field(&reply, "/text").as_str().unwrap_or_default()
+                text.as_str().unwrap_or_default()
             ));
         };
 
-        if tool.name == "apply_change" {
-            // The sentence may name another environment.
+        if delivery == Delivery::Apply {
             plan.remove("alsoCreateIn");
-            let named = plan
-                .get("environment")
-                .and_then(Value::as_str)
-                .filter(|id| !id.is_empty());
-
-            let there = Node {
-                environment: named.unwrap_or(&server.environment).to_owned(),
-                ..server.clone()
-            };
-
-            let steps = plan
-                .get("steps")
-                .and_then(Value::as_array)
-                .map_or(&[][..], Vec::as_slice);
-
-            alone::check_may_apply((permissions, &there), steps).await?;
+            self.check_may_apply(&plan).await?;
+        }
+        if let Some(reason) = self.text("reason") {
+            plan.insert("reason".to_owned(), reason.into());
         }
 
-        plan.extend(reason.map(|reason| ("reason".to_owned(), reason.into())));
-        let request = json!({"parent": format!("environments/{}", server.environment), "plan": plan, "request_approval": tool.name == "queue_change"});
-        let done = rpc::call(server, "AskService/ApplyPlan", request).await?;
-        reply = json!({
+        let parent = names::environment(&self.server.environment);
+        let request = json!({"parent": parent, "plan": plan, "request_approval": delivery == Delivery::Queue});
+        let done = rpc::call(self.server, "AskService/ApplyPlan", request).await?;
+        Ok(json!({
             "applied": field(&done, "/applied"),
             "pendingChange": field(&done, "/pendingChange"),
-            "audiences": field(&reply, "/plan/audiences"),
-            "notes": field(&reply, "/notes"),
-        });
+            "audiences": field(&answer, "/plan/audiences"),
+            "notes": field(&answer, "/notes"),
+        }))
     }
 
-    if matches!(tool.name, "ask" | "compare_environments") {
-        reply = json!({"kind": field(&reply, "/kind"), "text": field(&reply, "/text"), "notes": field(&reply, "/notes"), "audiences": field(&reply, "/plan/audiences")});
+    /// Checks a plan in its own environment, because a sentence may name another one.
+    async fn check_may_apply(&self, plan: &JsonObject) -> Result<(), String> {
+        let named = plan
+            .get("environment")
+            .and_then(Value::as_str)
+            .filter(|id| !id.is_empty());
+        let target = Node {
+            environment: named.unwrap_or(&self.server.environment).to_owned(),
+            ..self.server.clone()
+        };
+
+        let steps = plan
+            .get("steps")
+            .and_then(Value::as_array)
+            .map_or(&[][..], Vec::as_slice);
+        alone::check_may_apply(self.permissions, &target, steps).await
     }
-    if let Some(flags) = reply
-        .get_mut("flags")
-        .and_then(Value::as_array_mut)
-        .filter(|_| tool.name == "find_stale_flags")
-    {
+}
+
+/// The parts of the assistant's reply that answer a question.
+fn answer_only(reply: &Value) -> Value {
+    json!({
+        "kind": field(reply, "/kind"),
+        "text": field(reply, "/text"),
+        "notes": field(reply, "/notes"),
+        "audiences": field(reply, "/plan/audiences"),
+    })
+}
+
+/// A stale-flag report without the flags that are in use.
+fn removable_only(mut report: Value) -> Value {
+    if let Some(flags) = report.get_mut("flags").and_then(Value::as_array_mut) {
         flags.retain(|flag| {
             matches!(
                 flag.get("category").and_then(Value::as_str),
@@ -320,14 +374,7 @@ pub async fn run(
             )
         });
     }
-
-    if tool.name == "list_changes" {
-        add_comments(server, &mut reply).await?;
-    }
-    if COMPACT.contains(&tool.name) {
-        drop_empty(&mut reply);
-    }
-    Ok(reply)
+    report
 }
 
 pub fn drop_empty(value: &mut Value) {

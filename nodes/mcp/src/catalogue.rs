@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_text::internal::rule_text;
 use featureops_text::rule::parse_clause;
@@ -128,7 +129,7 @@ pub fn describe(names: &[&str]) -> Result<String, String> {
                 other => format!("{other:?}"),
             };
 
-            let about = if about.starts_with("environments/") {
+            let about = if about.starts_with(names::ENVIRONMENTS) {
                 "Its id."
             } else {
                 &about
@@ -308,7 +309,7 @@ fn place(
     fields: &mut Map<String, Json>,
     environment: &str,
 ) {
-    let parent = format!("environments/{environment}");
+    let parent = names::environment(environment);
     let collection = COLLECTIONS
         .iter()
         .find(|(word, _)| operation.contains(word))
@@ -323,13 +324,13 @@ fn place(
     };
 
     let prefix = if operation == "set_environment" {
-        "environments/".to_owned()
+        names::ENVIRONMENTS.to_owned()
     } else {
         format!("{parent}/{collection}/")
     };
 
     complete(fields.get_mut("name"), &prefix);
-    complete(fields.get_mut("from"), "environments/");
+    complete(fields.get_mut("from"), names::ENVIRONMENTS);
 
     // In a request that names its resource itself, an inner name is something else, such as a variant's.
     if request.get_field_by_name("name").is_none() {

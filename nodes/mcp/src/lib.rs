@@ -16,6 +16,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::tools::{Delivery, Handler};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use rmcp::model::{
@@ -155,9 +156,9 @@ impl Agent {
 
 impl Permissions {
     fn tools(&self, allow_writes: bool) -> impl Iterator<Item = &'static tools::Tool> {
-        tools::TOOLS.iter().filter(move |tool| match tool.name {
-            "get_removal_task" | "check_removal" => self.code.is_some(),
-            "apply_change" => allow_writes && !self.applies_in.is_empty(),
+        tools::TOOLS.iter().filter(move |tool| match tool.handler {
+            Handler::RemovalTask | Handler::CheckRemoval => self.code.is_some(),
+            Handler::Change(Delivery::Apply) => allow_writes && !self.applies_in.is_empty(),
             _ => allow_writes || tool.effect == tools::Effect::None,
         })
     }

@@ -1,5 +1,6 @@
 //! The tools, and the request that each one makes.
 
+use featureops_proto::internal::names as resource_names;
 use rmcp::model::{JsonObject, ToolAnnotations};
 use serde_json::{Value, json};
 
@@ -10,6 +11,45 @@ pub enum Effect {
     None,
     Adds,
     MovesTraffic,
+}
+
+/// How a tool runs. `calls::run` has the code for each handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Handler {
+    /// Calls the tool's method, and returns the reply as it is.
+    Call,
+    /// Asks a question in English, and returns only the answer.
+    Answer,
+    /// Plans a change from operations or from a sentence.
+    Change(Delivery),
+    CreateFlag,
+    /// Cancels a change request, if the agent is its author.
+    Withdraw,
+    /// Analyzes an experiment as a whole, or by an attribute.
+    Analyze,
+    AssessImpact,
+    /// Returns only the flags that may be removed.
+    StaleFlags,
+    /// Lists change requests with their comments.
+    ListChanges,
+    DescribeOperations,
+    /// Reads code to build a patch that removes a flag.
+    RemovalTask,
+    /// Reads code to see whether a flag is gone.
+    CheckRemoval,
+}
+
+/// What becomes of a planned change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivery {
+    /// Nothing is stored.
+    Preview,
+    /// It waits for a person's approval.
+    Queue,
+    /// It takes effect at once, if this server may apply changes in its environment.
+    Apply,
+    /// It takes effect at once in any environment, because a new flag changes nothing for users.
+    Create,
 }
 
 struct Parameter {
@@ -73,7 +113,22 @@ pub struct Tool {
     parameters: &'static [Parameter],
     pub method: &'static str,
     build: fn(&Arguments) -> Value,
+    pub handler: Handler,
+    /// Whether the reply leaves out its empty fields. Tools that were released with them keep them.
+    pub omits_empty_fields: bool,
 }
+
+/// A tool that calls its method and returns the whole reply.
+const PLAIN: Tool = Tool {
+    name: "",
+    description: "",
+    effect: Effect::None,
+    parameters: &[],
+    method: "",
+    build: |_| Value::Null,
+    handler: Handler::Call,
+    omits_empty_fields: false,
+};
 
 const FLAG: Parameter = required("flag", "string", "");
 const EXPERIMENT: Parameter = required("experiment", "string", "");
@@ -94,6 +149,7 @@ pub const TOOLS: &[Tool] = &[
         )],
         method: "AskService/Ask",
         build: |args| json!({"parent": args.parent, "text": format!("list flags {}", args.text("query")), "no_model": true}),
+        ..PLAIN
     },
     Tool {
         name: "get_flag",
@@ -102,6 +158,7 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[FLAG],
         method: "FlagService/GetFlag",
         build: |args| json!({"name": args.resource("flag")}),
+        ..PLAIN
     },
     Tool {
         name: "explain_flag",
@@ -117,6 +174,7 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "EvaluationService/Explain",
         build: |args| json!({"environment": args.parent, "flag": args.text("flag"), "context": args.get("context")}),
+        ..PLAIN
     },
     Tool {
         name: "propose_change",
@@ -132,6 +190,8 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "AskService/Ask",
         build: ask,
+        handler: Handler::Change(Delivery::Preview),
+        ..PLAIN
     },
     Tool {
         name: "describe_operations",
@@ -145,6 +205,8 @@ pub const TOOLS: &[Tool] = &[
         )],
         method: "",
         build: |args| json!(args.get("names")),
+        handler: Handler::DescribeOperations,
+        ..PLAIN
     },
     Tool {
         name: "ask",
@@ -157,6 +219,8 @@ pub const TOOLS: &[Tool] = &[
         )],
         method: "AskService/Ask",
         build: ask,
+        handler: Handler::Answer,
+        omits_empty_fields: true,
     },
     Tool {
         name: "list_metrics",
@@ -165,6 +229,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[PAGE],
         method: "MetricService/ListMetrics",
         build: Arguments::with_parent,
+        omits_empty_fields: true,
+        ..PLAIN
     },
     Tool {
         name: "list_changes",
@@ -173,6 +239,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[optional("flag", "string", ""), PAGE],
         method: "ChangeService/ListChanges",
         build: |args| json!({"parent": args.parent, "flag": args.text("flag"), "page_token": args.text("page_token"), "page_size": 10}),
+        handler: Handler::ListChanges,
+        omits_empty_fields: true,
     },
     Tool {
         name: "get_incident",
@@ -181,6 +249,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[required("incident", "string", "")],
         method: "IncidentService/GetIncident",
         build: |args| json!({"name": args.resource("incident")}),
+        omits_empty_fields: true,
+        ..PLAIN
     },
     Tool {
         name: "create_flag",
@@ -205,6 +275,8 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "AskService/ApplyPlan",
         build: new_flag,
+        handler: Handler::CreateFlag,
+        omits_empty_fields: true,
     },
     Tool {
         name: "queue_change",
@@ -221,6 +293,8 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "AskService/Ask",
         build: ask,
+        handler: Handler::Change(Delivery::Queue),
+        omits_empty_fields: true,
     },
     Tool {
         name: "apply_change",
@@ -233,6 +307,8 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "AskService/Ask",
         build: ask,
+        handler: Handler::Change(Delivery::Apply),
+        omits_empty_fields: true,
     },
     Tool {
         name: "withdraw_change",
@@ -240,7 +316,9 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::Adds,
         parameters: &[required("change", "string", "")],
         method: "ChangeService/CancelChange",
-        build: |args| json!({"name": format!("{}/changes/{}", args.parent, featureops_text::format::key_of(args.text("change")))}),
+        build: |args| json!({"name": resource_names::child(&args.parent, "changes", featureops_text::format::key_of(args.text("change")))}),
+        handler: Handler::Withdraw,
+        omits_empty_fields: true,
     },
     Tool {
         name: "get_rollout",
@@ -248,7 +326,9 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::None,
         parameters: &[FLAG],
         method: "RolloutService/GetRollout",
-        build: |args| json!({"name": format!("{}/rollouts/{}", args.parent, args.text("flag"))}),
+        build: |args| json!({"name": resource_names::child(&args.parent, "rollouts", args.text("flag"))}),
+        omits_empty_fields: true,
+        ..PLAIN
     },
     Tool {
         name: "compare_environments",
@@ -257,6 +337,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[required("other", "string", "")],
         method: "AskService/Ask",
         build: |args| json!({"parent": args.parent, "text": format!("compare with the \"{}\" environment", args.text("other")), "no_model": true}),
+        handler: Handler::Answer,
+        ..PLAIN
     },
     Tool {
         name: "get_removal_task",
@@ -265,6 +347,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[FLAG, PATH],
         method: "StaleFlagService/ExplainStaleFlag",
         build: |args| json!({"name": args.resource("flag")}),
+        handler: Handler::RemovalTask,
+        ..PLAIN
     },
     Tool {
         name: "check_removal",
@@ -273,6 +357,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[FLAG, PATH],
         method: "",
         build: |_| Value::Null,
+        handler: Handler::CheckRemoval,
+        ..PLAIN
     },
     Tool {
         name: "write_runbook",
@@ -281,6 +367,7 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[FLAG],
         method: "AskService/Ask",
         build: |args| json!({"parent": args.parent, "text": format!("runbook for \"{}\"", args.text("flag")), "no_model": true}),
+        ..PLAIN
     },
     Tool {
         name: "find_stale_flags",
@@ -289,6 +376,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[PAGE],
         method: "StaleFlagService/GetStaleReport",
         build: |args| json!({"parent": args.parent, "page_token": args.text("page_token"), "page_size": 1_000}),
+        handler: Handler::StaleFlags,
+        ..PLAIN
     },
     Tool {
         name: "assess_impact",
@@ -309,6 +398,8 @@ pub const TOOLS: &[Tool] = &[
                 .map(|rules| json!({"flag": {"rules": rules}, "update_mask": "rules"}));
             json!({"name": args.resource("flag"), "draft": draft})
         },
+        handler: Handler::AssessImpact,
+        omits_empty_fields: true,
     },
     Tool {
         name: "count_events",
@@ -317,6 +408,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[],
         method: "HistoryService/ListEvents",
         build: Arguments::with_parent,
+        omits_empty_fields: true,
+        ..PLAIN
     },
     Tool {
         name: "list_teams",
@@ -325,6 +418,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[],
         method: "TeamService/ListTeams",
         build: |_| json!({}),
+        omits_empty_fields: true,
+        ..PLAIN
     },
     Tool {
         name: "list_environments",
@@ -333,6 +428,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[],
         method: "EnvironmentService/ListEnvironments",
         build: |_| json!({}),
+        omits_empty_fields: true,
+        ..PLAIN
     },
     Tool {
         name: "list_experiments",
@@ -341,6 +438,7 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[PAGE],
         method: "ExperimentService/ListExperiments",
         build: Arguments::with_parent,
+        ..PLAIN
     },
     Tool {
         name: "analyze_experiment",
@@ -353,6 +451,8 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "Insights/AnalyzeExperiment",
         build: |args| json!({"name": args.resource("experiment"), "segments": true}),
+        handler: Handler::Analyze,
+        ..PLAIN
     },
     Tool {
         name: "list_incidents",
@@ -361,6 +461,7 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[optional("flag", "string", ""), PAGE],
         method: "IncidentService/ListIncidents",
         build: Arguments::with_parent,
+        ..PLAIN
     },
     Tool {
         name: "search_past_experiments",
@@ -370,6 +471,7 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[required("query", "string", "")],
         method: "MemoryService/FindSimilarExperiments",
         build: Arguments::with_parent,
+        ..PLAIN
     },
     Tool {
         name: "design_experiment",
@@ -382,6 +484,7 @@ pub const TOOLS: &[Tool] = &[
         )],
         method: "MemoryService/DesignExperiment",
         build: Arguments::with_parent,
+        ..PLAIN
     },
     Tool {
         name: "generate_variations",
@@ -397,6 +500,7 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "VariationService/GenerateVariations",
         build: |args| json!({"parent": args.parent, "brief": args.values}),
+        ..PLAIN
     },
     Tool {
         name: "draft_experiment",
@@ -416,6 +520,7 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "ExperimentService/CreateExperiment",
         build: draft,
+        ..PLAIN
     },
     Tool {
         name: "raise_alarm",
@@ -428,6 +533,7 @@ pub const TOOLS: &[Tool] = &[
         ],
         method: "AdministrationService/RaiseAlarm",
         build: |args| json!({"name": args.resource("flag"), "source": "mcp", "reason": args.text("reason")}),
+        ..PLAIN
     },
 ];
 
@@ -616,7 +722,7 @@ impl Tool {
         }
 
         Ok((self.build)(&Arguments {
-            parent: format!("environments/{environment}"),
+            parent: resource_names::environment(environment),
             values,
         }))
     }
@@ -646,7 +752,10 @@ mod tests {
             let input = crate::rpc::method(tool.method).unwrap().input();
             assert_eq!(
                 input.get_field_by_name("request_id").is_some()
-                    || crate::calls::APPLYING.contains(&tool.name),
+                    || matches!(
+                        tool.handler,
+                        Handler::Change(Delivery::Queue | Delivery::Apply)
+                    ),
                 tool.effect != Effect::None,
                 "{}",
                 tool.name

@@ -120,7 +120,7 @@ fn heading<'a>(report: &Report<'a>) -> (String, &'a str) {
         [_, (arm, _)] => (format!("{doubt}{arm} against {control}"), control),
         _ => (
             format!(
-                "{doubt}{} arms against {control}",
+                "{doubt}{} variants against {control}",
                 report.arms.len().saturating_sub(1)
             ),
             control,
@@ -193,7 +193,7 @@ fn forest(report: &Report<'_>, lines: &[(&Line<'_>, &Scaled)]) -> String {
     picture.finish(
         &title,
         &format!(
-            "relative lift with {level}% intervals, method {}, {} units",
+            "relative lift with {level}% intervals, method {}, {} users",
             method_word(report.method),
             count(units)
         ),

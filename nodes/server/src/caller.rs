@@ -6,6 +6,7 @@ use featureops_automation::learning;
 use featureops_core::access::grant::{Grant, granted};
 use featureops_core::access::{grant, rules};
 use featureops_core::{access, refusal};
+use featureops_proto::internal::names;
 use featureops_proto::v1::{Flag, Principal, Schedule};
 use featureops_proto::{environment_of, unix_ms};
 use featureops_serving::host::Host;
@@ -110,11 +111,11 @@ impl Caller {
     }
 
     pub(crate) fn parent(&self) -> String {
-        format!("environments/{}", self.environment)
+        names::environment(&self.environment)
     }
 
     pub(crate) fn name(&self, collection: &str, id: &str) -> String {
-        format!("{}/{collection}/{id}", self.parent())
+        names::child(&self.parent(), collection, id)
     }
 
     pub(crate) fn now(&self) -> i64 {

@@ -286,7 +286,7 @@ pub const KEYS: &[Key] = keys! {
     "otlp_endpoint", "OTLP/gRPC endpoint for traces and metrics, e.g. http://127.0.0.1:4317; empty: \
      OTEL_EXPORTER_OTLP_ENDPOINT"
         => otlp_endpoint = collector;
-    "log_format", "text or json" => log_format = log_format;
+    "log_format", "the format of log lines: text or json" => log_format = log_format;
     "log_filter", "log filter, e.g. info,featureops=debug,openraft=warn" => log_filter = any;
     "llm.provider", "openai (also for compatible servers), anthropic or ollama" => llm.provider = featureops_llm::settings::provider;
     "llm.endpoint", "base URL of the model API; empty: the provider's own" => llm.endpoint = featureops_llm::settings::endpoint;
@@ -329,8 +329,8 @@ pub const KEYS: &[Key] = keys! {
     "context_from_headers", "headers copied into the context, with top precedence, e.g. X-Region=region"
         => fronts.context_headers = settings::context_headers;
     "kafka.brokers", "bootstrap brokers, e.g. kafka-1:9092,kafka-2:9092" => connectors.kafka.brokers = reachables;
-    "kafka.topics", "topics to read exposures and outcomes from" => connectors.kafka.topics = list;
-    "kafka.environment", "the environment of those events" => connectors.kafka.environment = any;
+    "kafka.topics", "topics to read exposures and metric events from" => connectors.kafka.topics = list;
+    "kafka.environment", "the environment that events from Kafka belong to" => connectors.kafka.environment = any;
     "kafka.start", "where to begin in a new topic: earliest or latest" => connectors.kafka.start = kafka::Start::parse;
     "kafka.mapping", "JSON paths of event fields, e.g. user=customer.id,event=name" => connectors.kafka.mapping = kafka::Mapping::parse;
     "kafka.exposure_events", "names of the events that are exposures" => connectors.kafka.exposure_events = list;
@@ -365,7 +365,7 @@ pub const KEYS: &[Key] = keys! {
     "limits.request_bytes_in_flight", "maximum total size of in-flight requests"
         => limits.request_bytes_in_flight = whole(16_777_216..=1_099_511_627_776);
     "limits.request_timeout_seconds", "timeout for unary requests" => limits.request_timeout = seconds(1..=600);
-    "limits.exposure_cache", "units per arm cached to deduplicate exposures" => limits.exposure_cache = whole(1..=134_217_728);
+    "limits.exposure_cache", "users per variant cached to deduplicate exposures" => limits.exposure_cache = whole(1..=134_217_728);
     "limits.exposure_queue", "maximum queued automatic exposures" => limits.exposure_queue = whole(512..=16_777_216);
     "limits.writes_per_second", "writes per second per token; bursts can be twice this"
         => limits.writes_per_second = whole(1..=1_000_000);
@@ -373,8 +373,8 @@ pub const KEYS: &[Key] = keys! {
         => limits.fact_requests_per_second = whole(1..=1_000_000);
     "console.url", "the address that browsers use, e.g. https://flags.example; needed for OIDC" => console.url = any;
     "oidc.issuer", "URL of the OpenID Connect provider for console sign-in" => console.oidc_issuer = any;
-    "oidc.client_id", "the console's client id at that provider" => console.oidc_client_id = any;
-    "oidc.client_secret_file", "file with its client secret" => console.oidc_client_secret_file = file;
+    "oidc.client_id", "the console's client id at the OpenID Connect provider" => console.oidc_client_id = any;
+    "oidc.client_secret_file", "file with the console's client secret" => console.oidc_client_secret_file = file;
     "oidc.token_file", "file with the admin token that issues users' tokens" => console.oidc_token_file = file;
     // `NodeConfig` is released and can gain no field, so these are stored by name.
     @options

@@ -32,6 +32,7 @@ use featureops_serving::fronts::Fronts;
 use featureops_serving::fronts::settings::Ports;
 use featureops_serving::host::Host;
 use featureops_serving::transport::budget::Budget;
+use featureops_serving::transport::middleware::Front;
 use featureops_serving::transport::serve::{Leaving, serve};
 use featureops_serving::transport::tls::Tls;
 use featureops_serving::transport::tls::peers::{PeerTls, Secured};
@@ -146,27 +147,8 @@ impl Node {
         let is_secret = tls.is_some() || config.plain_text;
 
         // Bind the ports before opening the disk, so that a second node started by mistake touches nothing.
-        let (listener, address) =
-            listen(&environment, &config, "listen", config.listen, is_secret).await?;
-        let mut flagd = Vec::new();
-        for wanted in config.fronts.ports.iter().flat_map(Ports::all) {
-            flagd.push(listen(&environment, &config, "flagd_ports", wanted, is_secret).await?);
-        }
-        let addresses: Vec<SocketAddr> = flagd.iter().map(|(_, address)| *address).collect();
-        let flagd_addresses = match *addresses {
-            [evaluation, management, sync, ofrep] => Some(Ports {
-                evaluation,
-                management,
-                sync,
-                ofrep,
-            }),
-            _ => None,
-        };
-
-        let everywhere = std::iter::once(address).chain(addresses.iter().copied());
-        let on_loopback = everywhere
-            .into_iter()
-            .all(|address| address.ip().is_loopback());
+        let sockets = Sockets::bind(&environment, &config, is_secret).await?;
+        let on_loopback = sockets.are_on_loopback();
         let access = Access::new(
             &config.anonymous,
             on_loopback || !config.loopback_only,
@@ -186,56 +168,17 @@ impl Node {
 
         // The cluster crate does not know about TLS; it only gets a transport.
         let between = between(&environment, peer_tls.as_ref());
-        let (peers, peer_address) = match config.peer_listen {
-            Some(wanted) => {
-                let (listener, address) =
-                    listen(&between, &config, "peer_listen", wanted, peer_tls.is_some()).await?;
-                (Some(PeerListener(Arc::from(listener))), Some(address))
-            }
-            None if config.join.is_empty() && config.advertise.is_empty() => (None, None),
-            None => {
-                return Err(StartError::new(
-                    "join, advertise: a cluster member needs a peer address; set --peer-listen",
-                ));
-            }
-        };
-
-        // Without peers the address is unused.
-        let advertised = match peer_address {
-            Some(_) if !config.advertise.is_empty() => config.advertise.clone(),
-            Some(peers) => peers.to_string(),
-            None => address.to_string(),
-        };
-
-        let unspecified = advertised
-            .parse::<SocketAddr>()
-            .ok()
-            .filter(|address| address.ip().is_unspecified());
-
-        if let Some(unspecified) = unspecified.filter(|_| peer_address.is_some()) {
-            return Err(StartError::new(format!(
-                "advertise: the other nodes cannot reach this one at '{unspecified}': set a reachable \
-                 address, e.g. --advertise flags-1:{}",
-                unspecified.port()
-            )));
-        }
+        let peers = Peers::listen(&between, &config, peer_tls.is_some(), sockets.address).await?;
+        let peer_address = peers.address;
+        let advertised = peers.advertised;
 
         // Do not bootstrap a cluster that no caller could access, because it would block the next attempt.
         let lacks_tokens = config.loopback_only && !on_loopback && !config.recover_admin;
         let options = Options {
-            snapshot_after_entries: config.snapshot_every_entries,
-            snapshot_after_bytes: config.snapshot_every_bytes,
-            keep_entries: config.log_keep_entries,
-            round_trip_ms: config.peer_round_trip_ms,
             initialize: config.join.is_empty() && !lacks_tokens,
-            join: config.join.clone(),
-            listener: peers,
-            secret: Some(secret_of(&keys)),
-            release: env!("CARGO_PKG_VERSION").to_owned(),
-            peer_keys: keys.peer_keys(),
+            listener: peers.listener,
             secured: peer_tls.is_some() || !config.loopback_only,
-            join_token: Some(shown(&config)),
-            ..Options::new(config.node, advertised.clone())
+            ..raft_options(&config, &keys, &advertised)
         };
 
         let heard: Arc<dyn EffectSink<State>> = Arc::<Sink>::clone(&sink);
@@ -243,48 +186,16 @@ impl Node {
             .feature_level_max
             .map_or_else(State::new, State::limited_to);
         let replica = Replica::start(between, options, genesis, heard).await?;
-        if peer_address.is_none()
-            && let Some(why) = needs_peers(&replica.health())
-        {
-            replica.shutdown().await;
-            return Err(StartError::new(why));
-        }
-
-        if lacks_tokens && config.join.is_empty() && replica.health().cluster == 0 {
-            replica.shutdown().await;
-            return Err(StartError::new(TOKENS_NEEDED));
-        }
-
-        // A build that halted at an unknown feature level would serve the earlier state forever.
-        if let Some(why) = replica.read(|state| state.stopped_at_level().map(str::to_owned)) {
-            replica.shutdown().await;
-            return Err(StartError::new(why));
-        }
-
-        let started = give_identity(
-            &environment.clock,
-            &environment.entropy,
-            &replica,
-            keys.as_ref(),
-        );
-
-        if let Err(error) = started.await {
-            replica.shutdown().await;
-            return Err(error);
-        }
-
-        if !config.join.is_empty() {
-            if replica.health().arrived {
-                // A returning member has flags to serve, so it waits only briefly for the key. Without it,
-                // exposures are lost.
-                let _ = tokio::time::timeout(KEY_TIMEOUT, fetch_key(&replica, keys.as_ref())).await;
-            } else {
-                joined(&replica).await;
-                fetch_key(&replica, keys.as_ref()).await;
-            }
-        }
-
-        if let Err(error) = let_in(&environment, &config, &replica, &access, on_loopback).await {
+        let arrival = Arrival {
+            environment: &environment,
+            config: &config,
+            keys: keys.as_ref(),
+            access: &access,
+            has_peer_address: peer_address.is_some(),
+            lacks_tokens,
+            on_loopback,
+        };
+        if let Err(error) = arrival.enter(&replica).await {
             replica.shutdown().await;
             return Err(error);
         }
@@ -299,13 +210,7 @@ impl Node {
             drain.subscribe(),
         );
 
-        if core.unit_key_fault.is_none() && replica.read(State::is_initialized) {
-            say_key(
-                core.unit_key.get().map(UnitKey::id),
-                replica.read(State::unit_key_id),
-                peer_address.is_some(),
-            );
-        }
+        report_key(&core, peer_address.is_some());
 
         let owners = match Owners::start(&environment, &replica, Arc::clone(&bell)).await {
             Ok(owners) => owners,
@@ -315,19 +220,7 @@ impl Node {
             }
         };
 
-        let automation = Automation::new(
-            core,
-            owners.clone(),
-            featureops_llm::Llm::new(config.llm.clone()),
-        );
-
-        automation.memory.store_in(
-            config.data.join("embeddings"),
-            config.llm.embedding_model.clone(),
-        );
-        automation
-            .memory
-            .download_into(config.data.join("search-model"));
+        let automation = open_automation(core, owners.clone(), &config);
 
         let host = Arc::new(Host {
             automation,
@@ -357,55 +250,52 @@ impl Node {
             .files
             .set(Arc::<history::Store>::clone(&host.history_store));
 
+        tasks.extend(
+            host.automation
+                .tasks(due, Arc::<Host>::clone(&host), peer_address.is_some()),
+        );
+        Self::serve(host, &config, sockets, peer_address, drain, tasks).await
+    }
+
+    /// Starts the background tasks, and begins to answer on the node's ports.
+    async fn serve(
+        host: Arc<Host>,
+        config: &NodeConfig,
+        sockets: Sockets,
+        peer_address: Option<SocketAddr>,
+        drain: watch::Sender<bool>,
+        mut tasks: Vec<Task>,
+    ) -> Result<Self, StartError> {
+        let Sockets {
+            listener,
+            address,
+            flagd,
+            flagd_addresses,
+        } = sockets;
         let health = HealthReporter::new();
         http::set_serving(&health, doctor::is_ready(&host)).await;
         let ways = match http::ways(&host, &health) {
             Ok(ways) => ways,
             Err(error) => {
-                owners.stop().await;
-                replica.shutdown().await;
+                host.owners.stop().await;
+                host.replica.shutdown().await;
                 return Err(StartError::new(error));
             }
         };
 
-        tasks.extend(
-            host.automation
-                .tasks(due, Arc::<Host>::clone(&host), peer_address.is_some()),
-        );
-
         tasks.extend(own_tasks(&host, &health));
         let tasks = tasks
             .into_iter()
-            .map(|task| owners.supervisor().spawn(task))
+            .map(|task| host.owners.supervisor().spawn(task))
             .collect();
 
         let listeners = flagd
             .into_iter()
             .map(|(listener, _)| listener)
             .zip(ways.flagd);
+        let listeners = std::iter::once((listener, ways.main)).chain(listeners);
+        let serving = spawn_listeners(&host, config, &drain, listeners);
 
-        let serving = std::iter::once((listener, ways.main)).chain(listeners).map(
-            |(listener, middleware)| {
-                let leaving = Leaving {
-                    drain: drain.subscribe(),
-                    parting: Arc::clone(&host.parting),
-                };
-
-                let observation = Arc::clone(&host.observation);
-                let served = serve(
-                    listener,
-                    middleware,
-                    config.limits.clone(),
-                    observation,
-                    leaving,
-                    config.drain_timeout,
-                );
-
-                tokio::spawn(host.vital.watched("listener", served))
-            },
-        );
-
-        let serving = serving.collect();
         tracing::info!(address = %address, "serving");
         Ok(Self {
             host,
@@ -531,6 +421,237 @@ impl Node {
         host.replica.shutdown().await;
         tracing::info!("stopped");
     }
+}
+
+/// Logs whether this node has the key with which its cluster hashes users.
+fn report_key(core: &Core, has_peers: bool) {
+    let replica = &core.replica;
+    if core.unit_key_fault.is_none() && replica.read(State::is_initialized) {
+        say_key(
+            core.unit_key.get().map(UnitKey::id),
+            replica.read(State::unit_key_id),
+            has_peers,
+        );
+    }
+}
+
+/// The ports on which a node answers clients.
+struct Sockets {
+    listener: Box<dyn Listener>,
+    address: SocketAddr,
+    /// The four ports of the flagd protocols, if they are configured.
+    flagd: Vec<(Box<dyn Listener>, SocketAddr)>,
+    flagd_addresses: Option<Ports>,
+}
+
+impl Sockets {
+    async fn bind(
+        environment: &Environment,
+        config: &NodeConfig,
+        is_secret: bool,
+    ) -> Result<Self, StartError> {
+        let (listener, address) =
+            listen(environment, config, "listen", config.listen, is_secret).await?;
+        let mut flagd = Vec::new();
+        for wanted in config.fronts.ports.iter().flat_map(Ports::all) {
+            flagd.push(listen(environment, config, "flagd_ports", wanted, is_secret).await?);
+        }
+        let addresses: Vec<SocketAddr> = flagd.iter().map(|(_, address)| *address).collect();
+        let flagd_addresses = match *addresses {
+            [evaluation, management, sync, ofrep] => Some(Ports {
+                evaluation,
+                management,
+                sync,
+                ofrep,
+            }),
+            _ => None,
+        };
+
+        Ok(Self {
+            listener,
+            address,
+            flagd,
+            flagd_addresses,
+        })
+    }
+
+    fn are_on_loopback(&self) -> bool {
+        self.address.ip().is_loopback()
+            && self
+                .flagd
+                .iter()
+                .all(|(_, address)| address.ip().is_loopback())
+    }
+}
+
+/// How the other nodes reach this one.
+struct Peers {
+    listener: Option<PeerListener>,
+    address: Option<SocketAddr>,
+    advertised: String,
+}
+
+impl Peers {
+    /// Binds the peer port, if there is one. `address` is that of the node's main port.
+    async fn listen(
+        between: &Environment,
+        config: &NodeConfig,
+        has_tls: bool,
+        address: SocketAddr,
+    ) -> Result<Self, StartError> {
+        let (peers, peer_address) = match config.peer_listen {
+            Some(wanted) => {
+                let (listener, address) =
+                    listen(between, config, "peer_listen", wanted, has_tls).await?;
+                (Some(PeerListener(Arc::from(listener))), Some(address))
+            }
+            None if config.join.is_empty() && config.advertise.is_empty() => (None, None),
+            None => {
+                return Err(StartError::new(
+                    "join, advertise: a cluster member needs a peer address; set --peer-listen",
+                ));
+            }
+        };
+
+        // Without peers the address is unused.
+        let advertised = match peer_address {
+            Some(_) if !config.advertise.is_empty() => config.advertise.clone(),
+            Some(peers) => peers.to_string(),
+            None => address.to_string(),
+        };
+
+        let unspecified = advertised
+            .parse::<SocketAddr>()
+            .ok()
+            .filter(|address| address.ip().is_unspecified());
+
+        if let Some(unspecified) = unspecified.filter(|_| peer_address.is_some()) {
+            return Err(StartError::new(format!(
+                "advertise: the other nodes cannot reach this one at '{unspecified}': set a reachable \
+                 address, e.g. --advertise flags-1:{}",
+                unspecified.port()
+            )));
+        }
+
+        Ok(Self {
+            listener: peers,
+            address: peer_address,
+            advertised,
+        })
+    }
+}
+
+/// The replica's options that follow from the configuration and the keys alone.
+fn raft_options(config: &NodeConfig, keys: &Arc<dyn UnitKeyStore>, advertised: &str) -> Options {
+    Options {
+        snapshot_after_entries: config.snapshot_every_entries,
+        snapshot_after_bytes: config.snapshot_every_bytes,
+        keep_entries: config.log_keep_entries,
+        round_trip_ms: config.peer_round_trip_ms,
+        join: config.join.clone(),
+        secret: Some(secret_of(keys)),
+        release: env!("CARGO_PKG_VERSION").to_owned(),
+        peer_keys: keys.peer_keys(),
+        join_token: Some(shown(config)),
+        ..Options::new(config.node, advertised.to_owned())
+    }
+}
+
+/// What a started replica must pass before its node may serve.
+struct Arrival<'a> {
+    environment: &'a Environment,
+    config: &'a NodeConfig,
+    keys: &'a dyn UnitKeyStore,
+    access: &'a Access,
+    has_peer_address: bool,
+    /// The node listens beyond loopback, and nothing would create its first token.
+    lacks_tokens: bool,
+    on_loopback: bool,
+}
+
+impl Arrival<'_> {
+    /// Checks the stored state, gives a new cluster its identity, and fetches the unit key from a joined one.
+    /// After an error, the caller must shut the replica down.
+    async fn enter(&self, replica: &Replica) -> Result<(), StartError> {
+        let Self {
+            environment,
+            config,
+            keys,
+            lacks_tokens,
+            ..
+        } = *self;
+        if !self.has_peer_address
+            && let Some(why) = needs_peers(&replica.health())
+        {
+            return Err(StartError::new(why));
+        }
+
+        if lacks_tokens && config.join.is_empty() && replica.health().cluster == 0 {
+            return Err(StartError::new(TOKENS_NEEDED));
+        }
+
+        // A build that halted at an unknown feature level would serve the earlier state forever.
+        if let Some(why) = replica.read(|state| state.stopped_at_level().map(str::to_owned)) {
+            return Err(StartError::new(why));
+        }
+
+        give_identity(&environment.clock, &environment.entropy, replica, keys).await?;
+        if !config.join.is_empty() {
+            if replica.health().arrived {
+                // A returning member has flags to serve, so it waits only briefly for the key. Without it,
+                // exposures are lost.
+                let _ = tokio::time::timeout(KEY_TIMEOUT, fetch_key(replica, keys)).await;
+            } else {
+                joined(replica).await;
+                fetch_key(replica, keys).await;
+            }
+        }
+
+        let_in(environment, config, replica, self.access, self.on_loopback).await
+    }
+}
+
+fn open_automation(core: Arc<Core>, owners: Owners, config: &NodeConfig) -> Arc<Automation> {
+    let automation = Automation::new(core, owners, featureops_llm::Llm::new(config.llm.clone()));
+
+    automation.memory.store_in(
+        config.data.join("embeddings"),
+        config.llm.embedding_model.clone(),
+    );
+    automation
+        .memory
+        .download_into(config.data.join("search-model"));
+
+    automation
+}
+
+/// Serves each listener in a task of its own, until the node drains.
+fn spawn_listeners(
+    host: &Host,
+    config: &NodeConfig,
+    drain: &watch::Sender<bool>,
+    listeners: impl Iterator<Item = (Box<dyn Listener>, Front)>,
+) -> Vec<JoinHandle<()>> {
+    let spawn = |(listener, middleware)| {
+        let leaving = Leaving {
+            drain: drain.subscribe(),
+            parting: Arc::clone(&host.parting),
+        };
+
+        let observation = Arc::clone(&host.observation);
+        let served = serve(
+            listener,
+            middleware,
+            config.limits.clone(),
+            observation,
+            leaving,
+            config.drain_timeout,
+        );
+
+        tokio::spawn(host.vital.watched("listener", served))
+    };
+
+    listeners.map(spawn).collect()
 }
 
 /// The background tasks of the server and the request path.

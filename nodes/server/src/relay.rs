@@ -9,6 +9,7 @@ use axum::routing::get;
 use featureops_actors::supervisor::{self, Handle, Task};
 use featureops_automation::Automation;
 use featureops_automation::tasks::owners::Owners;
+use featureops_cluster::environment::Listener;
 use featureops_cluster::{Environment, Member, NoSink};
 use featureops_core::access::{Access, Anonymous};
 use featureops_core::replication::replica::Replica;
@@ -149,31 +150,7 @@ impl RunningRelay {
             .map_err(StartError::new)?
             .map(Arc::new);
         let is_secret = tls.is_some() || config.plain_text;
-        let mut listeners = Vec::new();
-        let mut addresses = Vec::new();
-        let flagd = config
-            .fronts
-            .ports
-            .iter()
-            .flat_map(Ports::all)
-            .map(|address| ("flagd-ports", address));
-
-        for (setting, wanted) in [("listen", config.listen)]
-            .into_iter()
-            .chain(flagd)
-            .collect::<Vec<_>>()
-        {
-            if !is_secret && !wanted.ip().is_loopback() {
-                return Err(StartError::new(format!(
-                    "{setting}: '{wanted}' is not a loopback address, so tokens would be sent in plain text: give the relay \
-                     certificates (--tls-cert, --tls-key), or listen on 127.0.0.1; behind a TLS proxy, use --plain-text"
-                )));
-            }
-
-            let (listener, address) = listen(&machine, &config, setting, wanted, is_secret).await?;
-            listeners.push(listener);
-            addresses.push(address);
-        }
+        let (listeners, addresses) = listen_on_all_ports(&machine, &config, is_secret).await?;
 
         let folder =
             Folder::open(&config.data, machine.entropy.next_u64()).map_err(StartError::new)?;
@@ -259,23 +236,7 @@ impl RunningRelay {
             vital: Arc::default(),
         });
 
-        let mut tasks = vec![Task::with(
-            "relay checks",
-            &(Arc::clone(&host), Arc::clone(&relay)),
-            keep_checking,
-        )];
-
-        tasks.extend(relay.tasks(&host, digest));
-        tasks.extend(host.tls.as_ref().map(|tls| {
-            Task::with("certificate reload", tls, move |tls| {
-                tls.follow(Arc::clone(&machine.compute), Arc::clone(&machine.clock))
-            })
-        }));
-
-        let tasks = tasks
-            .into_iter()
-            .map(|task| host.owners.supervisor().spawn(task))
-            .collect();
+        let tasks = spawn_tasks(machine, &host, &relay, digest);
 
         let health = HealthReporter::new();
         crate::routes::set_serving(&health, true).await;
@@ -338,4 +299,65 @@ impl RunningRelay {
         self.host.owners.stop().await;
         self.relay.stop(&self.host).await;
     }
+}
+
+/// Binds the main port, and then the flagd ports if they are configured.
+async fn listen_on_all_ports(
+    machine: &Environment,
+    config: &NodeConfig,
+    is_secret: bool,
+) -> Result<(Vec<Box<dyn Listener>>, Vec<SocketAddr>), StartError> {
+    let mut listeners = Vec::new();
+    let mut addresses = Vec::new();
+    let flagd = config
+        .fronts
+        .ports
+        .iter()
+        .flat_map(Ports::all)
+        .map(|address| ("flagd-ports", address));
+
+    for (setting, wanted) in [("listen", config.listen)]
+        .into_iter()
+        .chain(flagd)
+        .collect::<Vec<_>>()
+    {
+        if !is_secret && !wanted.ip().is_loopback() {
+            return Err(StartError::new(format!(
+                "{setting}: '{wanted}' is not a loopback address, so tokens would be sent in plain text: give the relay \
+                     certificates (--tls-cert, --tls-key), or listen on 127.0.0.1; behind a TLS proxy, use --plain-text"
+            )));
+        }
+
+        let (listener, address) = listen(machine, config, setting, wanted, is_secret).await?;
+        listeners.push(listener);
+        addresses.push(address);
+    }
+
+    Ok((listeners, addresses))
+}
+
+/// Starts the relay's background tasks under supervision. `digest` identifies the rules that it has so far.
+fn spawn_tasks(
+    machine: Environment,
+    host: &Arc<Host>,
+    relay: &Arc<Relay>,
+    digest: u64,
+) -> Vec<Handle> {
+    let mut tasks = vec![Task::with(
+        "relay checks",
+        &(Arc::clone(host), Arc::clone(relay)),
+        keep_checking,
+    )];
+
+    tasks.extend(relay.tasks(host, digest));
+    tasks.extend(host.tls.as_ref().map(|tls| {
+        Task::with("certificate reload", tls, move |tls| {
+            tls.follow(Arc::clone(&machine.compute), Arc::clone(&machine.clock))
+        })
+    }));
+
+    tasks
+        .into_iter()
+        .map(|task| host.owners.supervisor().spawn(task))
+        .collect()
 }

@@ -9,7 +9,7 @@ use prost_types::Struct;
 use crate::host::Host;
 use crate::relay::answers::Kept;
 
-/// A request's view and context.
+/// What one request asks: the environment's view, and the user's context.
 #[derive(Clone, Copy)]
 pub struct Question<'a> {
     pub host: &'a Host,
@@ -21,7 +21,7 @@ pub struct Question<'a> {
 
 pub struct Answer<'a> {
     pub evaluation: Evaluation<'a>,
-    /// In a relay, if the answer needs a node.
+    /// The answer that a relay got from a node, for a flag that the relay cannot evaluate by itself.
     pub kept: Option<Kept>,
 }
 
@@ -56,7 +56,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// Like [`Self::report`], for a flag of a bulk evaluation.
+    /// Records the exposure, link and holdouts of one flag, when a client evaluates all flags at once.
     #[inline]
     pub fn report_in_bulk(&self, flag: &CompiledFlag, answer: &Answer<'_>) {
         match self.host.connectors.relay() {

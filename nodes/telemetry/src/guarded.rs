@@ -19,17 +19,20 @@ use crate::services::Failure;
 use crate::session::Dropped;
 use crate::{Bucket, Measurement, Value, hash};
 
-/// The aggregates that guardrails read.
+/// The kinds of stored sums that guardrails read.
 pub const GUARDED_KINDS: [&AggregateKind; 4] = [&SUMS, &BY_USER, &BLOCKS, &RANGES];
-/// Those that need feature level 6.
+/// The kinds of stored sums by route and by user.
+/// They are written only once all nodes support them, at feature level 6.
 pub const DETAILED_KINDS: [&AggregateKind; 3] = [&ROUTES, &LARGE_USERS, &USERS];
-/// Those that need feature level 9.
+/// The kinds of stored sums for logarithms of latency and for incomplete traces.
+/// They are written only once all nodes support them, at feature level 9.
 pub const TRACE_KINDS: [&AggregateKind; 2] = [&ROUTE_LOGS, &INCOMPLETE_TRACES];
 /// Shorter latencies count as this many milliseconds, so that each has a logarithm.
 const MIN_LATENCY_MS: f64 = 0.1;
-/// Pairs of a service and a route, per environment.
+/// The most pairs of a service and a route that are tracked in one environment.
 const MAX_ROUTES: usize = 200;
-/// A sender's bucket that is wider than this keeps its own bounds.
+/// A histogram bucket counts as narrow if its upper bound is at most this multiple of its lower one.
+/// Wider buckets are stored with the sender's own bounds, because no single value can stand for them.
 const NARROW: f64 = 1.2;
 
 /// A flag and the variant that it served.
@@ -37,27 +40,29 @@ const NARROW: f64 = 1.2;
 pub struct Tag {
     pub flag: String,
     pub variant: String,
-    /// A split chose the variant.
+    /// Whether a percentage split chose the variant, so that its users were randomized.
     pub is_split: bool,
-    /// The evaluation's reason was sent.
+    /// Whether the telemetry gave the evaluation's reason.
     pub has_reason: bool,
     /// The hash of the attribute that the flag splits by, if that is not the targeting key.
     pub group: Option<u64>,
-    /// A guardrail of the flag reads requests.
+    /// Whether one of the flag's guardrails reads requests.
     pub is_guarded: bool,
 }
 
-/// One metric that a point gives.
+/// One metric's value from a point. A span, for example, gives a duration and a failure.
 #[derive(Clone)]
 pub struct Part<'a> {
     pub metric: String,
-    /// `None` if its name has no room in the totals.
+    /// The value for the metric's overall totals. `None` if the limit on metric names is reached.
     pub value: Option<Value<'a>>,
-    /// The watches whose filters it passes, with its value for each.
+    /// The guardrails that read this value, each with the value as it reads it.
+    /// A guardrail whose filter rejects the point is not listed.
     pub watched: Vec<(Arc<Watch>, Value<'a>)>,
-    /// Set for the part of a server's or a job's span in `server_spans`. A request has the totals, and the sums of watches without filters.
+    /// The service and the route, if this value comes from the span of a whole request or job.
     pub route: Option<[String; 2]>,
-    /// The attributes that its watches group events by, each with the hash of the point's value.
+    /// The attributes by which guardrails group events, such as an account id, each with the hash of this point's
+    /// value.
     pub units: Vec<(Arc<str>, u64)>,
 }
 
@@ -72,10 +77,10 @@ impl Part<'_> {
     }
 }
 
-/// A point, without its variants.
+/// One span, log line or metric reading, without the flags that it was served under.
 #[derive(Clone, Default)]
 pub struct Point<'a> {
-    /// The number of points that it stands for.
+    /// How many points this one stands for. It is above 1 for a sampled trace.
     pub weight: f64,
     pub time_ms: i64,
     pub segment: Vec<(String, String)>,
@@ -85,34 +90,34 @@ pub struct Point<'a> {
     pub failure: Option<Failure>,
 }
 
-/// What a write does.
+/// How a point is written to the sums.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Write {
     New,
     /// Adds a point to further variants, and not again to all traffic.
     LateFlags,
-    /// Undoes a new point.
+    /// Takes back a point that was written as new.
     Retraction,
 }
 
-/// One observation for a guardrail.
+/// One value that a guardrail counts, with its user and its weight.
 #[derive(Clone, Copy)]
 struct Observation<'a> {
     time_ms: i64,
     value: Value<'a>,
-    /// What was randomized: the user, or their account.
+    /// The hash of whom the flag randomized: the user, or their account.
     user: Option<u64>,
-    /// Negative for a retraction.
+    /// How many events the value stands for. It is negative when a point is taken back.
     weight: f64,
 }
 
-/// Whether a watch takes every point of its metric as it is.
+/// Whether a guardrail's subscription takes every point of its metric, unchanged.
 pub fn is_unfiltered(watch: &Watch) -> bool {
     watch.rule.filters.is_empty() && watch.rule.error_statuses.is_empty()
 }
 
-/// Keeps a bound of up to two digits, and widens others to the next half power of two. Bounds that a sender's smallest or
-/// largest value narrowed would otherwise each make a series of their own.
+/// Rounds a histogram bucket's bound outwards, unless it has at most two digits.
+/// Senders report ever-changing bounds, and each distinct one would otherwise be stored separately.
 fn outward(bound: f64, is_upper: bool) -> f64 {
     if bound <= 0.0 || format!("{bound:.1e}").parse() == Ok(bound) {
         return bound.max(0.0);
@@ -121,7 +126,9 @@ fn outward(bound: f64, is_upper: bool) -> f64 {
     f64::from_bits((below + u64::from(is_upper && below << 51 != bound.to_bits())) << 51)
 }
 
-/// `head`, then a count and a sum for each group of users.
+/// Builds one row of stored sums.
+/// Users are hashed into a few groups, and the row has a count and a sum for each group after the values in `head`.
+/// Only this user's group is filled.
 fn by_user(head: &[f64], user: Option<u64>, sums: [f64; 2]) -> Vec<f64> {
     let mut values = [head, &[0.0; 2 * CLUSTERS]].concat();
     let start = user.map(|user| head.len() + 2 * (user as usize % CLUSTERS));
@@ -328,7 +335,8 @@ impl Buffer {
         }
     }
 
-    /// Counts a request of a guarded variant, and its user. The id is stored only if they send many.
+    /// Counts a request for its user, under a guarded variant.
+    /// The user's id is stored only if they send many requests.
     pub fn note_user(
         &mut self,
         environment: &str,
@@ -410,7 +418,9 @@ impl Buffer {
 
                 let name = series::name(&watch.rule, &part.metric);
                 if !self.harmed_users.count(
-                    [environment, &tag.flag, &name],
+                    environment,
+                    &tag.flag,
+                    &name,
                     test,
                     self.period_ms,
                     &request,
@@ -421,7 +431,7 @@ impl Buffer {
         }
     }
 
-    /// Adds a point to these variants.
+    /// Adds a point to the sums of each flag and variant in `tags`.
     pub fn write(
         &mut self,
         environment: &str,

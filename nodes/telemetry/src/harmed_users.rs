@@ -14,18 +14,20 @@ use featureops_state::guards::watches::UserTest;
 use crate::route_latencies::RouteLatencies;
 use crate::{IDLE_MS, hash};
 
-/// A slot lasts five seconds, with the default period of a minute.
+/// Users are counted in time slots. With the default period of a minute, a slot lasts five seconds.
 const SLOTS_PER_PERIOD: i64 = 12;
-/// 15 seconds, and 1, 4, 16 and 60 minutes.
+/// Harmed users are counted over several recent spans of time, called windows.
+/// These are their lengths in slots: 15 seconds, and 1, 4, 16 and 60 minutes.
 const WINDOW_SLOTS: [i64; 5] = [3, 12, 48, 192, KEPT_SLOTS];
 const KEPT_SLOTS: i64 = 60 * SLOTS_PER_PERIOD;
-/// Slowness this soon after a change of the share may be a cold start.
+/// For this many periods after a change of the share, slow requests may be a cold start.
 const COLD_PERIODS: i64 = 3;
-/// Beyond this many harmed users, a guardrail's longest windows shrink.
+/// The most harmed users that one guardrail remembers, which bounds its memory.
+/// At this limit, it forgets the users whose harm is oldest.
 const MAX_USERS: usize = 2_048;
 const MAX_GUARDRAILS: usize = 4_000;
 
-/// One span of a user whom a split chose.
+/// One request of a user whose variant a percentage split chose.
 pub struct Request<'a> {
     pub variant: &'a str,
     pub unit: u64,
@@ -33,11 +35,11 @@ pub struct Request<'a> {
     pub time_ms: i64,
     /// 1 for a failure and 0 for a success, or the duration in milliseconds.
     pub value: f64,
-    /// The number of requests that it stands for.
+    /// How many requests this one stands for. It is above 1 for a sampled trace.
     pub weight: f64,
 }
 
-/// A window that shows harm.
+/// A time window in which too many of the harmed users are in one variant.
 #[non_exhaustive]
 pub struct Finding {
     pub environment: String,
@@ -45,7 +47,8 @@ pub struct Finding {
     pub counts: HarmedUsers,
 }
 
-/// One arm in one or more slots. A user counts in the slot of their last bad request.
+/// One variant's counts of users and requests in a span of time.
+/// A harmed user counts once, at the time of their last bad request.
 #[derive(Clone, Copy, Default)]
 struct Sums {
     requests: u32,
@@ -64,7 +67,8 @@ impl Sums {
         self.weighted_sum += other.weighted_sum;
     }
 
-    /// Only observed requests are evidence, but the guardrail's limit applies to the mean of all.
+    /// Converts the sums to the input of the statistical test.
+    /// The test counts each observed request once, even if it stands for several sampled ones.
     fn tally(&self) -> Tally {
         Tally {
             requests: self.requests.into(),
@@ -90,10 +94,10 @@ impl Sums {
     }
 }
 
-/// The counts since the share last changed.
+/// The counts of harmed users since the variant's share last changed.
 #[derive(Default)]
 struct Windows {
-    /// By slot and arm.
+    /// The counts for each time slot and variant.
     slots: BTreeMap<(i64, usize), Sums>,
     /// The slot of each user's last bad request, by arm and user.
     harmed: BTreeMap<(usize, u64), i64>,
@@ -128,7 +132,7 @@ impl Windows {
         self.slots.entry((slot, arm)).or_default().harmed_users += 1;
     }
 
-    /// For each slot, from the newest back: control's and an arm's sums from that slot on.
+    /// For each time slot, from the newest back: the sums of control and of one variant, from that slot until now.
     fn since_each_slot(&self, arm: usize) -> Vec<(i64, Sums, Sums)> {
         let mut all: Vec<(i64, Sums, Sums)> = Vec::new();
         let mut control = Sums::default();
@@ -146,7 +150,7 @@ impl Windows {
     }
 }
 
-/// One guardrail of one flag.
+/// Counts the harmed users for one guardrail of one flag.
 struct Counter {
     environment: String,
     flag: String,
@@ -156,7 +160,7 @@ struct Counter {
     latencies: RouteLatencies,
     latest_ms: i64,
     has_new_harm: bool,
-    /// Lasting harm is reported again from this time on.
+    /// The earliest time at which harm that continues is reported again.
     next_report_ms: i64,
 }
 
@@ -186,7 +190,7 @@ impl Counter {
             }
     }
 
-    /// `None` if the request does not count.
+    /// Adds a request to the counts. Returns `None` if the request does not count for this guardrail.
     fn count(&mut self, request: &Request<'_>) -> Option<()> {
         self.latest_ms = self.latest_ms.max(request.time_ms);
         if self.latest_ms >= self.warm_ms() {
@@ -300,10 +304,12 @@ impl Counter {
 pub struct Counters(BTreeMap<u64, Counter>);
 
 impl Counters {
-    /// Returns false if the guardrail has no room.
+    /// Counts a request for one guardrail of a flag. Returns false if there is no room for that guardrail's counts.
     pub fn count(
         &mut self,
-        [environment, flag, series]: [&str; 3],
+        environment: &str,
+        flag: &str,
+        series: &str,
         test: &Arc<UserTest>,
         period_ms: i64,
         request: &Request<'_>,

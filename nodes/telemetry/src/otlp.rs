@@ -212,7 +212,7 @@ fn points(session: &mut Session<'_>, metric: &Metric, scope: &Attributes<'_>) {
     }
 }
 
-/// The body, or the message in a structured body.
+/// A log record's text: its body, or the message within a structured body.
 fn line(record: &LogRecord) -> Option<Cow<'_, str>> {
     match record.body.as_ref()?.value.as_ref()? {
         Value::KvlistValue(fields) => text(
@@ -227,6 +227,7 @@ fn line(record: &LogRecord) -> Option<Cow<'_, str>> {
     }
 }
 
+/// Records a request's log lines.
 /// Equal lines at the same time can be distinct events, so only a repeated request counts as a duplicate.
 pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, request_id: u64) {
     let mut id = request_id;
@@ -267,7 +268,8 @@ pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, reque
     }
 }
 
-/// OpenFeature's tracing hooks record a failed evaluation as an exception, although the application only got its default.
+/// Whether an exception only says that a flag evaluation failed.
+/// OpenFeature's hooks record one, although the application carried on with its fallback value.
 fn is_failed_evaluation(exception: &Attributes<'_>) -> bool {
     const CODES: [&str; 6] = [
         "FLAG_NOT_FOUND",

@@ -68,8 +68,10 @@ impl Buffer {
         &mut self,
         environment: &str,
         span: &Attributes<'_>,
-        (time_ms, weight): (i64, f64),
-        (ms, failed): (f64, bool),
+        time_ms: i64,
+        weight: f64,
+        ms: f64,
+        failed: bool,
     ) {
         let [service, version] = ["service.name", "service.version"]
             .map(|name| clip(span.get(name).unwrap_or_default(), MAX_SERVICE_BYTES));

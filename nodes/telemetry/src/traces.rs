@@ -6,26 +6,28 @@ use crate::buffer::Buffer;
 use crate::guarded::{Point, Tag, Write};
 use crate::session::{Dropped, MAX_FLAGS, failures};
 
-/// Traces are kept for one to two of these.
+/// Traces are kept in two batches of this length, an older and a newer one.
+/// Each trace therefore stays for one to two minutes.
 const GENERATION_MS: i64 = 60_000;
-/// Flags and points per generation.
+/// The most flags and points that are remembered for the traces of one minute.
 const MAX_ITEMS: usize = 50_000;
 const MAX_POINTS_PER_TRACE: usize = 64;
 /// Exporters send a batch every five seconds, so traces that go sooner than this may be incomplete.
 const MIN_KEPT_MS: i64 = 10_000;
 
-/// What a trace counts as in `server_spans`: it lasts as long as its longest server span, and fails if any does.
+/// A trace seen as one request. It lasts as long as its longest server span, and fails if any server span does.
 #[derive(Clone)]
 pub struct Request {
-    /// Its parts are the duration and the error.
+    /// The request's measurement, with one part for its duration and one for its failure.
     pub point: Point<'static>,
-    /// Whether it is a server's span and no consumer's, and its duration.
+    /// Decides which span stands for the request: a server span beats a consumer span, and then the longer one
+    /// wins.
     pub rank: (bool, f64),
     pub failed: bool,
 }
 
 impl Request {
-    /// It stays in the period of the span that came first.
+    /// Combines two server spans of one trace. The request stays in the period of the span that arrived first.
     fn joined(&self, other: &Self) -> Self {
         let mut joined = if other.rank > self.rank { other } else { self }.clone();
         joined.point.time_ms = self.point.time_ms;
@@ -46,9 +48,9 @@ impl Request {
 pub struct Trace {
     tags: Vec<Tag>,
     user: Option<u64>,
-    /// Each with the flags that it has counted for.
+    /// The trace's points so far, each with the flags that it has already been counted for.
     points: Vec<(Point<'static>, Vec<String>)>,
-    /// The time at which its flags were counted as unfinished, while only inner spans have arrived.
+    /// When the trace was counted as unfinished. It is set while the span of the whole request has not arrived.
     unfinished_ms: Option<i64>,
     is_finished: bool,
     request: Option<Request>,
@@ -63,7 +65,8 @@ pub struct Traces {
 }
 
 impl Traces {
-    /// Starts a generation if it is due. Returns the number of traces that were forgotten too early.
+    /// Drops the older batch of traces, if it is time or memory is short.
+    /// Returns how many traces were dropped while spans of them could still arrive.
     pub fn rotate(&mut self, now_ms: i64) -> u64 {
         let age_ms = now_ms - self.started_ms;
         if self.items < MAX_ITEMS && age_ms < GENERATION_MS {
@@ -79,7 +82,7 @@ impl Traces {
         }
     }
 
-    /// A trace that is about to get this many more flags or points.
+    /// Finds or creates a trace, and reserves room for `items` more flags or points.
     pub fn get(&mut self, id: u64, items: usize) -> &mut Trace {
         self.items += items;
         self.older
@@ -88,16 +91,16 @@ impl Traces {
     }
 }
 
-/// A span or a log line.
+/// A span or a log line, with the flags that it was served under.
 pub struct Traced {
     pub point: Point<'static>,
-    /// For a server's or consumer's span.
+    /// The request that the span stands for, if it is a server's or a consumer's span.
     pub request: Option<Request>,
     pub tags: Vec<Tag>,
     pub user: Option<u64>,
-    /// The other flags of its trace count for it too.
+    /// Whether flags that other spans of the trace have read also count for this point.
     pub inherits: bool,
-    /// It is the span of a request or of a job, which ends after the spans within it.
+    /// Whether this is the span of a whole request or job, which ends after the spans within it.
     pub is_outermost: bool,
 }
 
@@ -106,7 +109,7 @@ fn is_in(tags: &[Tag], tag: &Tag) -> bool {
 }
 
 impl Trace {
-    /// For a point without a trace id, which no later span can complete.
+    /// A trace for a point that has no trace id. No later span can join it.
     pub fn finished() -> Self {
         Self {
             is_finished: true,
@@ -114,7 +117,8 @@ impl Trace {
         }
     }
 
-    /// Writes a point, and corrects what was written for the trace before.
+    /// Adds a span or a log line to the sums. If it reveals a new flag or a longer request, the trace's earlier
+    /// spans are counted again under that knowledge.
     pub fn add(
         &mut self,
         buffer: &mut Buffer,

@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use clap::Args;
 use featureops_api::internal::unary;
+use featureops_proto::internal::names;
 use featureops_proto::internal::{Rpc, WriteRpc};
 use featureops_proto::{Collection, Name, v1};
 use featureops_text::format;
@@ -115,7 +116,7 @@ impl Session {
     /// `environments/{environment}`.
     #[must_use]
     pub fn parent(&self) -> String {
-        format!("environments/{}", self.settings.environment)
+        names::environment(&self.settings.environment)
     }
 
     /// The full name of a key in the environment; a full name stands for itself.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use featureops_cluster::peer::is_loopback;
 use featureops_datafile::reading::text_within;
+use featureops_proto::internal::names;
 use featureops_server::config::{
     ENVIRONMENT_PREFIX, KEYS as NODE_KEYS, is_service_link, is_variable,
 };
@@ -36,7 +37,7 @@ pub enum Output {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// Server URL, or several with commas, of which the first current one is used [default: http://127.0.0.1:7400].
+    /// Server URL. With several, separated by commas, the first one that is up to date is used [default: http://127.0.0.1:7400].
     #[arg(long, global = true, value_name = "URL", env = "FEATUREOPS_SERVER")]
     pub server: Option<String>,
     /// Environment to work in [default: production].
@@ -279,7 +280,7 @@ impl Settings {
             request_timeout,
         };
 
-        featureops_proto::environment_of(&format!("environments/{}", settings.environment))
+        featureops_proto::environment_of(&names::environment(&settings.environment))
             .map_err(|error| Failure::usage(format!("environment: {error}")))?;
         check_principal(&settings.principal)?;
         Ok(settings)

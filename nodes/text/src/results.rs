@@ -22,8 +22,8 @@ pub fn verdict_text(verdict: &str, early: bool) -> String {
     let word = verdict.to_ascii_lowercase().replace('_', " ");
     match word.as_str() {
         _ if !early => word,
-        "kill" | "blocked" | "worse" | "better" => format!("{word} (early reading)"),
-        _ => "early reading".to_owned(),
+        "kill" | "blocked" | "worse" | "better" => format!("{word} (early result)"),
+        _ => "early result".to_owned(),
     }
 }
 
@@ -40,10 +40,10 @@ pub fn narrative(
     let mut sentences = Vec::new();
     for (at, sentence) in decision.narrative.iter().enumerate() {
         let text = match follow_up.is_some_and(|follow_up| follow_up.text == sentence.text) {
-            true if at == 0 && is_undecided => "Early reading: no verdict.".to_owned(),
+            true if at == 0 && is_undecided => "Early result: no recommendation.".to_owned(),
             true => continue,
             false if at > 0 && decision.early && sentence.text.starts_with(&subject) => {
-                format!("In this early reading, {}", sentence.text)
+                format!("In this early result, {}", sentence.text)
             }
             false => sentence.text.clone(),
         };
@@ -110,8 +110,8 @@ mod tests {
         };
 
         let expected = [
-            said("Early reading: no verdict."),
-            said("In this early reading, on raised sales."),
+            said("Early result: no recommendation."),
+            said("In this early result, on raised sales."),
         ];
 
         assert_eq!(narrative(&decision, Some(&follow_up)), expected);

@@ -185,36 +185,7 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
                 ">"
             }),
             '-' if followed(&mut characters, '>') => Token::Symbol("->"),
-            '"' | '\'' => {
-                let mut value = String::new();
-                loop {
-                    match characters.next() {
-                        Some((_, end)) if end == c => break,
-                        Some((place, '\\')) => match characters.next() {
-                            Some((_, escaped @ ('"' | '\'' | '\\'))) => value.push(escaped),
-                            Some((_, 'n')) => value.push('\n'),
-                            Some((_, 't')) => value.push('\t'),
-                            other => {
-                                value.push(escaped(other, &mut characters).ok_or_else(|| {
-                                    fault(
-                                        place,
-                                        "an escape is one of \\\" \\' \\\\ \\n \\t \\r \\u00e9; in a pattern, write \\d as \\\\d",
-                                    )
-                                })?)
-                            }
-                        },
-                        Some((_, other)) => value.push(other),
-                        None => {
-                            return Err(fault(
-                                at,
-                                "this string is not closed; add the matching quote",
-                            ));
-                        }
-                    }
-                }
-
-                Token::Text(value)
-            }
+            '"' | '\'' => Token::Text(quoted(c, at, &mut characters, fault)?),
             _ if c.is_ascii_digit() || c == '-' || c == '+' => {
                 let mut digits = String::from(c);
                 while let Some((_, next)) = characters.next_if(|(_, next_character)| {
@@ -287,6 +258,43 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
     });
 
     Ok(found)
+}
+
+/// Reads a string up to its closing quote. `at` is the position of the opening one.
+fn quoted(
+    quote: char,
+    at: usize,
+    characters: &mut impl Iterator<Item = (usize, char)>,
+    fault: impl Fn(usize, &str) -> RuleError,
+) -> Result<String, RuleError> {
+    let mut value = String::new();
+    loop {
+        match characters.next() {
+                        Some((_, end)) if end == quote => break,
+                        Some((place, '\\')) => match characters.next() {
+                            Some((_, escaped @ ('"' | '\'' | '\\'))) => value.push(escaped),
+                            Some((_, 'n')) => value.push('\n'),
+                            Some((_, 't')) => value.push('\t'),
+                            other => {
+                                value.push(escaped(other, characters).ok_or_else(|| {
+                                    fault(
+                                        place,
+                                        "an escape is one of \\\" \\' \\\\ \\n \\t \\r \\u00e9; in a pattern, write \\d as \\\\d",
+                                    )
+                                })?)
+                            }
+                        },
+                        Some((_, other)) => value.push(other),
+                        None => {
+                            return Err(fault(
+                                at,
+                                "this string is not closed; add the matching quote",
+                            ));
+                        }
+                    }
+    }
+
+    Ok(value)
 }
 
 /// The rarer escapes of JSON, in which rules print their values.

@@ -1,14 +1,12 @@
 //! A metric's attribution window as people read it, and the wait that it adds to an experiment.
 
+use featureops_proto::internal::units::{DAY_SECONDS, WEEK_SECONDS};
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::{DaysLeft, Experiment, ExperimentCheck, Metric};
 
 use crate::format::digits;
 use crate::span::span_text;
 
-/// The default window, and the default minimum duration.
-const WEEK_SECONDS: i64 = 604_800;
-const DAY_SECONDS: f64 = 86_400.0;
 /// A checklist warns of a longer experiment.
 const DAYS_MAX: f64 = 56.0;
 /// The first `rules_version` whose verdicts wait for the window.
@@ -46,10 +44,9 @@ pub fn days_to_verdict(
     min_duration_seconds: Option<i64>,
 ) -> f64 {
     match follow_up_seconds(metric, min_duration_seconds) {
-        Some(seconds) => enrollment_days + seconds as f64 / DAY_SECONDS,
-        None => {
-            enrollment_days.max(min_duration_seconds.unwrap_or(WEEK_SECONDS) as f64 / DAY_SECONDS)
-        }
+        Some(seconds) => enrollment_days + seconds as f64 / (DAY_SECONDS as f64),
+        None => enrollment_days
+            .max(min_duration_seconds.unwrap_or(WEEK_SECONDS) as f64 / (DAY_SECONDS as f64)),
     }
 }
 
@@ -91,14 +88,14 @@ pub fn add_wait(check: &mut ExperimentCheck, experiment: &Experiment, metric: &M
         (Some(window), _) => (
             false,
             format!(
-                "a verdict waits until users have had {} to convert on {key}",
+                "a recommendation waits until users have had {} to convert on {key}",
                 span_text(window)
             ),
         ),
         (None, _) => (
             false,
             format!(
-                "{key} counts until the end, so a verdict waits for the minimum duration of {}",
+                "{key} counts until the end, so a recommendation waits for the minimum duration of {}",
                 span_text(min_duration.unwrap_or(WEEK_SECONDS))
             ),
         ),
@@ -116,7 +113,7 @@ pub fn add_wait(check: &mut ExperimentCheck, experiment: &Experiment, metric: &M
                 [total.days, enrollment.days].map(|days| digits((days * 10.0).round() / 10.0, 6));
             point.open = total.days > DAYS_MAX;
             point.text = format!(
-                "at current traffic this takes {all} days{}: {enrolling} to enroll users, then the wait for a verdict",
+                "at current traffic this takes {all} days{}: {enrolling} to enroll users, then the wait for a recommendation",
                 if point.open {
                     ", more than eight weeks"
                 } else {

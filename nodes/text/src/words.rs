@@ -12,7 +12,7 @@ use prost_types::value::Kind;
 use crate::format::{plural, share_text, value_text};
 use crate::span::{moment_text, span_text};
 
-pub const CODE_DEFAULT: &str = "the default in code";
+pub const CODE_DEFAULT: &str = "the fallback value";
 
 /// A share of 1, to a hundredth of a percent.
 #[must_use]
@@ -322,7 +322,7 @@ pub fn flag(flag: &Flag) -> String {
     let off = if flag.disabled_serves_safe {
         "off, serving the safe variant"
     } else {
-        "off, serving the default in code"
+        "off, serving the fallback value"
     };
 
     lines.add(

@@ -30,8 +30,8 @@ const REQUEST_ID_BYTES_MAX: usize = 100;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The file is a list with one unit per line, or a table (CSV, JSON Lines, xlsx, Parquet) with --column.
-Surrounding spaces are trimmed and rows without a unit are skipped. An interrupted command is safe to repeat.
+    after_help = "The file is a list with one user per line, or a table (CSV, JSON Lines, xlsx, Parquet) with --column.
+Surrounding spaces are trimmed and rows without a user are skipped. An interrupted command is safe to repeat.
 Only keyed hashes are stored: membership can be tested, but the list cannot be read back."
 )]
 pub struct UnitsArgs {
@@ -39,13 +39,13 @@ pub struct UnitsArgs {
     /// A targeting key. Repeatable.
     #[arg(long, required_unless_present = "file", conflicts_with = "file")]
     unit: Vec<String>,
-    /// A file of units; `-` reads standard input.
+    /// A file of users; `-` reads standard input.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The column that holds the units, if the file is a table.
+    /// The column that holds the users, if the file is a table.
     #[arg(long, requires = "file")]
     column: Option<String>,
-    /// Take each line as one unit, including any separators and quotes.
+    /// Take each line as one user, including any separators and quotes.
     #[arg(long, requires = "file", conflicts_with = "column")]
     whole_lines: bool,
     #[command(flatten)]
@@ -97,7 +97,7 @@ async fn apply_change(session: &Session, args: UnitsArgs, change: Change) -> Res
         sending.send().await?;
     }
     if sending.sent == 0 {
-        return Err(Failure::usage("there are no units in the file"));
+        return Err(Failure::usage("there are no users in the file"));
     }
     let Sending {
         told,
@@ -122,7 +122,7 @@ async fn apply_change(session: &Session, args: UnitsArgs, change: Change) -> Res
     );
 
     let others = sent.saturating_sub(u64::from(count));
-    let count = plural(count.into(), "unit");
+    let count = plural(count.into(), "user");
     let others = count_text(others);
     let now = count_text(told.unit_count);
     let key = key_of(&args.key);
@@ -184,7 +184,7 @@ impl Sending<'_> {
         self.chunks += 1;
         self.sent += count;
         if before / PROGRESS_UNITS != self.sent / PROGRESS_UNITS && self.is_sending() {
-            progress(&format!("{} units sent", count_text(self.sent)));
+            progress(&format!("{} users sent", count_text(self.sent)));
         }
         Ok(())
     }
@@ -198,7 +198,7 @@ impl Sending<'_> {
         match self.sent {
             sent if sent == 0 || !self.is_sending() => failure,
             sent => failure.note(format!(
-                "{} units were already processed; it is safe to send them again",
+                "{} users were already processed; it is safe to send them again",
                 count_text(sent)
             )),
         }
@@ -291,7 +291,7 @@ fn next_unit(
 
         if unit.contains('\n') || row.is_nested(column.unwrap_or(0)) {
             return Err(
-                row.error("holds several values; write one unit per row and check the quotes")
+                row.error("holds several values; write one user per row and check the quotes")
             );
         }
 
@@ -307,7 +307,7 @@ fn next_unit(
     print_notes(table);
     if *skipped > 0 {
         progress(&format!(
-            "note: rows without a unit, left out: {}",
+            "note: rows without a user, left out: {}",
             count_text(*skipped)
         ));
     }

@@ -1,11 +1,14 @@
 //! What the crates of featureops share about the messages. Not a stable interface.
 
+pub mod audit;
 pub mod flag;
+pub mod names;
 pub mod number;
 pub mod operation;
 pub mod roles;
 pub mod targeting;
 pub mod token;
+pub mod units;
 pub mod value;
 
 use crate::v1;

@@ -13,6 +13,7 @@ use crate::history::{CommandOutcome, Commanded, Seen, Settled};
 use crate::plan::{InjectedBug, Place, Plan};
 
 /// Injects the plan's bug into the history. Returns false if there is no suitable place.
+#[expect(clippy::too_many_lines, reason = "a table of all injected bugs")]
 pub fn inject(plan: &Plan, seen: &mut Seen) -> bool {
     match plan.plant.filter(|bug| bug.place() == Place::Record) {
         None => true,

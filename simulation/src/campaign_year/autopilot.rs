@@ -10,6 +10,8 @@ use featureops_decision::owner::{Action, Config, Event, Owner};
 use featureops_decision::replay::replay;
 use featureops_decision::traffic::Visit;
 use featureops_evaluation::{Context, compile, experiment_bucket};
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::change_campaign::{Change, Empty};
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self};
@@ -25,7 +27,6 @@ const ENVIRONMENT: &str = "production";
 /// The id of both the flag and the campaign.
 const ID: &str = "page";
 const ORIGINAL: &str = "original";
-const HOUR_MS: i64 = 3_600_000;
 const BATCH_EVENTS: usize = 4_096;
 /// Metric numbers.
 const PURCHASE: u32 = 1;
@@ -44,7 +45,7 @@ pub struct Autopilot {
 }
 
 fn name(collection: &str, id: &str) -> String {
-    format!("environments/{ENVIRONMENT}/{collection}/{id}")
+    names::resource(ENVIRONMENT, collection, id)
 }
 
 fn ensure(holds: bool, invariant: &str) -> Result<(), Fault> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::schedule::State;
 
@@ -24,7 +25,7 @@ pub fn once(_: &Plan, seen: &Seen) -> Finding {
         let log_time_ms = log_time.map_or(0, unix_ms);
         let mut executed: BTreeMap<&str, Vec<i64>> = BTreeMap::new();
         for record in &settled.records {
-            if record.action == "schedule.execute" && record.refused.is_empty() {
+            if AuditAction::ScheduleExecute.is_in(record) && record.refused.is_empty() {
                 let times = executed.entry(&record.resource).or_default();
                 times.push(record.time.as_ref().map_or(0, unix_ms));
             }

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_state::State;
 
 use crate::bugs::lost_sum::can_leak;
@@ -168,14 +169,14 @@ impl TriggerWatcher {
                 .audit_from(self.audited.saturating_add(1), usize::MAX)
             {
                 self.audited = record.number;
-                match record.action.as_str() {
-                    "experiment.fold" => {
+                match AuditAction::of(&record) {
+                    Some(AuditAction::ExperimentFold) => {
                         if self.leaks && can_leak(&entry.payload) {
                             disk.leak_at(entry.position.index);
                         }
                         moments.push(TriggerEvent::Fold);
                     }
-                    "experiment.thin" => moments.push(TriggerEvent::Thinning),
+                    Some(AuditAction::ExperimentThin) => moments.push(TriggerEvent::Thinning),
                     _ => {}
                 }
             }

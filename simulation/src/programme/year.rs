@@ -13,6 +13,8 @@ use featureops_automation::tasks::owners::{frozen_view, replay};
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, Owner};
 use featureops_decision::traffic::{Audience, Traffic};
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, Batch, ExposureFact, OutcomeFact, assign_owners, entry};
 use featureops_proto::v1::decision::{Action as Kind, Status};
@@ -25,7 +27,6 @@ use super::state_machine::{Fault, StateMachine};
 use super::truth::{Truth, unit};
 use crate::rng::SeededRng;
 
-const HOUR_MS: i64 = 3_600_000;
 const ENVIRONMENT: &str = "shop";
 /// Buckets of an allocation.
 const BUCKETS: u64 = 10_000;
@@ -92,7 +93,7 @@ fn variant(arm: usize) -> String {
 }
 
 fn resource(collection: &str, id: &str) -> String {
-    format!("environments/{ENVIRONMENT}/{collection}/{id}")
+    names::resource(ENVIRONMENT, collection, id)
 }
 
 fn missing(what: &str) -> Fault {
@@ -175,24 +176,7 @@ impl Team {
 
         let primary = format!("{id}-value");
         let errors = format!("{id}-errors");
-        for (metric, kind, direction) in [
-            (&primary, truth.kind, v1::metric::Direction::HigherIsBetter),
-            (
-                &errors,
-                v1::metric::Kind::Proportion,
-                v1::metric::Direction::LowerIsBetter,
-            ),
-        ] {
-            self.fold.person(entry::Command::SetMetric(log::SetMetric {
-                metric: Some(v1::Metric {
-                    name: resource("metrics", metric),
-                    kind: kind.into(),
-                    direction: direction.into(),
-                    ..v1::Metric::default()
-                }),
-                etag: String::new(),
-            }))?;
-        }
+        self.define_metrics(&primary, truth.kind, &errors)?;
 
         let name = resource("experiments", &id);
         let step = |basis_points: u32, hours: i64| v1::RampStep {
@@ -295,6 +279,35 @@ impl Team {
             waits: None,
             promoted: false,
         })
+    }
+
+    /// Defines an experiment's primary metric, and the rate of errors that guards it.
+    fn define_metrics(
+        &mut self,
+        primary: &str,
+        kind: v1::metric::Kind,
+        errors: &str,
+    ) -> Result<(), Fault> {
+        for (metric, kind, direction) in [
+            (primary, kind, v1::metric::Direction::HigherIsBetter),
+            (
+                errors,
+                v1::metric::Kind::Proportion,
+                v1::metric::Direction::LowerIsBetter,
+            ),
+        ] {
+            self.fold.person(entry::Command::SetMetric(log::SetMetric {
+                metric: Some(v1::Metric {
+                    name: resource("metrics", metric),
+                    kind: kind.into(),
+                    direction: direction.into(),
+                    ..v1::Metric::default()
+                }),
+                etag: String::new(),
+            }))?;
+        }
+
+        Ok(())
     }
 
     /// An hour's visits. Returning users keep their arm under a bandit.

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use featureops_cluster::storage::LogEntry;
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{Entry, Reply, reply};
 use featureops_proto::v1::decision::Action;
@@ -298,7 +299,8 @@ fn epochs(state: &State) -> BTreeMap<String, u64> {
 }
 
 fn stamped(
-    (position, assigned): (u64, u64),
+    position: u64,
+    assigned: u64,
     entry: &Entry,
     epochs: &BTreeMap<String, u64>,
     reply: &Reply,
@@ -407,25 +409,15 @@ pub fn replay_log(
             .advice
             .extend(advised(entry.position.index, &command, &reply));
         refolded.stamped.extend(stamped(
-            (entry.position.index, assigned),
+            entry.position.index,
+            assigned,
             &command,
             &epochs,
             &reply,
         ));
 
         if !command.request_id.is_empty() {
-            let arrived = refolded
-                .requests
-                .entry(command.request_id.clone())
-                .or_default();
-
-            arrived.times = arrived.times.saturating_add(1);
-
-            // After an etag mismatch, the caller retries under the same id with a new etag.
-            let for_good =
-                |record: &v1::AuditRecord| record.refused != ErrorCode::EtagMismatch.as_str();
-            let judged = state.audit_from(audited + 1, KEPT).iter().any(for_good);
-            arrived.judged = arrived.judged.saturating_add(u64::from(judged));
+            note_arrival(&state, &command.request_id, audited, &mut refolded);
         }
 
         match command.command {
@@ -465,15 +457,15 @@ pub fn replay_log(
 
         for record in state.audit_from(audited + 1, KEPT) {
             audited = record.number;
-            match record.action.as_str() {
-                "experiment.fold" => {
+            match AuditAction::of(&record) {
+                Some(AuditAction::ExperimentFold) => {
                     refolded.folds.push(unfolded.fold_of(
                         &state,
                         &record.resource,
                         record.position,
                     ));
                 }
-                "experiment.thin" => refolded.thinnings.push(record.position),
+                Some(AuditAction::ExperimentThin) => refolded.thinnings.push(record.position),
                 _ => {}
             }
         }
@@ -486,6 +478,12 @@ pub fn replay_log(
     }
 
     refolded.assigned = assigned;
+    describe_final_state(&state, units, &mut refolded);
+    refolded
+}
+
+/// Notes what the state holds after the last entry: owners, flags, decisions, the audit log, counts and users.
+fn describe_final_state(state: &State, units: &[(String, u64)], refolded: &mut ReplayedLog) {
     refolded.owners = state
         .running_experiments()
         .iter()
@@ -528,5 +526,16 @@ pub fn replay_log(
 
     let held = units.iter().filter(|(_, hash)| state.holds_unit(*hash));
     refolded.held = held.map(|(unit, _)| unit.clone()).collect();
-    refolded
+}
+
+/// Counts an entry for its request id, and whether it was judged anew. `audited` is the last audit record before it.
+fn note_arrival(state: &State, request_id: &str, audited: u64, refolded: &mut ReplayedLog) {
+    let arrived = refolded.requests.entry(request_id.to_owned()).or_default();
+
+    arrived.times = arrived.times.saturating_add(1);
+
+    // After an etag mismatch, the caller retries under the same id with a new etag.
+    let for_good = |record: &v1::AuditRecord| record.refused != ErrorCode::EtagMismatch.as_str();
+    let judged = state.audit_from(audited + 1, KEPT).iter().any(for_good);
+    arrived.judged = arrived.judged.saturating_add(u64::from(judged));
 }

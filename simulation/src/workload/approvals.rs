@@ -6,6 +6,7 @@
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::team_service_client::TeamServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::{timestamp, unix_ms, v1};
 
@@ -212,7 +213,7 @@ impl Workload {
         }
         self.create_team().await?;
         let request = v1::SetChangePolicyRequest {
-            parent: format!("environments/{ENVIRONMENT}"),
+            parent: names::environment(ENVIRONMENT),
             policy: Some(v1::ChangePolicy {
                 require_approval: true,
             }),
@@ -401,7 +402,7 @@ impl Workload {
     async fn read_final_state(&mut self) -> Option<()> {
         let client = &mut self.first;
         self.seen.end_ms = client.log_time_ms().await.unwrap_or(0);
-        let parent = format!("environments/{ENVIRONMENT}");
+        let parent = names::environment(ENVIRONMENT);
         let request = v1::ListChangesRequest {
             parent,
             page_size: 100,

@@ -9,6 +9,7 @@ use featureops_api::rpc::decision_service_client::DecisionServiceClient;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::schedule_service_client::ScheduleServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::node_health::Check;
 
@@ -85,6 +86,14 @@ pub async fn run(simulation: RunContext) -> turmoil::Result {
 
 async fn settle(caller: &mut Caller, plan: &Plan) -> Settled {
     let mut settled = Settled::default();
+    read_flags_and_experiments(caller, &mut settled).await;
+    read_decisions(caller, &mut settled).await;
+    read_schedules_and_audit_log(caller, &mut settled).await;
+    read_health(caller, plan, &mut settled).await;
+    settled
+}
+
+async fn read_flags_and_experiments(caller: &mut Caller, settled: &mut Settled) {
     for flag in EXPERIMENTS.iter().chain([&PLAIN_FLAG]) {
         let request = v1::GetFlagRequest {
             name: flag_name(flag),
@@ -135,11 +144,14 @@ async fn settle(caller: &mut Caller, plan: &Plan) -> Settled {
 
         settled.experiments.extend(found);
     }
+}
 
+/// Reads every decision, and asks the node to replay it.
+async fn read_decisions(caller: &mut Caller, settled: &mut Settled) {
     let mut page_token = String::new();
     for _ in 0..PAGES_MAX {
         let request = v1::ListDecisionsRequest {
-            parent: format!("environments/{ENVIRONMENT}"),
+            parent: names::environment(ENVIRONMENT),
             page_size: 100,
             page_token: page_token.clone(),
             ..v1::ListDecisionsRequest::default()
@@ -184,9 +196,11 @@ async fn settle(caller: &mut Caller, plan: &Plan) -> Settled {
             settled.replays.push((name, replay));
         }
     }
+}
 
+async fn read_schedules_and_audit_log(caller: &mut Caller, settled: &mut Settled) {
     let request = v1::ListSchedulesRequest {
-        parent: format!("environments/{ENVIRONMENT}"),
+        parent: names::environment(ENVIRONMENT),
         page_size: 1_000,
         show_finished: true,
         ..v1::ListSchedulesRequest::default()
@@ -242,6 +256,10 @@ async fn settle(caller: &mut Caller, plan: &Plan) -> Settled {
     }
 
     settled.records.reverse();
+}
+
+/// Reads the node's health until every failed check is explained by the plan, or the attempts are used up.
+async fn read_health(caller: &mut Caller, plan: &Plan, settled: &mut Settled) {
     let what = "audit health".to_owned();
     let request = v1::GetNodeHealthRequest {};
     for look in 0..HEALTH_LOOKS {
@@ -267,6 +285,4 @@ async fn settle(caller: &mut Caller, plan: &Plan) -> Settled {
             break;
         }
     }
-
-    settled
 }

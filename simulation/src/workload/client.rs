@@ -6,6 +6,7 @@ use featureops_api::rpc::administration_service_client::AdministrationServiceCli
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::metric_service_client::MetricServiceClient;
+use featureops_proto::internal::names as resource_names;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::{unix_ms, v1};
 use tonic::codegen::tokio_stream;
@@ -75,7 +76,7 @@ impl Client {
     }
 
     pub fn name(&self, collection: &str, id: &str) -> String {
-        format!("environments/{}/{collection}/{id}", self.environment)
+        resource_names::resource(self.environment, collection, id)
     }
 
     pub fn request_id(&mut self) -> String {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use featureops_api::rpc::fact_service_client::FactServiceClient;
 use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -162,7 +163,7 @@ impl Eraser {
         self.request = self.request.saturating_add(1);
         let request = v1::EraseUnitRequest {
             attribute: String::new(),
-            parent: "environments/-".to_owned(),
+            parent: names::EVERY_ENVIRONMENT.to_owned(),
             unit: unit_name(unit),
             request_id: format!("eraser-{}", self.request),
             validate_only: false,

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use featureops_api::rpc::fact_service_client::FactServiceClient;
 use featureops_api::rpc::load_service_client::LoadServiceClient;
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::{REPLACING_PRODUCER_PREFIX, timestamp, v1};
 
@@ -13,7 +15,6 @@ use crate::workload::features::{Recorder, counter};
 
 const ENVIRONMENT: &str = "loads";
 const EVENT: &str = "invoice";
-const HOUR_MS: i64 = 3_600_000;
 
 /// The rows that a period had when a load began.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ pub async fn run(simulation: RunContext, recorder: Recorder) -> turmoil::Result 
 }
 
 async fn load(client: &mut Client, start_ms: i64, possible: &mut BTreeSet<u64>) -> Option<()> {
-    let parent = format!("environments/{ENVIRONMENT}");
+    let parent = names::environment(ENVIRONMENT);
     let replacement = Some(v1::Replacement {
         rows: Some(v1::replacement::Rows::Event(EVENT.to_owned())),
         start_time: Some(timestamp(start_ms)),

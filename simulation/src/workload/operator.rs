@@ -13,6 +13,7 @@ use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::layer_service_client::LayerServiceClient;
 use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_api::rpc::schedule_service_client::ScheduleServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self};
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
@@ -139,7 +140,7 @@ impl Operator {
 
     async fn set_up(&mut self) {
         let layer = v1::Layer {
-            name: format!("environments/{ENVIRONMENT}/layers/{LAYER}"),
+            name: names::resource(ENVIRONMENT, "layers", LAYER),
             ..v1::Layer::default()
         };
 
@@ -162,63 +163,7 @@ impl Operator {
         // A layer leaves each of the two experiments at most half of the units, so only some runs use one.
         let layered = self.rng.percent(50);
         for flag in EXPERIMENTS {
-            let mut metrics = vec![
-                (converted(flag), Kind::Proportion),
-                (clicks(flag), Kind::Count),
-                (errors(flag), Kind::Proportion),
-            ];
-
-            let mut secondary_metrics = vec![clicks(flag)];
-            if self.simulation.plan.brim.is_some() {
-                metrics.extend([
-                    (spent(flag), Kind::Mean),
-                    (spent_a_click(flag), Kind::Ratio),
-                ]);
-
-                secondary_metrics.extend([spent(flag), spent_a_click(flag)]);
-            }
-
-            for (metric, kind) in metrics {
-                let part = |name: String| {
-                    if kind == Kind::Ratio {
-                        name
-                    } else {
-                        String::new()
-                    }
-                };
-
-                let lower = metric == errors(flag);
-                let direction = if lower {
-                    Direction::LowerIsBetter
-                } else {
-                    Direction::HigherIsBetter
-                };
-
-                let metric = v1::Metric {
-                    name: format!("environments/{ENVIRONMENT}/metrics/{metric}"),
-                    kind: kind.into(),
-                    direction: direction.into(),
-                    numerator: part(spent(flag)),
-                    denominator: part(clicks(flag)),
-                    ..v1::Metric::default()
-                };
-
-                let request = v1::SetMetricRequest {
-                    metric: Some(metric),
-                    request_id: self.request_id(),
-                    ..v1::SetMetricRequest::default()
-                };
-
-                command!(
-                    self,
-                    "set metric",
-                    flag,
-                    MetricServiceClient,
-                    set_metric,
-                    request,
-                    no_version
-                );
-            }
+            let secondary_metrics = self.set_metrics(flag).await;
 
             self.set_flag(flag, "first").await;
             let climbs = self.rng.percent(40);
@@ -280,6 +225,69 @@ impl Operator {
         }
 
         self.set_flag(PLAIN_FLAG, "first").await;
+    }
+
+    /// Defines an experiment's metrics, and returns the secondary ones.
+    async fn set_metrics(&mut self, flag: &str) -> Vec<String> {
+        let mut metrics = vec![
+            (converted(flag), Kind::Proportion),
+            (clicks(flag), Kind::Count),
+            (errors(flag), Kind::Proportion),
+        ];
+
+        let mut secondary_metrics = vec![clicks(flag)];
+        if self.simulation.plan.brim.is_some() {
+            metrics.extend([
+                (spent(flag), Kind::Mean),
+                (spent_a_click(flag), Kind::Ratio),
+            ]);
+
+            secondary_metrics.extend([spent(flag), spent_a_click(flag)]);
+        }
+
+        for (metric, kind) in metrics {
+            let part = |name: String| {
+                if kind == Kind::Ratio {
+                    name
+                } else {
+                    String::new()
+                }
+            };
+
+            let lower = metric == errors(flag);
+            let direction = if lower {
+                Direction::LowerIsBetter
+            } else {
+                Direction::HigherIsBetter
+            };
+
+            let metric = v1::Metric {
+                name: names::resource(ENVIRONMENT, "metrics", &metric),
+                kind: kind.into(),
+                direction: direction.into(),
+                numerator: part(spent(flag)),
+                denominator: part(clicks(flag)),
+                ..v1::Metric::default()
+            };
+
+            let request = v1::SetMetricRequest {
+                metric: Some(metric),
+                request_id: self.request_id(),
+                ..v1::SetMetricRequest::default()
+            };
+
+            command!(
+                self,
+                "set metric",
+                flag,
+                MetricServiceClient,
+                set_metric,
+                request,
+                no_version
+            );
+        }
+
+        secondary_metrics
     }
 
     async fn set_flag(&mut self, flag: &str, description: &str) {
@@ -472,7 +480,7 @@ impl Operator {
         }
 
         let holdout = v1::Holdout {
-            name: format!("environments/{ENVIRONMENT}/holdouts/{LAYER}"),
+            name: names::resource(ENVIRONMENT, "holdouts", LAYER),
             // Some values are lower than before, and are rejected.
             basis_points: basis_points.saturating_sub(4_000) / 4,
             everywhere: true,
@@ -620,7 +628,7 @@ impl Operator {
     /// Approves or rejects what waits; one that was applied is at times reverted.
     async fn judge(&mut self, flag: &str) {
         let request = v1::ListDecisionsRequest {
-            parent: format!("environments/{ENVIRONMENT}"),
+            parent: names::environment(ENVIRONMENT),
             flag: flag.to_owned(),
             page_size: 5,
             ..v1::ListDecisionsRequest::default()

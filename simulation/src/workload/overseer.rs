@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 
 use super::{ENVIRONMENT, RunContext, Stage};
@@ -24,7 +25,7 @@ pub async fn run(simulation: RunContext) -> turmoil::Result {
         number = number.saturating_add(1);
         let budget = u32::try_from(rng.between(4_500, 9_000)).unwrap_or(9_000);
         let oversight = v1::Oversight {
-            name: format!("environments/{ENVIRONMENT}/oversight"),
+            name: names::oversight(ENVIRONMENT),
             new_arm_budget_basis_points: Some(budget),
             ..v1::Oversight::default()
         };

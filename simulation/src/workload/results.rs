@@ -11,6 +11,7 @@ use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_api::rpc::fact_service_client::FactServiceClient;
 use featureops_api::rpc::history_service_client::HistoryServiceClient;
 use featureops_api::rpc::insights_client::InsightsClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::experiment_result::Source;
 use featureops_proto::v1::metric::{Direction, Kind};
@@ -572,7 +573,7 @@ impl Workload {
     async fn read_ships(&mut self) -> Option<()> {
         let client = &mut self.client;
         let request = v1::ListDecisionsRequest {
-            parent: format!("environments/{ENVIRONMENT}"),
+            parent: names::environment(ENVIRONMENT),
             flag: AUTOPILOT.to_owned(),
             page_size: 100,
             status: v1::decision::Status::Applied.into(),

@@ -13,6 +13,7 @@ use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::guardrail_service_client::GuardrailServiceClient;
 use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_api::rpc::telemetry_service_client::TelemetryServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::{Direction, Kind};
 use tonic::codegen::tokio_stream;
@@ -60,7 +61,7 @@ pub fn conversion(variant: &str) -> u32 {
 }
 
 fn name(collection: &str, id: &str) -> String {
-    format!("environments/{ENVIRONMENT}/{collection}/{id}")
+    names::resource(ENVIRONMENT, collection, id)
 }
 
 fn latency(flag: &str) -> String {

@@ -1,5 +1,9 @@
 //! Tests of the simulator binary, and of real nodes and decision logic under simulated faults.
 
+#![allow(
+    clippy::too_many_lines,
+    reason = "a test tells one story from start to end"
+)]
 #![recursion_limit = "256"]
 #![allow(
     clippy::unwrap_used,

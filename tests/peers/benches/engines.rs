@@ -3,6 +3,7 @@
 //!
 //! Engines take turns, round by round, so that what else the machine does falls on all of them alike.
 
+#![allow(clippy::too_many_lines, reason = "a benchmark tells one story from start to end")]
 use std::collections::HashMap;
 use std::hint::black_box;
 use std::time::{Duration, Instant};

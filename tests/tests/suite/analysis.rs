@@ -359,7 +359,7 @@ fn what_is_wrong_with_a_file_is_said_by_name() {
     );
 
     desk.refuses(
-        "no arm 'c'",
+        "no variant 'c'",
         &[
             &["analyze", &file, "--arm", "arm", "--control", "c"],
             &paid[..],
@@ -424,10 +424,10 @@ fn what_is_wrong_with_a_file_is_said_by_name() {
     );
 
     let one = desk.file("one.csv", "arm,paid\na,1\na,0\n");
-    desk.refuses("one arm only", &shop_with(&one, &paid));
+    desk.refuses("one variant only", &shop_with(&one, &paid));
     let empty = desk.file("empty.csv", "arm,paid\na,1\na,0\nb,\n");
     desk.refuses(
-        "arm 'b' has no unit with a value",
+        "arm 'b' has no user with a value",
         &shop_with(&empty, &paid),
     );
 
@@ -498,7 +498,7 @@ fn units_in_two_arms_are_left_out_and_block() {
     assert_eq!(report["decisions"][0]["decision"], "blocked");
     let findings = report["hygiene"].to_string();
     assert!(
-        findings.contains("20 units (5.00%) were seen in two arms"),
+        findings.contains("20 users (5.00%) were seen in two variants"),
         "{findings}"
     );
 }

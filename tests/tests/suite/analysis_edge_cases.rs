@@ -114,8 +114,8 @@ fn rows_without_a_unit_or_arm_and_stray_arms_are_left_out() {
     );
     let report = analyze(&text, "mean", &["--unit", "user", "--arms", "a,b"]);
     assert_eq!(report["metrics"], clean["metrics"]);
-    assert_verdict(&report, "ship", "without a unit, left out: 3");
-    assert_verdict(&report, "ship", "without an arm, left out: 2");
+    assert_verdict(&report, "ship", "without a user, left out: 3");
+    assert_verdict(&report, "ship", "without a variant, left out: 2");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn missing_values_are_skipped_or_counted_as_zero() {
     assert_verdict(
         &analyze(&sparse, "mean", &[]),
         "keep_running",
-        "fewer than 100 units with a value",
+        "fewer than 100 users with a value",
     );
 }
 

@@ -110,7 +110,7 @@ fn values_missing_in_one_arm_block_the_primary_metric() {
     let report = analyze(&desk, &with_holes(&whole), &[]);
     let (decision, said) = decided(&report, "b");
     assert!(
-        decision == "blocked" && said.contains("no value for 0 units of a and 300 of b"),
+        decision == "blocked" && said.contains("no value for 0 users of a and 300 of b"),
         "{said}"
     );
 }
@@ -223,7 +223,7 @@ fn an_arm_of_one_unit_has_no_effect() {
     );
     let (decision, said) = decided(&report, "b");
     assert!(
-        decision == "keep_running" && said.contains("b has one unit only"),
+        decision == "keep_running" && said.contains("b has one user only"),
         "{decision}: {said}"
     );
 }

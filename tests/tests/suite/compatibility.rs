@@ -122,8 +122,8 @@ impl Release {
 
             // This step of `segment test` is display text, not stored data, and has been reworded.
             let answer = answer.replace(
-                "in it: the unit is on its list",
-                "member: the unit is on the list",
+                "in it: the user is on its list",
+                "member: the user is on the list",
             );
 
             let mut released = serde_json::from_str(&answer).unwrap();

@@ -216,7 +216,7 @@ fn new_weights_start_a_phase_unless_they_are_for_new_users() {
 
         assert!(
             shop.run("experiment status test")
-                .contains("2,000 exposed units")
+                .contains("2,000 exposed users")
         );
 
         let moved = shop.run("experiment set-allocation test off=30% on=70%");
@@ -228,7 +228,7 @@ fn new_weights_start_a_phase_unless_they_are_for_new_users() {
         for command in ["experiment status test", "experiment analyze test"] {
             let page = shop.run(command);
             assert!(
-                page.contains("new weights  2,000  on") && page.contains("early reading"),
+                page.contains("new weights  2,000  on") && page.contains("early result"),
                 "{page}"
             );
         }
@@ -263,24 +263,24 @@ fn an_early_reading_is_labelled_and_is_no_win_in_memory() {
                 .expect(&page);
 
             assert!(
-                lower > 0.0 && row.contains(&interval) && row.ends_with("early reading"),
+                lower > 0.0 && row.contains(&interval) && row.ends_with("early result"),
                 "{page}"
             );
 
             assert!(
-                page.contains("Result: early reading") && !page.contains("significant"),
+                page.contains("Result: early result") && !page.contains("significant"),
                 "{page}"
             );
         }
 
         shop.says(
             0,
-            "warning: shipping on: early reading",
+            "warning: shipping on: early result",
             "experiment stop test --ship on",
         );
 
         assert_eq!(shop.remembered().await["early"], true);
-        shop.says(0, "on: early reading", "experiment summary list");
+        shop.says(0, "on: early result", "experiment summary list");
         assert_eq!(shop.record(), [0, 0]);
     });
 }

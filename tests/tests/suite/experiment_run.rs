@@ -52,7 +52,7 @@ fn one_command_starts_an_even_test_and_is_safe_to_repeat() {
         let err = text(&ended.stderr);
         for shown in [
             "cart-test on flag cart: off 50%, on 50%",
-            "A verdict is first possible",
+            "A recommendation is first possible",
             "experiment status cart-test",
         ] {
             assert!(out.contains(shown), "{shown}: {out}{err}");

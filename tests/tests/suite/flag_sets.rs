@@ -633,20 +633,20 @@ fn segments_with_clauses_and_a_list_from_a_file() {
         let file = line.file("units.txt", &units);
         line.says(
             0,
-            "added 6,000 units; 0 already",
+            "added 6,000 users; 0 already",
             &["segment", "add", "beta", "--file", &file],
         );
 
         line.says(
             0,
-            "added 0 units; 6,000 already",
+            "added 0 users; 6,000 already",
             &["segment", "add", "beta", "--file", &file],
         );
 
         let table = line.file("units.csv", "id;user\n1;u1\n2;nobody\n");
         line.says(
             0,
-            "removed 1 unit; 1 not on the list of beta, which has 5,999",
+            "removed 1 user; 1 not on the list of beta, which has 5,999",
             &[
                 "segment",
                 "remove",
@@ -693,7 +693,7 @@ fn segments_with_clauses_and_a_list_from_a_file() {
 
         line.says(
             0,
-            "the unit is in beta",
+            "the user is in beta",
             &["segment", "test", "beta", "--unit", "ada"],
         );
 

@@ -1,6 +1,10 @@
 //! Real processes, real sockets, real folders: one module a promise.
 
 #![allow(
+    clippy::too_many_lines,
+    reason = "a test tells one story from start to end"
+)]
+#![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     clippy::unwrap_used,

@@ -22,13 +22,15 @@ use crate::result::Judgement;
 use crate::result::table::Row;
 use crate::weights::{WHOLE, moved};
 
-/// Name and version in the records.
+/// The policy's name and version, as its decisions record them.
 pub(crate) const POLICY: &str = "balanced/1";
 const EVEN_SHARE: f64 = 0.5;
-/// A treatment is hopeless below this chance of being best, divided by the number of treatments.
+/// A variant is dropped if its chance of being best is below this value, divided by the number of variants besides
+/// control.
 const HOPELESS_CHANCE: f64 = 0.03;
 const FAVORITE_CHANCE: f64 = 0.5;
-/// Events of control and the treatment before it can be dropped. A short window would otherwise allow very early looks.
+/// The fewest events that control and a variant need before the variant can be dropped.
+/// With a short window, it could otherwise be dropped very early.
 const EVENTS_MIN: u64 = 50;
 
 pub(super) struct Balanced;
@@ -47,7 +49,7 @@ impl Policy for Balanced {
     }
 }
 
-/// The chance that each of these arms is the best of them. It is even while the ledger cannot tell.
+/// Each variant's chance of being the best of these. The chances are equal while the data cannot tell.
 fn chances(evidence: &Evidence<'_>, arms: &[usize]) -> Vec<f64> {
     let all = warm_posteriors(evidence)
         .ok()
@@ -60,7 +62,7 @@ fn chances(evidence: &Evidence<'_>, arms: &[usize]) -> Vec<f64> {
         .unwrap_or_else(|| vec![1.0 / arms.len() as f64; arms.len()])
 }
 
-/// `suspects` are held back as well.
+/// Computes each variant's share of traffic. The variants in `suspects` may do harm, and are held back.
 fn shares(evidence: &Evidence<'_>, suspects: &[usize]) -> Vec<f64> {
     let inputs = evidence.inputs;
     let remaining =
@@ -105,7 +107,8 @@ fn shares(evidence: &Evidence<'_>, suspects: &[usize]) -> Vec<f64> {
     shares.into_iter().enumerate().map(scaled).collect()
 }
 
-/// A treatment that is dropped or returns now, with its chance among counted users and among all users.
+/// A variant that is dropped or brought back now, with its chance of being best among counted users and among all
+/// users.
 struct Change {
     arm: usize,
     chances: [f64; 2],
@@ -115,8 +118,9 @@ fn hopeless_chance(inputs: &v1::DecisionInputs) -> f64 {
     HOPELESS_CHANCE / treatments(inputs).len().max(1) as f64
 }
 
-/// The first users may be unlike the rest, so a treatment is dropped only once half of all users are complete, unless its
-/// interval shows it to be worse.
+/// The variants to stop giving traffic to, or to bring back.
+/// Early users may be unlike later ones, so a variant is dropped only once half of all users have been followed long
+/// enough, or once it is significantly worse.
 fn changes(evidence: &Evidence<'_>, found: &Judgement) -> Vec<Change> {
     let Evidence {
         inputs,
@@ -169,7 +173,8 @@ fn changes(evidence: &Evidence<'_>, found: &Judgement) -> Vec<Change> {
     candidates.into_iter().filter_map(change).collect()
 }
 
-/// The reallocation to make now, if any. `found` is the result of the same inputs.
+/// The decision to change the variants' shares now, if one is due.
+/// `found` is the experiment's result for the same inputs.
 pub(crate) fn decide(
     inputs: &v1::DecisionInputs,
     found: &Judgement,
@@ -225,7 +230,8 @@ pub(crate) fn decide(
     };
 
     let mut decision = before.record(
-        (POLICY, reallocation),
+        POLICY,
+        reallocation,
         Proposal { shares, reason },
         weights,
         state,

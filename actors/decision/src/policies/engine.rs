@@ -80,7 +80,8 @@ impl Evidence<'_> {
             return Ok(None);
         }
         Ok(Some(self.record(
-            (self.policy().name(), recorder),
+            self.policy().name(),
+            recorder,
             proposal,
             weights,
             next.state.clone(),

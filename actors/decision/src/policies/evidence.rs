@@ -187,7 +187,8 @@ impl<'a> Evidence<'a> {
 
     pub(super) fn record(
         &self,
-        (name, recorder): (&str, Recorder),
+        name: &str,
+        recorder: Recorder,
         proposal: Proposal,
         weights: Vec<u32>,
         state: v1::PolicyState,

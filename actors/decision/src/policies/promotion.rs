@@ -90,7 +90,7 @@ impl Basis for Judged<'_> {
     fn early_lead(&self, arm: usize, within_ms: i64) -> Result<(f64, f64), InputError> {
         Ok(self
             .found
-            .early_lead(arm, (self.inputs.log_time_ms, within_ms)))
+            .early_lead(arm, self.inputs.log_time_ms, within_ms))
     }
 
     fn lead_among_new_users(

@@ -49,7 +49,7 @@ pub(crate) fn decide(
         *control += freed;
     }
     let weights = bandit::bounded(inputs, assessment, &proposal.shares)?;
-    let decision = evidence.record((POLICY, reallocation), proposal, weights, state)?;
+    let decision = evidence.record(POLICY, reallocation, proposal, weights, state)?;
     let mut narrative = trip.narrative;
     narrative.push(sentence(
         format!(

@@ -172,7 +172,7 @@ pub(crate) fn retirement(
 
     proposal.reason = format!("retire {}: {}", trip.variant, trip.reason);
     let weights = bandit::bounded(inputs, assessment, &proposal.shares)?;
-    let decision = evidence.record((Search.name(), recorder), proposal, weights, state)?;
+    let decision = evidence.record(Search.name(), recorder, proposal, weights, state)?;
     Ok(Some(v1::Decision {
         narrative,
         statistics: trip.statistics,

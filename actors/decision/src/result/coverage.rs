@@ -1,6 +1,7 @@
 //! What a result says about the loads that its metrics rest on.
 
 use featureops_proto::internal::number::lift as percent;
+use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::timestamp;
 use featureops_proto::v1::load_coverage::Basis;
 use featureops_proto::v1::load_gap::Cause;
@@ -10,8 +11,6 @@ use featureops_proto::v1::{
 };
 
 use crate::loads::has_gaps;
-
-const MINUTE_MS: i64 = 60_000;
 
 /// Whether a metric lacks rows, columns or corrections that a load could bring.
 pub(crate) fn is_incomplete(sums: &MetricSums) -> bool {

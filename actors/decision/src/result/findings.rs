@@ -46,7 +46,7 @@ pub(super) fn note(finding: Finding) -> ResultNote {
     finding.into()
 }
 
-/// What blocks the verdict comes first.
+/// Every warning about a result. Those that block a recommendation come first.
 pub(super) fn warnings(
     inputs: &v1::DecisionInputs,
     sums: &[MetricSums],
@@ -65,27 +65,8 @@ pub(super) fn warnings(
         .as_ref()
         .or_else(|| history?.skewed_segment.as_ref());
 
-    if let Some(users) = skewed.map(|segment| skewed_users(inputs, segment)) {
-        if let Some(mismatch) = found
-            .iter_mut()
-            .find(|warning| warning.id == "sample_ratio")
-        {
-            mismatch.text = format!(
-                "{} It comes from {users}; the other users match the weights.",
-                mismatch.text
-            );
-        } else {
-            let text = format!(
-                "The variants' sizes do not match the weights among {users}. Exposures are probably lost there, which can \
-                 bias the result."
-            );
-
-            found.push(ResultNote {
-                id: "segment_sample_ratio".to_owned(),
-                text,
-                blocks: false,
-            });
-        }
+    if let Some(segment) = skewed {
+        add_skewed_segment(&mut found, &skewed_users(inputs, segment));
     }
 
     let mut say = |id: &str, blocks, text| {
@@ -125,7 +106,69 @@ pub(super) fn warnings(
         }
         _ => {}
     }
+    warn_of_metrics(inputs, sums, &mut say);
+    if let Some(text) = history.and_then(coverage::correction_text) {
+        say("corrected", false, text);
+    }
 
+    for warning in sums.iter().flat_map(coverage::warnings) {
+        if !found.contains(&warning) {
+            found.push(warning);
+        }
+    }
+
+    found.extend(super::past::warnings(inputs, sums));
+    found.extend(missed_events(inputs).filter(|_| !is_from_history(inputs)));
+    found.extend(
+        context
+            .block
+            .clone()
+            .filter(|block| found.iter().all(|warning| warning.id != block.id)),
+    );
+
+    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    found.extend(
+        sums.iter()
+            .filter_map(|metric_sums| dominated(&variants, metric_sums))
+            .map(note),
+    );
+
+    found.sort_by_key(|warning| !warning.blocks);
+    found
+}
+
+/// Names the users among whom the variants' sizes are wrong, in the warning about sizes if there is one.
+fn add_skewed_segment(found: &mut Vec<ResultNote>, users: &str) {
+    if let Some(mismatch) = found
+        .iter_mut()
+        .find(|warning| warning.id == "sample_ratio")
+    {
+        mismatch.text = format!(
+            "{} It comes from {users}; the other users match the weights.",
+            mismatch.text
+        );
+    } else {
+        let text = format!(
+            "The variants' sizes do not match the weights among {users}. Exposures are probably lost there, which can \
+                 bias the result."
+        );
+
+        found.push(ResultNote {
+            id: "segment_sample_ratio".to_owned(),
+            text,
+            blocks: false,
+        });
+    }
+}
+
+/// Warns of metrics whose events are incomplete, or that cannot be computed as they are defined.
+/// `say` takes a warning's id, whether it blocks the recommendation, and its text.
+fn warn_of_metrics(
+    inputs: &v1::DecisionInputs,
+    sums: &[MetricSums],
+    say: &mut impl FnMut(&str, bool, String),
+) {
+    let history = result_inputs(inputs).and_then(|result| result.history.as_ref());
     for (metric_sums, metric) in sums
         .iter()
         .filter_map(|metric_sums| Some((metric_sums, metric_sums.metric.as_ref()?)))
@@ -182,34 +225,6 @@ pub(super) fn warnings(
             say("uncapped", false, text);
         }
     }
-
-    if let Some(text) = history.and_then(coverage::correction_text) {
-        say("corrected", false, text);
-    }
-    for warning in sums.iter().flat_map(coverage::warnings) {
-        if !found.contains(&warning) {
-            found.push(warning);
-        }
-    }
-
-    found.extend(super::past::warnings(inputs, sums));
-    found.extend(missed_events(inputs).filter(|_| !is_from_history(inputs)));
-    found.extend(
-        context
-            .block
-            .clone()
-            .filter(|block| found.iter().all(|warning| warning.id != block.id)),
-    );
-
-    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
-    found.extend(
-        sums.iter()
-            .filter_map(|metric_sums| dominated(&variants, metric_sums))
-            .map(note),
-    );
-
-    found.sort_by_key(|warning| !warning.blocks);
-    found
 }
 
 fn skewed_users(inputs: &v1::DecisionInputs, skewed: &v1::SkewedSegment) -> String {

@@ -89,7 +89,8 @@ pub(super) fn variant(
     board: &Scorecard,
     arm: usize,
     ruling: Ruling<'_>,
-    (harmed, suspicion): (&[&Row], Option<&Harm>),
+    harmed: &[&Row],
+    suspicion: Option<&Harm>,
     is_over: bool,
 ) -> String {
     let name_of = |arm: usize| board.variants.get(arm).map_or("", String::as_str);

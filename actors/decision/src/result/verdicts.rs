@@ -285,7 +285,7 @@ pub(super) fn decide(
 
         let dropped = oversight.dropped.contains(&arm);
         let is_over = oversight.is_over || (dropped && reading == Reading::Inconclusive);
-        let mut reason = text::variant(board, arm, ruling, (&told, oversight.harm(arm)), is_over);
+        let mut reason = text::variant(board, arm, ruling, &told, oversight.harm(arm), is_over);
         reason.push_str(if dropped && ruling != Ruling::Retired {
             text::DROPPED
         } else {
@@ -306,43 +306,11 @@ pub(super) fn decide(
             harmed_metrics: told.iter().map(|row| row.metric.metric.clone()).collect(),
         });
 
-        for row in &mut result.metrics {
-            let is_guardrail = row
-                .metric
-                .as_ref()
-                .is_some_and(|metric| metric.role() == Role::Guardrail);
-
-            let speaks = is_guardrail
-                && row
-                    .cells
-                    .get(arm)
-                    .is_some_and(|cell| cell.reading() != Reading::Inconclusive);
-
-            let is_withheld = reading == Reading::Blocked || (reading == Reading::Early && !speaks);
-            row.cells
-                .get_mut(arm)
-                .filter(|_| is_withheld)
-                .into_iter()
-                .for_each(|cell| cell.set_reading(reading));
-        }
+        withhold_readings(result, arm, reading);
 
         let harmed_row = harmed_rows(arm).next().and_then(|at| board.rows.get(at));
         if let Some(row) = harmed_row.filter(|_| oversight.holds(ruling)) {
-            let lift = row
-                .result
-                .cells
-                .get(arm)
-                .map_or(0.0, |cell| cell.lift().abs());
-
-            holds.push(Harm {
-                arm,
-                metric: row.metric.metric.clone(),
-                harm: lift,
-                limit: row.metric.limit,
-                ln_evidence: f64::NEG_INFINITY,
-                ln_threshold: f64::INFINITY,
-                text: text::harm_text(&row.result, arm),
-            });
+            holds.push(hold_for(row, arm));
         }
 
         let ln_evidence = primary
@@ -390,4 +358,46 @@ pub(super) fn decide(
         },
         harmed,
     )
+}
+
+/// Marks a variant's cells while its result is blocked or early. A guardrail's finding still shows early.
+fn withhold_readings(result: &mut ExperimentResult, arm: usize, reading: Reading) {
+    for row in &mut result.metrics {
+        let is_guardrail = row
+            .metric
+            .as_ref()
+            .is_some_and(|metric| metric.role() == Role::Guardrail);
+
+        let speaks = is_guardrail
+            && row
+                .cells
+                .get(arm)
+                .is_some_and(|cell| cell.reading() != Reading::Inconclusive);
+
+        let is_withheld = reading == Reading::Blocked || (reading == Reading::Early && !speaks);
+        row.cells
+            .get_mut(arm)
+            .filter(|_| is_withheld)
+            .into_iter()
+            .for_each(|cell| cell.set_reading(reading));
+    }
+}
+
+/// The harm that keeps a variant from gaining traffic, because it is worse on this metric.
+fn hold_for(row: &Row, arm: usize) -> Harm {
+    let lift = row
+        .result
+        .cells
+        .get(arm)
+        .map_or(0.0, |cell| cell.lift().abs());
+
+    Harm {
+        arm,
+        metric: row.metric.metric.clone(),
+        harm: lift,
+        limit: row.metric.limit,
+        ln_evidence: f64::NEG_INFINITY,
+        ln_threshold: f64::INFINITY,
+        text: text::harm_text(&row.result, arm),
+    }
 }

@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::{timestamp, v1};
 
 use super::comparisons::comparisons;
@@ -13,8 +14,6 @@ use crate::error::InputError;
 use crate::inputs::{age, follow_up as settings, now_ms};
 use crate::moments::metric_of;
 use crate::timing::{self, followed_for, full_minutes, span, unbiased_cohorts, with_cohorts};
-
-const MINUTE_MS: i64 = 60_000;
 
 /// Why these users are in the reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

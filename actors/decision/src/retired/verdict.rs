@@ -12,6 +12,7 @@ use crate::blocks::blocks;
 use crate::confidence::{evidence, planned, planned_for_pair};
 use crate::error::InputError;
 use crate::inputs::{configuration, fewest_users, is_finished, is_retired, variant};
+use crate::means::Contrast;
 use crate::moments::{Scope, metric_of, table};
 use crate::result::breaches;
 
@@ -62,19 +63,8 @@ pub fn assess_as_first_engine(inputs: &v1::DecisionInputs) -> Result<Assessment,
             }),
         };
 
-        let value = |mean: f64| match primary.kind() {
-            v1::metric::Kind::Proportion if reading.is_some() => format!("{:.2}%", 100.0 * mean),
-            _ => format!("{mean:.4}"),
-        };
-
         let means = contrast
-            .map(|contrast| (value(contrast.mean), value(contrast.control)))
-            .map(|(treatment, control)| match reading {
-                Some(_) => format!(
-                    "{metric} is {treatment} for variant '{name}' and {control} for control"
-                ),
-                None => format!("{metric} is {treatment} on {name} and {control} on control"),
-            })
+            .map(|contrast| means_text(primary, name, &contrast, reading.is_some()))
             .unwrap_or_default();
 
         let harm = found.harms.iter().find(|harm| harm.arm == arm);
@@ -157,6 +147,28 @@ pub fn assess_as_first_engine(inputs: &v1::DecisionInputs) -> Result<Assessment,
     }
 
     Ok(found)
+}
+
+/// A variant's mean beside control's. Decisions that followed users over time word it differently.
+fn means_text(
+    primary: &v1::MetricInput,
+    name: &str,
+    contrast: &Contrast,
+    follows_users: bool,
+) -> String {
+    let metric = &primary.metric;
+    let value = |mean: f64| match primary.kind() {
+        v1::metric::Kind::Proportion if follows_users => format!("{:.2}%", 100.0 * mean),
+        _ => format!("{mean:.4}"),
+    };
+
+    let treatment = value(contrast.mean);
+    let control = value(contrast.control);
+    if follows_users {
+        format!("{metric} is {treatment} for variant '{name}' and {control} for control")
+    } else {
+        format!("{metric} is {treatment} on {name} and {control} on control")
+    }
 }
 
 fn early_reason(reading: &Reading<'_>, name: &str) -> String {

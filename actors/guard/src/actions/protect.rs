@@ -30,16 +30,16 @@ use crate::data::readings::{reading, with_all_traffic};
 use crate::report::{reasons, rollout_notice};
 use crate::versions::Policy;
 
-/// The name in the records of inputs that have no version.
+/// The name under which decisions are recorded if their inputs do not say which version of the guard's rules applies.
 pub const POLICY: &str = Policy::GUARD_2.name;
 const MAX_RECORDED_SERIES: usize = 24;
 const MAX_RECORDED_BYTES: usize = 600 << 10;
 
-/// All verdicts on a flag.
+/// What the guardrails' tests found for each variant of a flag.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Assessment {
-    /// By variant. The empty name stands for all traffic.
+    /// Each variant's findings. The empty name stands for all traffic.
     pub verdicts: Vec<(String, Verdict)>,
 }
 
@@ -65,14 +65,17 @@ fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Ha
         .then(|| Harm::rollback(reading, "only timing links the shift to the flag", false))
 }
 
-/// A rejection covers its metric and variant, until the harm has doubled.
+/// Whether a person's rejection of a proposal covers this finding.
+/// It covers the same metric and variant, until the harm has doubled.
 fn is_excused(reading: &GuardReading, rejected: &GuardReading) -> bool {
     let harm = |reading: &GuardReading| (reading.value - reading.expected).abs();
     (&reading.rule, &reading.variant) == (&rejected.rule, &rejected.variant)
         && harm(reading) <= 2.0 * harm(rejected)
 }
 
-/// Gross harm in a variant's sums since its start. They were looked at many times, so it only steps down.
+/// Turns serious harm that the gate found into a finding.
+/// Such a finding only lowers the variant's share, because the gate looks at its sums many times and so has more false
+/// alarms.
 fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
     let onset_ms = inputs
         .change_ms
@@ -219,7 +222,7 @@ impl Assessment {
             .reduce(f64::max)
     }
 
-    /// Absolute limits that are crossed whatever the flag serves.
+    /// The absolute limits that control crosses too, so that the flag is not their cause.
     #[must_use]
     pub fn shared_breaches(&self) -> Vec<GuardReading> {
         self.verdicts
@@ -229,8 +232,8 @@ impl Assessment {
             .collect()
     }
 
-    /// One reading per comparison: since the onset of harm if there is any, otherwise over the window. Single routes
-    /// have one only if they show harm.
+    /// The figures of each comparison: since the onset of harm if there is any, otherwise over the whole window.
+    /// A single route is listed only if it shows harm.
     #[must_use]
     pub fn readings(&self, inputs: &GuardInputs) -> Vec<GuardReading> {
         let compared = inputs
@@ -282,7 +285,7 @@ impl Assessment {
     }
 }
 
-/// Whether a guardrail's lack of data matters.
+/// Whether a guardrail lacks data in a way that must keep traffic from increasing.
 #[must_use]
 pub fn is_blind(coverage: &GuardCoverage) -> bool {
     matches!(
@@ -309,7 +312,8 @@ fn on_missing(coverage: &GuardCoverage) -> OnMissing {
         .unwrap_or_default()
 }
 
-/// How to reduce a variant's traffic. `others_healthy`: another treatment is served and shows no harm.
+/// Chooses how to reduce a harmful variant's traffic.
+/// `others_healthy` says that another new variant is served and shows no harm.
 fn reduction(
     inputs: &GuardInputs,
     arm: Option<&GuardArm>,
@@ -385,7 +389,7 @@ fn undoes(inputs: &GuardInputs) -> bool {
         .is_some_and(|stage| stage.undo_basis_points.is_some())
 }
 
-/// The strongest reduction of traffic. One that needs no approval comes first.
+/// Chooses the strongest reduction of traffic that the findings call for. It prefers one that needs no approval.
 fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision> {
     let arm_of = |variant: &str| {
         inputs
@@ -428,13 +432,13 @@ fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision
     })
 }
 
-/// Whether the guard stops growth until it, or a person, decides otherwise.
+/// Whether the guard has paused traffic increases until it, or a person, decides otherwise.
 #[must_use]
 pub fn is_held(progress: &GuardProgress) -> bool {
     progress.held_ms != 0 || progress.action() > GuardAction::Hold
 }
 
-/// A decision, and its reason if it rests on no reading.
+/// A decision, and its reason as text if no finding explains it.
 type Step = (GuardDecision, String);
 
 fn without_findings(inputs: &GuardInputs, action: GuardAction, coverage: &GuardCoverage) -> Step {
@@ -499,7 +503,7 @@ fn is_waiting(coverage: &GuardCoverage) -> bool {
     coverage.problem() == Problem::Waiting && on_missing(coverage) != OnMissing::Ignore
 }
 
-/// Why a rollout's guardrails keep it at its stage, apart from harm.
+/// The guardrail whose problem, such as missing data, keeps a rollout at its stage without any harm.
 #[doc(hidden)]
 #[must_use]
 pub fn obstacle(inputs: &GuardInputs) -> Option<&GuardCoverage> {
@@ -510,7 +514,7 @@ pub fn obstacle(inputs: &GuardInputs) -> Option<&GuardCoverage> {
         .min_by_key(|coverage| !is_blind(coverage))
 }
 
-/// The first harm that keeps a rollout at its stage.
+/// The first finding of harm that keeps a rollout from advancing.
 #[doc(hidden)]
 #[must_use]
 pub fn harm(assessment: &Assessment) -> Option<&GuardReading> {
@@ -548,7 +552,8 @@ fn advance(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step> {
     Some((decision, rollout_notice::advance(stage, inputs)))
 }
 
-/// What to do, most important first. A hold follows a reduction that may have to wait for a person.
+/// The guard's possible decisions, most important first.
+/// A reduction that may wait for a person is followed by a pause of traffic increases.
 fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
     let opted_in = |coverage: &&GuardCoverage| {
         coverage.problem() == Problem::NoData && on_missing(coverage) == OnMissing::RollBack
@@ -670,7 +675,8 @@ fn kind(guard: &GuardDecision) -> (i32, bool, bool, i32) {
     (guard.action, guard.release, guard.advance, guard.turn)
 }
 
-/// The decision of one kind that the inputs call for.
+/// Runs the guard's rules again on these inputs, and returns the decision that has the same action as `like`.
+/// It shows whether a recorded decision can be reproduced.
 pub(crate) fn recompute(inputs: GuardInputs, like: &GuardDecision) -> Option<Decision> {
     // The question about a long watch rests only on the time, so its record lacks what keeps the watch from ending.
     let question = course::long_watch(&inputs).map(|guard| (guard, String::new()));
@@ -681,7 +687,8 @@ pub(crate) fn recompute(inputs: GuardInputs, like: &GuardDecision) -> Option<Dec
     record(inputs, step)
 }
 
-/// The inputs without what a decision does not rest on. `others`: keep some healthy series, which show the noise between arms.
+/// Removes from the inputs what a decision does not rest on, to keep its record small.
+/// With `others`, some healthy series stay, to show the normal noise.
 fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardInputs {
     let is_named = |rule: &_| guard.findings.iter().any(|finding| finding.rule == *rule);
     let mut order: Vec<(usize, &GuardSeries)> = inputs.series.iter().enumerate().collect();
@@ -757,7 +764,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
 
 /// The decisions that an assessment calls for, most important first.
 ///
-/// Each is made again from only the inputs that its record keeps, so it replays exactly.
+/// Each is computed once more from only the inputs that its record keeps, so that anyone can reproduce it later.
 #[must_use]
 pub fn decide(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Decision> {
     let decide = |(guard, reason): Step| {

@@ -14,7 +14,7 @@ use crate::versions::Policy;
 pub(crate) const ENGINE: &str = "detection/1";
 pub(crate) const MAX_FINDINGS: usize = 16;
 
-/// The record of a decision that has findings.
+/// Builds the record of a decision from its findings: the new traffic split, the figures and the explanation.
 pub(crate) fn render(
     inputs: GuardInputs,
     mut guard: GuardDecision,
@@ -22,39 +22,11 @@ pub(crate) fn render(
 ) -> Option<Decision> {
     let action = guard.action();
     let finding = guard.findings.first()?.clone();
-    let mut weights_after = vec![inputs.arms.first()?.basis_points];
-    let mut moved = 0;
-    let mut shares = (0, 0);
-    for arm in inputs.arms.iter().skip(1) {
-        let is_named = arm.variant == finding.variant;
-        let after = match action {
-            GuardAction::Rollback => match inputs.stage.as_ref().filter(|_| guard.undo) {
-                Some(stage) if stage.variant == arm.variant => {
-                    stage.undo_basis_points().min(arm.basis_points)
-                }
-                Some(_) => arm.basis_points,
-                None => 0,
-            },
-            GuardAction::RemoveArm if is_named => 0,
-            GuardAction::StepDown if is_named => next_stage(arm.basis_points),
-            _ => arm.basis_points,
-        };
-
-        weights_after.push(after);
-        moved += arm.basis_points - after;
-        if action != GuardAction::Hold && (is_named || finding.variant.is_empty()) {
-            shares = (arm.basis_points, after);
-            guard.users_protected +=
-                arm.users - arm.users * u64::from(after) / u64::from(arm.basis_points.max(1));
-        }
-    }
-
-    let control = weights_after.first_mut()?;
-    *control = if action == GuardAction::Rollback && !guard.undo {
-        10_000
-    } else {
-        (*control + moved).min(10_000)
-    };
+    let Split {
+        weights_after,
+        moved,
+        shares,
+    } = split_after(&inputs, &mut guard, &finding.variant)?;
 
     let number = |name: &str, value: f64| Number {
         name: name.to_owned(),
@@ -162,6 +134,60 @@ pub(crate) fn render(
             ..guard
         }),
         ..Decision::default()
+    })
+}
+
+/// The traffic split that a decision leads to, in basis points.
+struct Split {
+    /// Control comes first.
+    weights_after: Vec<u32>,
+    /// The traffic that returns to control.
+    moved: u32,
+    /// The harmful variant's share before and after.
+    shares: (u32, u32),
+}
+
+/// Computes the split after the decision's action on `variant`, and adds the users whom it protects to `guard`.
+fn split_after(inputs: &GuardInputs, guard: &mut GuardDecision, variant: &str) -> Option<Split> {
+    let action = guard.action();
+    let mut weights_after = vec![inputs.arms.first()?.basis_points];
+    let mut moved = 0;
+    let mut shares = (0, 0);
+    for arm in inputs.arms.iter().skip(1) {
+        let is_named = arm.variant == variant;
+        let after = match action {
+            GuardAction::Rollback => match inputs.stage.as_ref().filter(|_| guard.undo) {
+                Some(stage) if stage.variant == arm.variant => {
+                    stage.undo_basis_points().min(arm.basis_points)
+                }
+                Some(_) => arm.basis_points,
+                None => 0,
+            },
+            GuardAction::RemoveArm if is_named => 0,
+            GuardAction::StepDown if is_named => next_stage(arm.basis_points),
+            _ => arm.basis_points,
+        };
+
+        weights_after.push(after);
+        moved += arm.basis_points - after;
+        if action != GuardAction::Hold && (is_named || variant.is_empty()) {
+            shares = (arm.basis_points, after);
+            guard.users_protected +=
+                arm.users - arm.users * u64::from(after) / u64::from(arm.basis_points.max(1));
+        }
+    }
+
+    let control = weights_after.first_mut()?;
+    *control = if action == GuardAction::Rollback && !guard.undo {
+        10_000
+    } else {
+        (*control + moved).min(10_000)
+    };
+
+    Some(Split {
+        weights_after,
+        moved,
+        shares,
     })
 }
 

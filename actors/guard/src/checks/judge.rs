@@ -20,28 +20,36 @@ use crate::data::readings::{expected_by_period, moments, with_all_traffic};
 use crate::retired::forecast;
 use crate::versions::Policy;
 
-/// False discovery rates per hour for a rollback and a step down.
+/// The accepted rate of false alarms per hour, for each of the two actions: a rollback, and a step down in traffic.
 const ALPHAS: [(GuardAction, f64); 2] =
     [(GuardAction::Rollback, 0.01), (GuardAction::StepDown, 0.05)];
-/// Standard errors clustered by user that the test of means also needs, and that are enough by themselves.
+/// A difference in means counts as harm only if it is at least this many standard errors, counting each user as one
+/// observation.
 const MIN_USER_Z: f64 = 3.5;
+/// A difference of this many standard errors, counting each user as one observation, is harm without any further test.
 const CERTAIN_USER_Z: f64 = 7.0;
-/// The part of a difference that may come from the periods' weights before the plain sums prove nothing.
+/// A variant's share can change while the metric drifts, which distorts a comparison of totals.
+/// If that explains more than this fraction of a difference, the totals are not trusted.
 const CONFOUNDED: f64 = 0.25;
-/// The log evidence of harm that is beyond doubt.
+/// The evidence that is assigned to harm that is beyond doubt. It is above every threshold.
 const CERTAIN: f64 = 30.0;
-/// Evidence is discounted with the time since the flag's change, by at most this much, so that false alarms do not add up over weeks.
+/// The most that is subtracted from the evidence because the flag has been unchanged for long.
+/// Without the subtraction, false alarms would add up over weeks.
 const MAX_AGE_DISCOUNT: f64 = 8.0;
-/// Log evidence charged to the exact test, because a rate gets the better of two tests.
+/// An error rate is tested in two ways, which gives it two chances of a false alarm.
+/// This much is subtracted from the second test's evidence to make up for that.
 const SECOND_TEST_COST: f64 = 1.0;
-/// The failures that show a total failure: by distinct users, or by requests if users are not known.
+/// How many failures show that a variant fails completely: counted by distinct users, or by requests if users are
+/// unknown.
 const TOTAL_FAILURE_USERS: f64 = 4.0;
 const TOTAL_FAILURE_REQUESTS: f64 = 8.0;
-/// Control may be in an outage from this share of failures on.
+/// From this failure rate on, control may be in an outage.
 const OUTAGE_FAILURE_RATE: f64 = 0.1;
-/// With fewer events per period, means are also compared by a sign test.
+/// With fewer events than this in a period, means are noisy.
+/// The guard then also counts in how many periods the variant was worse.
 const SPARSE_EVENTS: f64 = 10.0;
-/// Large users who keep failing are harm if there are this many, or if chance would hardly put them all in the variant.
+/// If this many heavy users keep failing in the variant, that is harm.
+/// Fewer are harm only if chance would hardly put them all in the variant.
 const CLEAR_FAILING_USERS: u32 = 4;
 const MAX_FAILING_CHANCE: f64 = 0.05;
 
@@ -53,7 +61,7 @@ fn counts(series: &GuardSeries) -> Option<Vec<exact::Counts>> {
         .collect()
 }
 
-/// The index from which nearly every request of the variant failed while control was healthy.
+/// The first period from which nearly every request of the variant failed while control was healthy.
 fn total_failure(counts: &[exact::Counts], knows_users: bool) -> Option<usize> {
     let [all, all_failures, ..] = counts.iter().copied().fold([0.0; 4], exact::add);
     let usual = (all_failures + 0.5) / (all + 1.0);
@@ -83,7 +91,8 @@ fn total_failure(counts: &[exact::Counts], knows_users: bool) -> Option<usize> {
     })
 }
 
-/// Whether control has failed in the last periods, on a guardrail's route or over all requests. The totals show that only later.
+/// Whether control has also failed in the last periods, on the guardrail's route or over all requests.
+/// Service-wide metrics would show that only later.
 fn control_fails_too(inputs: &GuardInputs, rule: &GuardRule) -> bool {
     let whole = GuardRule {
         service: String::new(),
@@ -116,7 +125,8 @@ fn control_fails_too(inputs: &GuardInputs, rule: &GuardRule) -> bool {
         && related.filter_map(counts).any(is_failing)
 }
 
-/// Bets that each period is grossly worse. Without harm, at most half of the periods are worse at all.
+/// A sequential sign test of whether the variant is much worse period after period.
+/// A harmless variant is worse in at most half of them.
 fn sign_test(series: &GuardSeries) -> Option<(f64, usize)> {
     let is_sparse =
         series.periods.first()?.events_since < SPARSE_EVENTS * series.periods.len() as f64;
@@ -141,7 +151,7 @@ fn sign_test(series: &GuardSeries) -> Option<(f64, usize)> {
     )
 }
 
-/// The log evidence and the onset of each series, by the sequential test of means.
+/// Tests whether the variant's mean is worse than control's. Returns the evidence and the onset for each series.
 fn test_means(variant_series: &[&GuardSeries]) -> Vec<(f64, i64)> {
     let mut canary = Canary::new(Settings::default());
     let mut observations: Vec<(usize, &GuardPeriod)> = Vec::new();
@@ -168,7 +178,8 @@ fn test_means(variant_series: &[&GuardSeries]) -> Vec<(f64, i64)> {
         .collect()
 }
 
-/// Harm that needs no test, from a period on.
+/// Builds the finding for harm that is obvious without a statistical test, such as every request failing.
+/// `onset` is its first period.
 fn plain_harm(
     inputs: &GuardInputs,
     series: &GuardSeries,
@@ -196,7 +207,7 @@ fn plain_harm(
     })
 }
 
-/// Several large users who keep failing in the variant.
+/// The finding that several large users keep failing in the variant, if they do.
 fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> {
     // Large users may be slow in any variant, but none simply fails.
     let is_rate = !series.periods.first()?.counts.is_empty();
@@ -225,7 +236,8 @@ fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> 
     plain_harm(inputs, series, onset, caveat).filter(|_| series.failing_users > 1)
 }
 
-/// A series' harm since an onset, if it is beyond the limit. The action is what it would allow with enough evidence.
+/// Measures how much worse the variant has been since `onset`.
+/// If that is beyond the guardrail's limit, returns the harm and the strongest action that it could justify.
 fn harm_since(
     inputs: &GuardInputs,
     series: &GuardSeries,
@@ -315,7 +327,8 @@ fn harm_since(
     })
 }
 
-/// Whether a change of the share explains a part of the difference between the plain sums since an onset.
+/// Whether the variant's share changed after the onset in a way that distorts the comparison of its total with
+/// control's.
 fn is_confounded(series: &GuardSeries, onset: i64) -> bool {
     let has_means = |rule: &GuardRule| rule.bound.is_none() && crate::quantile_of(rule).is_none();
     reading(series, onset)
@@ -327,7 +340,7 @@ fn is_confounded(series: &GuardSeries, onset: i64) -> bool {
         })
 }
 
-/// The harm that the strongest suitable test finds.
+/// Runs each test that suits the series, and returns the harm with the strongest evidence.
 fn strongest(
     inputs: &GuardInputs,
     series: &GuardSeries,
@@ -442,7 +455,8 @@ fn strongest(
     })
 }
 
-/// Tests a variant. The empty name stands for all traffic under an absolute limit.
+/// Tests all of one variant's guardrails.
+/// An empty variant name stands for all traffic, tested against an absolute limit.
 #[must_use]
 pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
     let variant_series: Vec<&GuardSeries> = inputs

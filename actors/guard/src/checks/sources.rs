@@ -5,18 +5,19 @@
 //! different shares, or under a bandit, its variants count as tagged. Tagged variants may differ anyway, so a slower one is
 //! rolled back unasked only if the difference is new.
 
+mod assembly;
 mod remarks;
 
 use std::ops::Range;
 
+pub use self::assembly::assemble;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardRule, GuardSeries, GuardTotals};
+use featureops_proto::v1::{GuardEvidence, GuardRule, GuardSeries, GuardTotals};
 
-use self::remarks::{impossible_share, remark};
 use crate::checks::coverage::{Deficit, Gap};
 pub use crate::checks::situation::Situation;
-use crate::checks::{coverage, query, routes, shift};
+use crate::checks::{coverage, shift};
 use crate::data::compare::{at_limit, compare, excess, sign};
 use crate::data::heavy;
 use crate::data::measure::limit;
@@ -39,6 +40,7 @@ const SHARED_BREACH_FALL_BASIS_POINTS: u32 = 5_000;
 const SMALL_SHARE: u32 = 500;
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
 
+#[derive(Clone, Copy)]
 struct Assembler<'a> {
     observed: &'a Observed,
     rule: &'a GuardRule,
@@ -631,254 +633,4 @@ impl Assembler<'_> {
         side.cells.retain(|period, _| !warm_up.contains(period));
         (shift::totals(rule, &side, is_count), gap)
     }
-}
-
-/// The comparisons of one route, if it looks worse. Its lack of data is no problem, and it needs a control or a limit.
-fn of_route(assembler: &Assembler<'_>) -> Evidence {
-    let Assembler {
-        observed,
-        situation,
-        ..
-    } = assembler;
-
-    let mut found = Evidence::default();
-    for variant in situation
-        .judged()
-        .filter(|variant| routes::is_suspect(observed, situation, variant))
-    {
-        let side = |variant| assembler.side(&[&observed.split, &observed.other], &[variant]);
-        match observed.rule.bound {
-            Some(bound) => found.series.extend(assembler.against_limit(
-                bound,
-                variant,
-                &side(variant),
-                &side(situation.control()),
-            )),
-            None if situation.policy().compares_only_within_rollout
-                && situation.served.len() < 2 => {}
-            None => drop(assembler.judge(variant, &mut found.series)),
-        }
-    }
-
-    found
-}
-
-/// Builds a guardrail's evidence. `all` gives the totals over all traffic, and is called only if they are needed.
-#[must_use]
-pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situation) -> Evidence {
-    let rule = &observed.rule;
-    let Observed { split, other, .. } = observed;
-    if !rule.query.is_empty() {
-        return query::assemble(observed, situation);
-    }
-    let is_tagged = split.has_events(situation.first) || other.has_events(situation.first);
-    let is_count = is_tagged
-        && rule.route.is_empty()
-        && split.measured.is_count()
-        && other.measured.is_count();
-
-    let first = situation.first.max(observed.comparable_from);
-    let warm_from = &std::cell::Cell::new(i64::MIN);
-    let dominant = &std::cell::Cell::new(None);
-    let assembler = Assembler {
-        observed,
-        rule,
-        situation,
-        first,
-        is_count,
-        warm_from,
-        dominant,
-    };
-
-    if !rule.route.is_empty() {
-        return of_route(&assembler);
-    }
-    let judged = situation.judged();
-    let mut found = Evidence::default();
-    let mut gaps = Vec::new();
-    let mut evidence = GuardEvidence::Limit;
-    match rule.bound {
-        Some(bound) if is_tagged && !is_count => {
-            let control = assembler.side(&[split, other], &[situation.control()]);
-            for variant in judged {
-                let side = assembler.side(&[split, other], &[variant]);
-                found
-                    .series
-                    .extend(assembler.against_limit(bound, variant, &side, &control));
-                if found
-                    .series
-                    .last()
-                    .is_some_and(|series| series.shared_breach)
-                {
-                    let limit_basis_points = if rule.higher_is_better() {
-                        SHARED_BREACH_FALL_BASIS_POINTS
-                    } else {
-                        SHARED_BREACH_RISE_BASIS_POINTS
-                    };
-
-                    let rule = &GuardRule {
-                        bound: None,
-                        limit_basis_points,
-                        ..rule.clone()
-                    };
-
-                    Assembler { rule, ..assembler }.judge(variant, &mut found.series);
-                }
-
-                let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
-                let is_starting = !situation.policy().has_gate
-                    && share > 0.0
-                    && control.events(first..) > 0.0
-                    && coverage::is_starting(rule, [&control, &side], share, situation);
-
-                let gap =
-                    coverage::presence(rule, &format!("variant '{variant}'"), &side, situation);
-                gaps.push((
-                    variant,
-                    assembler.or_thin(gap.filter(|_| !is_starting), variant, [&control, &side]),
-                ));
-            }
-        }
-        Some(bound) => {
-            let all = all();
-            let assembler = Assembler {
-                is_count: false,
-                ..assembler
-            };
-
-            let side = assembler.side(&[&all], &[ALL_TRAFFIC]);
-            let detail = "an absolute limit needs a rate or a value; add per=METRIC, or report successes as 0";
-            if all.has_events(first) && all.measured.is_count() {
-                gaps.push((ALL_TRAFFIC, Some((Problem::NoData, detail.to_owned()))));
-            } else {
-                found
-                    .series
-                    .extend(assembler.against_limit(bound, ALL_TRAFFIC, &side, &side));
-                gaps.push((
-                    ALL_TRAFFIC,
-                    coverage::presence(rule, "the metric", &side, situation),
-                ));
-            }
-        }
-        None => {
-            if is_tagged && situation.served.len() > 1 {
-                gaps.extend(
-                    judged.map(|variant| (variant, assembler.judge(variant, &mut found.series))),
-                );
-            }
-
-            gaps.retain(|_| !situation.is_watched());
-            let best = found.series.iter().map(GuardSeries::evidence).min();
-            evidence = best.unwrap_or(if split.has_events(first) && !gaps.is_empty() {
-                GuardEvidence::Split
-            } else {
-                GuardEvidence::Totals
-            });
-
-            // A wider segment or a prerequisite can leave control without users, with no change to the rules.
-            let is_current = |series: &GuardSeries| {
-                series
-                    .periods
-                    .last()
-                    .is_some_and(|last| last.period >= situation.last)
-            };
-
-            let is_stale = situation.randomized.is_empty() && !found.series.iter().any(is_current);
-            if is_stale
-                || gaps.iter().all(|(_, gap)| {
-                    gap.as_ref().is_some_and(|(problem, _)| {
-                        !matches!(problem, Problem::SampleMismatch | Problem::Thin)
-                    })
-                })
-            {
-                let (totals, gap) = assembler.totals(all);
-                found.totals = totals;
-                if gaps.is_empty()
-                    || gaps
-                        .iter()
-                        .flat_map(|(_, gap)| gap)
-                        .any(|(problem, _)| *problem == Problem::Unspecified)
-                {
-                    gaps = vec![(ALL_TRAFFIC, gap)];
-                    evidence = GuardEvidence::Totals;
-                }
-            }
-        }
-    }
-
-    // A variant for a few testers may be idle. Every variant of a split must report.
-    let is_required = |variant: &str| {
-        situation
-            .randomized
-            .iter()
-            .any(|randomized_variant| randomized_variant == variant)
-    };
-
-    let none_reports = gaps.iter().all(|(_, gap)| gap.is_some());
-    let gap = gaps
-        .into_iter()
-        .find_map(|(variant, gap)| gap.filter(|_| none_reports || is_required(variant)));
-    let (mut problem, mut detail) = gap.unwrap_or_default();
-    if problem == Problem::NoData && situation.last < situation.expected_from + GRACE_PERIODS - 1 {
-        problem = Problem::Waiting;
-    }
-    if problem == Problem::Unspecified && situation.last < warm_from.get() {
-        let periods = warm_from.get() - situation.last;
-        problem = Problem::WarmingUp;
-        detail = format!("it warms up for {periods} more periods");
-    } else if problem != Problem::Unspecified
-        && is_tagged
-        && quantile_of(rule).is_some()
-        && split.bins.len() + other.bins.len() == 0
-    {
-        "its events have no histogram buckets; guard the mean instead".clone_into(&mut detail);
-    }
-
-    if let Some(value) = impossible_share(rule, &found.series)
-        .filter(|_| situation.policy().checks_kinds_of_rates && situation.is_rollout)
-    {
-        let percent = crate::report::names::digits(100.0 * value, 3);
-        let fix = "report 1 for a failure and 0 for a success, or guard its mean";
-        problem = Problem::NoData;
-        detail = format!("its rate reads {percent}%, which no share of events can; {fix}");
-    }
-
-    let dominant = dominant
-        .take()
-        .filter(|_| matches!(problem, Problem::Unspecified | Problem::Thin));
-    if let Some((variant, _)) = &dominant {
-        let whose = if variant.is_empty() {
-            String::new()
-        } else {
-            format!(" of variant '{variant}'")
-        };
-
-        problem = Problem::DominantUser;
-        detail = format!(
-            "a very large user{whose} puts it beyond its limit, which the others do not; check that user's requests"
-        );
-    }
-
-    let (variant, user_group) = dominant.unwrap_or_default();
-    if detail.is_empty() {
-        detail = remark(observed, &found, situation, is_tagged);
-    }
-    if matches!(problem, Problem::NoData | Problem::Waiting)
-        && found.series.is_empty()
-        && found.totals.is_none()
-    {
-        evidence = GuardEvidence::Unspecified;
-    }
-
-    found.coverage = GuardCoverage {
-        rule: Some(rule.clone()),
-        evidence: evidence.into(),
-        problem: problem.into(),
-        detail,
-        variant,
-        user_group: user_group as u32,
-        user: String::new(),
-    };
-
-    found
 }

@@ -233,7 +233,10 @@ fn quantile_variance(histogram: &Histogram, q: f64) -> f64 {
         * (1.0 - q)
 }
 
-/// The periods from `first` on that can be compared. `None` if there are none.
+/// Compares the variant with its reference, period by period from `first` on. `sides` has the reference first.
+///
+/// `margin` is the tolerated harm, as a fraction of the reference's value. The result is `None` if no period has
+/// events on both sides.
 pub fn compare(
     rule: &GuardRule,
     sides: [&Side; 2],
@@ -243,7 +246,6 @@ pub fn compare(
 ) -> Option<GuardSeries> {
     let [reference, treated] = sides;
     let quantile = quantile_of(rule);
-    let below = rule.higher_is_better();
     let expected = reference.statistic(rule, first..)?;
     let knows_users = treated.knows_users();
     let pooled = reference.pooled(first..);
@@ -257,6 +259,15 @@ pub fn compare(
 
     let followed = followed.map(|quantile| (quantile, quantile_variance(&histogram, quantile)));
     let failing = (failure_rate(rule, pooled.mean()) * pooled.events + 0.5) / (pooled.events + 1.0);
+    let scale = Scale {
+        rule,
+        margin,
+        is_rate,
+        expected,
+        allowed,
+        failing,
+        followed,
+    };
 
     let mut series = GuardSeries {
         rule: Some(rule.clone()),
@@ -292,11 +303,13 @@ pub fn compare(
             continue;
         };
 
-        let [control_bins, own_bins] =
+        let [control_bins, treated_bins] =
             sides.map(|side| side.bins.get(&period).map_or(&[][..], Vec::as_slice));
-        let numbers = |cell: &Cell| {
-            let moments = cell.moments();
-            vec![moments.n, moments.sum, moments.sum_squares]
+        let events = PeriodEvents {
+            control,
+            treated: treated_cell,
+            control_bins,
+            treated_bins,
         };
 
         let mut row = GuardPeriod {
@@ -310,22 +323,7 @@ pub fn compare(
         if control_since.cell.events <= 0.0 {
             row.control_since = expected;
         }
-        (row.control, row.treated) = match quantile {
-            None => (numbers(control), numbers(treated_cell)),
-            Some(q) => {
-                let tail = if below { q } else { 1.0 - q };
-                let usual = rule
-                    .bound
-                    .map_or_else(|| share_beyond(control_bins, expected, below), |_| tail);
-                (
-                    numbers(&share(control.events, usual)),
-                    numbers(&share(
-                        treated_cell.events,
-                        share_beyond(own_bins, allowed, below),
-                    )),
-                )
-            }
-        };
+        (row.control, row.treated) = scale.moments(&events);
 
         if is_rate {
             let treated_counts = if knows_users {
@@ -337,11 +335,161 @@ pub fn compare(
             row.counts = [total(groups(rule, control)), treated_counts].concat();
         }
 
-        let inverse = 1.0 / control.events.max(1.0) + 1.0 / treated_cell.events;
+        (row.harm, row.harm_variance) = scale.harm(&events);
+        series.periods.push(row);
+
+        if !knows_users {
+            continue;
+        }
+        let [control, treated_cell] = [&control_since, &treated_since].map(|since| {
+            if quantile.is_some() {
+                &since.by_user
+            } else {
+                &since.cell
+            }
+        });
+
+        if series.periods.len() <= HORIZON as usize {
+            let without_margin = MetricRule {
+                margin: 0.0,
+                ..tested
+            };
+            recent_z = recent_z.max(z_score(without_margin, control, treated_cell));
+        }
+
+        let z = z_score(tested, control, treated_cell);
+        if z > user_z {
+            user_z = z;
+            series.user_z_from = period;
+        }
+    }
+
+    series.periods.reverse();
+    series.user_z = knows_users.then_some(user_z);
+    series.recent_user_z = knows_users.then_some(recent_z);
+    let last = series.periods.last()?.period;
+    if is_rate && !knows_users {
+        series.dispersion = dispersion_over_time(rule, reference, treated);
+    }
+
+    if let Some(q) = quantile {
+        let starts = [first, (last - RECENT_PERIODS + 1).max(first)];
+        note_wide_buckets(&mut series, rule, q, sides, starts);
+    }
+
+    Some(series)
+}
+
+/// Marks a quantile's series as unusable if it looks beyond its limit, but the histogram is too coarse to prove that.
+/// `starts` are the first periods of the windows to look at.
+fn note_wide_buckets(
+    series: &mut GuardSeries,
+    rule: &GuardRule,
+    q: f64,
+    sides: [&Side; 2],
+    starts: [i64; 2],
+) {
+    let margin = series.margin;
+    let seems_worse = |from: i64| {
+        let row = series.periods.iter().find(|row| row.period >= from);
+        row.is_some_and(|row| excess(rule, margin, row.treated_since, row.control_since) > 0.0)
+    };
+
+    if starts.into_iter().any(seems_worse)
+        && !starts
+            .into_iter()
+            .any(|from| is_proven(rule, margin, q, sides, from))
+    {
+        series.unusable = "the histogram's buckets are too wide to show whether the limit is crossed; use finer buckets \
+                               or guard the mean"
+                .to_owned();
+    }
+}
+
+/// The events of one period on both sides, with their histograms.
+struct PeriodEvents<'a> {
+    control: &'a Cell,
+    treated: &'a Cell,
+    control_bins: &'a [Bin],
+    treated_bins: &'a [Bin],
+}
+
+/// What turns a period's events into comparable numbers. It is the same for all periods of a series.
+struct Scale<'a> {
+    rule: &'a GuardRule,
+    margin: f64,
+    is_rate: bool,
+    /// The reference's value over all periods.
+    expected: f64,
+    /// The worst value that the guardrail tolerates.
+    allowed: f64,
+    /// The reference's rate of failures, smoothed so that it is never 0.
+    failing: f64,
+    /// A quantile whose histogram is fine enough to follow it, and its variance for one event.
+    followed: Option<(f64, f64)>,
+}
+
+impl Scale<'_> {
+    /// The count, sum and sum of squares of control and of the variant. For a quantile, a slow event counts as 1.
+    fn moments(&self, events: &PeriodEvents<'_>) -> (Vec<f64>, Vec<f64>) {
+        let Self {
+            rule,
+            expected,
+            allowed,
+            ..
+        } = *self;
+        let PeriodEvents {
+            control,
+            treated,
+            control_bins,
+            treated_bins,
+        } = *events;
+        let below = rule.higher_is_better();
+        let numbers = |cell: &Cell| {
+            let moments = cell.moments();
+            vec![moments.n, moments.sum, moments.sum_squares]
+        };
+
+        match quantile_of(rule) {
+            None => (numbers(control), numbers(treated)),
+            Some(q) => {
+                let tail = if below { q } else { 1.0 - q };
+                let usual = rule
+                    .bound
+                    .map_or_else(|| share_beyond(control_bins, expected, below), |_| tail);
+                (
+                    numbers(&share(control.events, usual)),
+                    numbers(&share(
+                        treated.events,
+                        share_beyond(treated_bins, allowed, below),
+                    )),
+                )
+            }
+        }
+    }
+
+    /// How much worse the variant is in one period, and the variance of that. A harm of 1 is at the limit.
+    fn harm(&self, events: &PeriodEvents<'_>) -> (f64, f64) {
+        let Self {
+            rule,
+            margin,
+            is_rate,
+            expected,
+            failing,
+            followed,
+            ..
+        } = *self;
+        let PeriodEvents {
+            control,
+            treated,
+            control_bins,
+            treated_bins,
+        } = *events;
+        let inverse = 1.0 / control.events.max(1.0) + 1.0 / treated.events;
         let (base, value, variance) = match followed {
             Some((q, variance)) => (
                 Histogram::of(control_bins).quantile(q),
-                Histogram::of(own_bins).quantile(q),
+                Histogram::of(treated_bins).quantile(q),
                 variance * inverse,
             ),
             None if is_rate => (
@@ -350,14 +498,13 @@ pub fn compare(
                 } else {
                     expected
                 },
-                treated_cell.mean(),
-                (control.variance() + treated_cell.variance())
-                    .max(failing * (1.0 - failing) * inverse),
+                treated.mean(),
+                (control.variance() + treated.variance()).max(failing * (1.0 - failing) * inverse),
             ),
             None => (
                 control.mean(),
-                treated_cell.mean(),
-                control.variance() + treated_cell.variance(),
+                treated.mean(),
+                control.variance() + treated.variance(),
             ),
         };
 
@@ -391,76 +538,24 @@ pub fn compare(
             1e-3 * value.abs().max(1e-9)
         };
 
-        row.harm = offset + sign(rule) * (value - base) / unit;
-        row.harm_variance = variance / (unit * unit);
-        series.periods.push(row);
-
-        if !knows_users {
-            continue;
-        }
-        let [control, treated_cell] = [&control_since, &treated_since].map(|since| {
-            if quantile.is_some() {
-                &since.by_user
-            } else {
-                &since.cell
-            }
-        });
-
-        if series.periods.len() <= HORIZON as usize {
-            recent_z = recent_z.max(z_score(
-                MetricRule {
-                    margin: 0.0,
-                    ..tested
-                },
-                control,
-                treated_cell,
-            ));
-        }
-
-        let z = z_score(tested, control, treated_cell);
-        if z > user_z {
-            user_z = z;
-            series.user_z_from = period;
-        }
+        let harm = offset + sign(rule) * (value - base) / unit;
+        (harm, variance / (unit * unit))
     }
+}
 
-    series.periods.reverse();
-    series.user_z = knows_users.then_some(user_z);
-    series.recent_user_z = knows_users.then_some(recent_z);
-    let last = series.periods.last()?.period;
-    if is_rate && !knows_users {
-        let by_period = |side: &Side| {
-            side.cells
-                .values()
-                .map(|cell| total(groups(rule, cell)))
-                .collect::<Vec<_>>()
-        };
+/// How much more a rate varies between periods than independent events would make it. An absolute limit has no reference.
+fn dispersion_over_time(rule: &GuardRule, reference: &Side, treated: &Side) -> f64 {
+    let by_period = |side: &Side| {
+        side.cells
+            .values()
+            .map(|cell| total(groups(rule, cell)))
+            .collect::<Vec<_>>()
+    };
 
-        let arms = [treated, reference].map(by_period);
-        series.dispersion = exact::dispersion(
-            arms.iter()
-                .take(2 - usize::from(rule.bound.is_some()))
-                .map(Vec::as_slice),
-        );
-    }
-
-    if let Some(q) = quantile {
-        let starts = [first, (last - RECENT_PERIODS + 1).max(first)];
-        let seems_worse = |from: i64| {
-            let row = series.periods.iter().find(|row| row.period >= from);
-            row.is_some_and(|row| excess(rule, margin, row.treated_since, row.control_since) > 0.0)
-        };
-
-        if starts.into_iter().any(seems_worse)
-            && !starts
-                .into_iter()
-                .any(|from| is_proven(rule, margin, q, sides, from))
-        {
-            series.unusable = "the histogram's buckets are too wide to show whether the limit is crossed; use finer buckets \
-                               or guard the mean"
-                .to_owned();
-        }
-    }
-
-    Some(series)
+    let arms = [treated, reference].map(by_period);
+    exact::dispersion(
+        arms.iter()
+            .take(2 - usize::from(rule.bound.is_some()))
+            .map(Vec::as_slice),
+    )
 }

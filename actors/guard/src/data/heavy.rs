@@ -120,7 +120,7 @@ fn failing(rule: &GuardRule, side: &Side, from: i64, usual: f64) -> Vec<usize> {
 }
 
 /// The variant's large users whose mean is grossly worse than that of control, and of each large user there.
-fn slow(rule: &GuardRule, [control, treated]: [&Side; 2], from: i64, expected: f64) -> Vec<usize> {
+fn slow(rule: &GuardRule, control: &Side, treated: &Side, from: i64, expected: f64) -> Vec<usize> {
     let means = |side: &Side| {
         let pooled = side.whole().pooled(from..);
         let scale = pooled.events / pooled.total()[0];
@@ -189,7 +189,7 @@ pub fn check(
     });
 
     if checks_means && !is_rate && quantile_of(rule).is_none() && rule.bound.is_none() {
-        failing_groups = slow(rule, [control, treated], from, expected);
+        failing_groups = slow(rule, control, treated, from, expected);
     }
     if failing_groups.len() > others.len() {
         let [inside, outside] = [treated, control].map(|side| side.heavy.len() as f64);

@@ -292,7 +292,10 @@ impl Terms<'_> {
     }
 }
 
-/// `all_control`: control over all routes. `None` if the pair is not gated.
+/// Checks whether the events so far rule out serious harm for one guardrail, variant and route.
+///
+/// `all_control` is control over all routes. The result is `None` if the gate does not wait for this pair,
+/// as for a route with too few requests.
 pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Option<GateCheck> {
     let Terms {
         policy,
@@ -331,99 +334,16 @@ pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Optio
 
     // The variance across users already includes their retries.
     let inflation = if treated.knows_users() { 1.0 } else { together };
-    let clustered = |factor: f64| {
-        Z * (inflation * (treated.cell.variance() + factor * factor * control.cell.variance()))
-            .sqrt()
+    let comparison = Comparison {
+        rule,
+        terms,
+        is_rate: pair.is_rate,
+        control: &control,
+        treated: &treated,
+        together,
+        inflation,
     };
-
-    let [usual, failed] = [&control, &treated].map(|side| failure_rate(rule, side.mean));
-    let compared = control.events;
-    let (test, holds_for_others) = match quantile_of(rule) {
-        Some(q) => {
-            let tail = if rule.higher_is_better() { q } else { 1.0 - q }.max(MIN_TAIL);
-            let [others, treated_bins] = sides.map(bins);
-            [check.expected, check.value] = [&others, &treated_bins]
-                .map(|bins| Histogram::of(bins).quantile(failure_rate(rule, 1.0 - tail)));
-            check.limit = worse_by(rule, check.expected, GROSS_FACTOR);
-            let [usual, value] = [&others, &treated_bins]
-                .map(|bins| share_beyond(bins, check.limit, rule.higher_is_better()));
-            (
-                Test::Share {
-                    value,
-                    usual,
-                    limit: tail,
-                    compared: 0.0,
-                },
-                true,
-            )
-        }
-        None if pair.is_rate && (usual < 0.5 || !rule.higher_is_better()) => {
-            let margin = GROSS_RATE_INCREASE.max(tolerance(rule, limit(rule), control.mean));
-            check.limit = failure_rate(rule, usual + margin);
-            let value = if treated.weight > 0.0 { failed } else { usual };
-            (
-                Test::Share {
-                    value,
-                    usual,
-                    limit: usual + margin,
-                    compared,
-                },
-                value - usual + clustered(1.0) < 2.0 * margin,
-            )
-        }
-        None => {
-            let usual = control.mean;
-            let value = if treated.weight > 0.0 {
-                treated.mean
-            } else {
-                control.mean
-            };
-
-            let variance = |side: &Summary| match policy.gate_shows_harm
-                && side.cell.squares <= 0.0
-                && side.events >= MANY_EVENTS
-            {
-                true => side
-                    .variance
-                    .min((MAX_DEVIATION_IN_MEANS * side.mean).powi(2)),
-                false => side.variance,
-            };
-
-            let variances = [&control, &treated].map(variance);
-            let sign = sign(rule);
-            let holds_against = |reference: &Cell| {
-                let usual = reference.mean();
-                let gross = worse_by(rule, usual, GROSS_FACTOR);
-                let far = worse_by(rule, usual, CLUSTERED_FACTOR).max(0.0);
-                let far = if sign * (far - gross) > 0.0 {
-                    far
-                } else {
-                    gross
-                };
-
-                let factor = if usual == 0.0 { 1.0 } else { far / usual };
-                let variance = treated.cell.variance() + factor * factor * reference.variance();
-                sign * (value - far) + Z * (inflation * variance).sqrt() <= 0.0
-            };
-
-            // One slow account makes control's mean uncertain. The other accounts are then a stricter, but surer, reference.
-            let holds = holds_against(&control.cell)
-                || (terms.splits_accounts
-                    && control.knows_users()
-                    && holds_against(&control.without_worst_group(sign)));
-            (
-                Test::Mean {
-                    value,
-                    usual,
-                    limit: check.limit,
-                    variances,
-                    compared,
-                    sign,
-                },
-                holds,
-            )
-        }
-    };
+    let (test, holds_for_others) = comparison.choose_test(sides, &mut check);
 
     let (worst, is_excluded) = test.bound(treated.events, 1.0, Z);
     let is_proven = matches!(
@@ -431,112 +351,25 @@ pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Optio
         (Some(_), false)
     ) && treated.cell.events >= 3.0 * together;
 
-    let harm = sign(rule) * (check.value - check.expected);
-    let gross_part = harm / (sign(rule) * (check.limit - check.expected));
-    let tolerated = tolerance(rule, limit(rule), check.expected);
-    let is_shown = || match test {
-        Test::Share {
-            value,
-            usual,
-            compared,
-            ..
-        } if compared > 0.0 => {
-            let table = [
-                compared,
-                compared * usual,
-                treated.events,
-                treated.events * value,
-            ];
-
-            let together = together.max(treated.failures_together());
-            log_evidence(table, |rate| rate + tolerated, together)
-                >= if is_route {
-                    ROUTE_HARM_LOG_EVIDENCE
-                } else {
-                    HARM_LOG_EVIDENCE
-                }
-        }
-        _ => {
-            matches!(test.bound(treated.events, 1.0, -HARM_Z), (Some(_), false))
-                && compared >= MIN_EVENTS.max(treated.events / 2.0)
-        }
-    };
-
-    let is_widespread = match quantile_of(rule) {
-        // One user's slow requests can be the whole tail. Those of many users also raise the mean beyond doubt.
-        Some(_) => {
-            treated.cell.events >= MIN_DOUBTFUL_EVENTS
-                && (!treated.knows_users()
-                    || sign(rule) * (treated.mean - control.mean)
-                        > clustered(1.0) * WIDESPREAD_Z / Z)
-        }
-        None => {
-            harm - tolerated > clustered(1.0) * WIDESPREAD_Z / Z
-                && !(pair.is_rate && treated.has_few_failing_users(rule))
-        }
-    };
+    let harm = Harm::of(rule, &check);
 
     // A few accounts say too little about how much accounts differ anyway.
     let has_few_accounts = terms.splits_accounts
         && treated.knows_users()
         && treated.cell.groups().min(control.cell.groups()) < MIN_GROUPS;
     check.harmful = policy.gate_shows_harm
-        && gross_part > 1.0
-        && is_widespread
+        && harm.gross_part > 1.0
+        && comparison.is_widespread(harm)
         && !has_few_accounts
-        && is_shown();
+        && comparison.is_shown(&test, harm);
 
-    // Gross harm that comes in bursts shows only as a raised failure rate or mean.
-    let (part, z) = if is_route {
-        (1.0, ROUTE_RAISED_Z)
-    } else {
-        (RAISED_PART_OF_DOUBLING, RAISED_Z)
-    };
-
-    let is_high = match test {
-        Test::Share {
-            value,
-            usual,
-            compared,
-            ..
-        } => {
-            compared > 0.0
-                && harm > part * tolerated.max(usual)
-                && value * treated.events >= RAISED_FAILURES * together
-        }
-        Test::Mean {
-            usual, compared, ..
-        } => {
-            harm > tolerated.max(RAISED_MEAN * usual.abs())
-                && treated.events.min(compared) >= MIN_DOUBTFUL_EVENTS
-        }
-    };
-
-    let is_raised = policy.gate_shows_harm
-        && policy.has(Special::RaisedValues)
-        && is_high
-        && harm > clustered(1.0) * z / Z;
-
+    let is_raised = comparison.is_raised(&test, harm);
     let is_doubtful = is_raised
         || (policy.gate_shows_harm
             && treated.cell.events >= MIN_DOUBTFUL_EVENTS * together
-            && gross_part >= DOUBTFUL_PART_OF_GROSS);
+            && harm.gross_part >= DOUBTFUL_PART_OF_GROSS);
 
-    // Without user ids, a few slow accounts would look like a slower variant.
-    let knows_many_users = treated.cell.groups().min(control.cell.groups()) >= MIN_GROUPS;
-    let z_beyond_limit = match test {
-        _ if !policy.limits_wait_for_evidence || harm <= tolerated => 0.0,
-        Test::Share { value, usual, .. } if quantile_of(rule).is_some() && gross_part > 1.0 => {
-            excess_of_share((treated.events, value), (control.events, usual))
-        }
-        Test::Share { .. } if is_high => Z * harm / clustered(1.0),
-        Test::Mean { .. }
-            if is_high || (knows_many_users && treated.events.min(compared) >= MIN_EVENTS) =>
-        {
-            Z * harm / clustered(1.0)
-        }
-        _ => 0.0,
-    };
+    let z_beyond_limit = comparison.z_beyond_limit(&test, harm);
 
     let is_raised = is_raised || z_beyond_limit > terms.among_checks(DOUBTFUL_Z);
     check.doubtful = policy.limits_wait_for_evidence && (is_raised || is_doubtful || is_proven);
@@ -575,7 +408,7 @@ pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Optio
             lacks_users || !check.dominant_variant.is_empty() || (is_excluded && !holds_for_others);
     }
 
-    check.passed = is_excluded && !is_raised && !check.few_users && compared > 0.0;
+    check.passed = is_excluded && !is_raised && !check.few_users && control.events > 0.0;
     let mut growths = std::iter::successors(Some(1.0), |growth| Some(growth * 1.15))
         .take_while(|growth| *growth < MAX_GROWTH);
     let growth = growths
@@ -586,4 +419,297 @@ pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Optio
         .filter(|_| arrivals > 0.0)
         .map(|growth| (growth * check.events.max(1.0) - check.events) / arrivals);
     Some(check)
+}
+
+/// How much worse the variant is than control, in the metric's unit.
+#[derive(Clone, Copy)]
+struct Harm {
+    size: f64,
+    /// The size as a fraction of serious harm. Above 1, the variant looks seriously harmful.
+    gross_part: f64,
+    /// The size that the guardrail tolerates.
+    tolerated: f64,
+}
+
+impl Harm {
+    fn of(rule: &GuardRule, check: &GateCheck) -> Self {
+        let size = sign(rule) * (check.value - check.expected);
+        Self {
+            size,
+            gross_part: size / (sign(rule) * (check.limit - check.expected)),
+            tolerated: tolerance(rule, limit(rule), check.expected),
+        }
+    }
+}
+
+/// A variant beside control, for one guardrail and route.
+#[derive(Clone, Copy)]
+struct Comparison<'a> {
+    rule: &'a GuardRule,
+    terms: Terms<'a>,
+    is_rate: bool,
+    control: &'a Summary,
+    treated: &'a Summary,
+    /// How many failures come together, as with retries.
+    together: f64,
+    /// The factor by which such failures raise the variance.
+    inflation: f64,
+}
+
+impl Comparison<'_> {
+    /// The margin of error of the difference between the variant and control, if users and not events are the draws.
+    fn margin_across_users(&self) -> f64 {
+        Z * (self.inflation * (self.treated.cell.variance() + self.control.cell.variance())).sqrt()
+    }
+
+    /// Chooses the test for a quantile, a rate or a mean, and writes its limit to `check`.
+    ///
+    /// The second value says whether the test would also pass for other users than those seen so far.
+    fn choose_test(&self, sides: [&Side; 2], check: &mut GateCheck) -> (Test, bool) {
+        let Self {
+            rule,
+            control,
+            treated,
+            ..
+        } = *self;
+        let [usual, failed] = [&control, &treated].map(|side| failure_rate(rule, side.mean));
+        let compared = control.events;
+        match quantile_of(rule) {
+            Some(q) => {
+                let tail = if rule.higher_is_better() { q } else { 1.0 - q }.max(MIN_TAIL);
+                let [others, treated_bins] = sides.map(bins);
+                [check.expected, check.value] = [&others, &treated_bins]
+                    .map(|bins| Histogram::of(bins).quantile(failure_rate(rule, 1.0 - tail)));
+                check.limit = worse_by(rule, check.expected, GROSS_FACTOR);
+                let [usual, value] = [&others, &treated_bins]
+                    .map(|bins| share_beyond(bins, check.limit, rule.higher_is_better()));
+                (
+                    Test::Share {
+                        value,
+                        usual,
+                        limit: tail,
+                        compared: 0.0,
+                    },
+                    true,
+                )
+            }
+            None if self.is_rate && (usual < 0.5 || !rule.higher_is_better()) => {
+                let margin = GROSS_RATE_INCREASE.max(tolerance(rule, limit(rule), control.mean));
+                check.limit = failure_rate(rule, usual + margin);
+                let value = if treated.weight > 0.0 { failed } else { usual };
+                (
+                    Test::Share {
+                        value,
+                        usual,
+                        limit: usual + margin,
+                        compared,
+                    },
+                    value - usual + self.margin_across_users() < 2.0 * margin,
+                )
+            }
+            None => self.test_of_mean(check.limit),
+        }
+    }
+
+    /// The test of a mean against `limit`, and whether it would also pass for other users.
+    fn test_of_mean(&self, limit: f64) -> (Test, bool) {
+        let Self {
+            rule,
+            terms,
+            control,
+            treated,
+            inflation,
+            ..
+        } = *self;
+        let compared = control.events;
+        let usual = control.mean;
+        let value = if treated.weight > 0.0 {
+            treated.mean
+        } else {
+            control.mean
+        };
+
+        let variance = |side: &Summary| match terms.policy.gate_shows_harm
+            && side.cell.squares <= 0.0
+            && side.events >= MANY_EVENTS
+        {
+            true => side
+                .variance
+                .min((MAX_DEVIATION_IN_MEANS * side.mean).powi(2)),
+            false => side.variance,
+        };
+
+        let variances = [control, treated].map(variance);
+        let sign = sign(rule);
+        let holds_against = |reference: &Cell| {
+            let usual = reference.mean();
+            let gross = worse_by(rule, usual, GROSS_FACTOR);
+            let far = worse_by(rule, usual, CLUSTERED_FACTOR).max(0.0);
+            let far = if sign * (far - gross) > 0.0 {
+                far
+            } else {
+                gross
+            };
+
+            let factor = if usual == 0.0 { 1.0 } else { far / usual };
+            let variance = treated.cell.variance() + factor * factor * reference.variance();
+            sign * (value - far) + Z * (inflation * variance).sqrt() <= 0.0
+        };
+
+        // One slow account makes control's mean uncertain. The other accounts are then a stricter, but surer, reference.
+        let holds = holds_against(&control.cell)
+            || (terms.splits_accounts
+                && control.knows_users()
+                && holds_against(&control.without_worst_group(sign)));
+        (
+            Test::Mean {
+                value,
+                usual,
+                limit,
+                variances,
+                compared,
+                sign,
+            },
+            holds,
+        )
+    }
+
+    /// Whether the events prove that the variant is worse than the guardrail tolerates.
+    fn is_shown(&self, test: &Test, harm: Harm) -> bool {
+        let Self {
+            rule,
+            control,
+            treated,
+            together,
+            ..
+        } = *self;
+        match *test {
+            Test::Share {
+                value,
+                usual,
+                compared,
+                ..
+            } if compared > 0.0 => {
+                let table = [
+                    compared,
+                    compared * usual,
+                    treated.events,
+                    treated.events * value,
+                ];
+
+                let together = together.max(treated.failures_together());
+                log_evidence(table, |rate| rate + harm.tolerated, together)
+                    >= if !rule.route.is_empty() {
+                        ROUTE_HARM_LOG_EVIDENCE
+                    } else {
+                        HARM_LOG_EVIDENCE
+                    }
+            }
+            _ => {
+                matches!(test.bound(treated.events, 1.0, -HARM_Z), (Some(_), false))
+                    && control.events >= MIN_EVENTS.max(treated.events / 2.0)
+            }
+        }
+    }
+
+    /// Whether many users suffer the harm, and not only one or two.
+    fn is_widespread(&self, harm: Harm) -> bool {
+        let Self {
+            rule,
+            control,
+            treated,
+            ..
+        } = *self;
+        match quantile_of(rule) {
+            // One user's slow requests can be the whole tail. Those of many users also raise the mean beyond doubt.
+            Some(_) => {
+                treated.cell.events >= MIN_DOUBTFUL_EVENTS
+                    && (!treated.knows_users()
+                        || sign(rule) * (treated.mean - control.mean)
+                            > self.margin_across_users() * WIDESPREAD_Z / Z)
+            }
+            None => {
+                harm.size - harm.tolerated > self.margin_across_users() * WIDESPREAD_Z / Z
+                    && !(self.is_rate && treated.has_few_failing_users(rule))
+            }
+        }
+    }
+
+    /// Whether the failure rate has nearly doubled or the mean has risen far, on enough events to say so.
+    fn is_high(&self, test: &Test, harm: Harm) -> bool {
+        let Self {
+            rule,
+            treated,
+            together,
+            ..
+        } = *self;
+        let part = if rule.route.is_empty() {
+            RAISED_PART_OF_DOUBLING
+        } else {
+            1.0
+        };
+        match *test {
+            Test::Share {
+                value,
+                usual,
+                compared,
+                ..
+            } => {
+                compared > 0.0
+                    && harm.size > part * harm.tolerated.max(usual)
+                    && value * treated.events >= RAISED_FAILURES * together
+            }
+            Test::Mean {
+                usual, compared, ..
+            } => {
+                harm.size > harm.tolerated.max(RAISED_MEAN * usual.abs())
+                    && treated.events.min(compared) >= MIN_DOUBTFUL_EVENTS
+            }
+        }
+    }
+
+    /// Whether the value is high beyond chance. Serious harm that comes in bursts shows only in this way.
+    fn is_raised(&self, test: &Test, harm: Harm) -> bool {
+        let policy = self.terms.policy;
+        let z = if self.rule.route.is_empty() {
+            RAISED_Z
+        } else {
+            ROUTE_RAISED_Z
+        };
+        policy.gate_shows_harm
+            && policy.has(Special::RaisedValues)
+            && self.is_high(test, harm)
+            && harm.size > self.margin_across_users() * z / Z
+    }
+
+    /// By how many standard errors the variant is worse. It is 0 for a tolerated harm, and where the events cannot tell.
+    fn z_beyond_limit(&self, test: &Test, harm: Harm) -> f64 {
+        let Self {
+            rule,
+            terms,
+            control,
+            treated,
+            ..
+        } = *self;
+        let is_high = self.is_high(test, harm);
+
+        // Without user ids, a few slow accounts would look like a slower variant.
+        let knows_many_users = treated.cell.groups().min(control.cell.groups()) >= MIN_GROUPS;
+        match *test {
+            _ if !terms.policy.limits_wait_for_evidence || harm.size <= harm.tolerated => 0.0,
+            Test::Share { value, usual, .. }
+                if quantile_of(rule).is_some() && harm.gross_part > 1.0 =>
+            {
+                excess_of_share((treated.events, value), (control.events, usual))
+            }
+            Test::Share { .. } if is_high => Z * harm.size / self.margin_across_users(),
+            Test::Mean { .. }
+                if is_high
+                    || (knows_many_users && treated.events.min(control.events) >= MIN_EVENTS) =>
+            {
+                Z * harm.size / self.margin_across_users()
+            }
+            _ => 0.0,
+        }
+    }
 }

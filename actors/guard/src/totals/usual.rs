@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::{GuardRule, RolloutBaseline};
 
 use super::reference::MIN_REFERENCE_EVENTS;
@@ -11,7 +12,6 @@ use super::tally::{self, Periods, Tally};
 use crate::data::compare::sign;
 use crate::data::measure::quantile_of;
 
-const HOUR_MS: i64 = 3_600_000;
 /// A shorter history has not shown the same time of day.
 const MIN_HISTORY_MS: i64 = 20 * HOUR_MS;
 const USUAL_SHARE_OF_SPANS: f64 = 0.99;

@@ -1,5 +1,9 @@
 //! Accuracy and failure handling of the models. `--nocapture` prints the documented figures.
 #![cfg(test)]
+#![allow(
+    clippy::too_many_lines,
+    reason = "a test tells one story from start to end"
+)]
 
 mod impact;
 mod lifetimes;

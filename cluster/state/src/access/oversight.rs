@@ -1,6 +1,7 @@
 //! Autonomy levels and freeze windows. The effective level is the minimum over environment, action class and
 //! flag.
 
+use featureops_proto::internal::names;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Oversight};
 
@@ -107,7 +108,7 @@ impl State {
         let mut oversight = record
             .and_then(|record| record.definition.clone())
             .unwrap_or_default();
-        oversight.name = format!("environments/{environment}/oversight");
+        oversight.name = names::oversight(environment);
         oversight.etag = format!("o{}", record.map_or(0, |record| record.version));
         oversight
     }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::log::{NoteRefusal, Refusal};
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::log::{NoteRefusal, Refusal, entry};
 use featureops_proto::v1::{AuditRecord, principal};
 use featureops_proto::{ErrorCode, timestamp};
 use prost::Message as _;
 
-use super::{Context, Outcome, not_permitted};
+use super::{Context, Outcome, described, not_permitted};
 use crate::State;
 use crate::access::teams::LEVEL;
 use crate::effect::Effect;
@@ -33,12 +34,36 @@ pub(super) struct About {
     pub title: String,
 }
 
+/// What was done, and to which resource.
+pub(super) struct Act {
+    action: String,
+    resource: String,
+}
+
+impl Act {
+    pub fn new(action: AuditAction, resource: String) -> Self {
+        Self {
+            action: action.to_string(),
+            resource,
+        }
+    }
+}
+
 impl State {
+    /// What a command does. The write of a stored record is named after its kind, as in `webhook.set`.
+    pub(super) fn act_of(&self, command: &entry::Command) -> Act {
+        let (action, resource) = described(command);
+        let action = self
+            .record_action(command)
+            .unwrap_or_else(|| action.to_string());
+        Act { action, resource }
+    }
+
     /// Appends to the audit chain.
     pub(crate) fn record(
         &mut self,
         ctx: &Context,
-        action: &str,
+        action: AuditAction,
         resource: String,
         detail: String,
         refused: String,
@@ -46,7 +71,7 @@ impl State {
     ) {
         self.record_about(
             ctx,
-            (action, resource),
+            Act::new(action, resource),
             About::default(),
             detail,
             refused,
@@ -57,7 +82,7 @@ impl State {
     pub(super) fn record_about(
         &mut self,
         ctx: &Context,
-        (action, resource): (&str, String),
+        act: Act,
         mut about: About,
         detail: String,
         refused: String,
@@ -68,15 +93,15 @@ impl State {
         } else {
             about
                 .flags
-                .extend(self.flags_of_resource(&resource).unwrap_or_default());
+                .extend(self.flags_of_resource(&act.resource).unwrap_or_default());
         }
 
         let number = self.audit.append(AuditRecord {
             position: ctx.position,
             time: Some(timestamp(ctx.now_ms)),
             principal: Some(ctx.principal.clone()),
-            action: action.to_owned(),
-            resource,
+            action: act.action,
+            resource: act.resource,
             detail: detail.chars().take(MAX_DETAIL_CHARS).collect(),
             refused,
             // A refused command may name anything.
@@ -128,7 +153,7 @@ impl State {
 
         self.record_about(
             &caller,
-            ("request.refuse", c.resource.clone()),
+            Act::new(AuditAction::RequestRefuse, c.resource.clone()),
             about,
             detail,
             code.to_owned(),

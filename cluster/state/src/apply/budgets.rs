@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::{Done, ExperimentThinned, Refusal, SetBudgets};
 use featureops_proto::v1::{Budgets, Principal, principal};
 use featureops_proto::{Collection, Name};
@@ -32,7 +33,7 @@ const LINKS_PER_CHECK: u64 = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Happened {
     experiment: u32,
-    action: &'static str,
+    action: AuditAction,
     detail: String,
 }
 
@@ -321,7 +322,7 @@ impl State {
                 format!("a budget is full: {gone} units left, {kept} of {SHARDS} parts are kept");
             self.happened.push(Happened {
                 experiment: number,
-                action: "experiment.thin",
+                action: AuditAction::ExperimentThin,
                 detail,
             });
         }
@@ -368,7 +369,7 @@ impl State {
             let detail = format!("{sums} sums of units folded into hash clusters");
             self.happened.push(Happened {
                 experiment: number,
-                action: "experiment.fold",
+                action: AuditAction::ExperimentFold,
                 detail,
             });
         }

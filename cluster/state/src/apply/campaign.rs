@@ -4,6 +4,7 @@
 //! was replaced or overtaken by a person changes nothing.
 
 use featureops_proto::ErrorCode;
+use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::log::change_campaign::Change as Step;
 use featureops_proto::log::{ChangeCampaign, DeleteRecord, Refusal};
 use featureops_proto::v1::campaign::State as Status;
@@ -28,22 +29,7 @@ use crate::store::{Resource as _, parse_record_name};
 
 const SELF_PAUSE_LEVEL: u32 = 8;
 
-const DAY_SECONDS: i64 = 86_400;
 const MAX_REASON_CHARACTERS: usize = 1_000;
-
-/// The command's name in the audit log.
-pub(super) const fn action(command: &ChangeCampaign) -> &'static str {
-    match &command.change {
-        Some(Step::Create(_)) | None => "campaign.create",
-        Some(Step::Pause(_)) => "campaign.pause",
-        Some(Step::Resume(_)) => "campaign.resume",
-        Some(Step::Stop(_)) => "campaign.stop",
-        Some(Step::Review(_)) => "campaign.review",
-        Some(Step::Propose(_)) => "campaign.propose",
-        Some(Step::StartRound(_)) => "campaign.start_round",
-        Some(Step::EndRound(_)) => "campaign.end_round",
-    }
-}
 
 /// The given settings with their defaults, and no output fields.
 fn settings(given: &Campaign) -> Campaign {

@@ -11,7 +11,9 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::flag::keep_labels;
+use featureops_proto::log::UpdateSegmentUnits;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{
@@ -37,6 +39,7 @@ use crate::access::changes::{INTENT_LEVEL, KEPT, STRICT_LEVEL, part};
 use crate::access::concerns::changed_flags;
 use crate::effect::Effect;
 use crate::flags::check_etag;
+use crate::state::Key;
 use crate::state::key;
 use crate::store::{ABSENT, Resource, Stored, parse_record_name, record_name};
 
@@ -103,7 +106,7 @@ impl State {
             principal: author.clone(),
             owner: None,
         };
-        self.check_level(command, described(command).0)?;
+        self.check_level(command)?;
         if self.may_only_request(author, command) {
             return self
                 .execute_unchecked(&ctx, command, &mut Vec::new())
@@ -133,7 +136,7 @@ impl State {
         let (environment, id) = parse_record_name::<ChangeRecord>(&given.name)?;
         check_text(&given.reason, "change.reason")?;
         check_text(&given.requested_reviewer, "change.requested_reviewer")?;
-        let earlier = self.replaced_change(ctx, (environment, id), &c.etag)?;
+        let earlier = self.replaced_change(ctx, environment, id, &c.etag)?;
         let is_timed = record.steps.iter().any(|step| step.schedule.is_some());
         let most = if is_timed || self.feature_level() < crate::access::changes::STRICT_LEVEL {
             MAX_STEPS
@@ -255,7 +258,8 @@ impl State {
     fn replaced_change(
         &self,
         ctx: &Context,
-        (environment, id): (&str, &str),
+        environment: &str,
+        id: &str,
         etag: &str,
     ) -> Result<Option<ChangeRecord>, Refusal> {
         let Some(stored) = self.stored::<ChangeRecord>(environment, id) else {
@@ -468,49 +472,12 @@ impl State {
             ..ctx.clone()
         };
 
-        let outdated = |what: &str| {
-            let message = format!(
-                "{what} has changed since this change was reviewed; its author must refresh it"
-            );
-            wrong_state("", "", message)
-        };
-
-        for (flag, etag) in &record.flag_etags {
-            if self.flag(environment, flag).unwrap_or_default().etag != *etag {
-                return outdated(flag);
-            }
-        }
-
-        if let Some((name, _)) = record
-            .pins
-            .iter()
-            .find(|(name, pin)| self.pin(name) != **pin)
-        {
-            return outdated(part(name, 3));
-        }
+        self.check_unchanged(environment, record)?;
 
         let time = request.apply_time.filter(|time| unix_ms(time) > ctx.now_ms);
         let mut commands = Vec::new();
         for (at, step) in record.steps.iter().enumerate() {
-            let flag = key(environment, &step.flag);
-            let may_request = |role| {
-                (role == Role::Edit
-                    && request.needs_approval
-                    && self.may_request(&author.principal, &flag))
-                    || (step.rests_on_approval && self.may(&author.principal, Role::Member, &flag))
-            };
-
-            if !step
-                .roles()
-                .any(|role| self.may(&author.principal, role, &flag) || may_request(role))
-            {
-                let message = format!(
-                    "{} no longer has the right to make this change",
-                    author.principal.id
-                );
-
-                return not_permitted("", "", message);
-            }
+            self.check_author_may(&author, request, step, &key(environment, &step.flag))?;
 
             let mut entry = decode(step, environment)?;
             if entry
@@ -522,18 +489,7 @@ impl State {
             }
 
             if let Some(C::UpdateSegmentUnits(update)) = &mut entry.command {
-                // A user who was erased while the request waited stays off the list.
-                let created_ms = request.create_time.as_ref().map(unix_ms);
-                let asked = update.add.len();
-                update
-                    .add
-                    .retain(|user| self.erased_ms(environment, *user) < created_ms);
-                if let Some(review) = request.review.as_mut().filter(|_| update.add.len() < asked) {
-                    let skipped = asked - update.add.len();
-                    review.warnings.push(format!(
-                        "Erased since the request, and therefore not added: {skipped} of {asked}."
-                    ));
-                }
+                self.skip_erased_users(environment, update, request);
             }
 
             // A step with a time of its own ends the change.
@@ -603,12 +559,10 @@ impl State {
             about.flags.extend(changed_flags(
                 effects.get(first_effect..).unwrap_or_default(),
             ));
-            let (action, resource) = described(command);
-            let named = self.record_action(command);
             let detail = format!("change {id}{approver}: {}", outcome.detail);
             self.record_about(
                 &author,
-                (named.as_deref().unwrap_or(action), resource),
+                self.act_of(command),
                 about,
                 detail,
                 String::new(),
@@ -631,6 +585,75 @@ impl State {
         });
 
         Ok(touched)
+    }
+
+    /// Refuses a change if a flag or another resource has changed since its review.
+    fn check_unchanged(&self, environment: &str, record: &ChangeRecord) -> Result<(), Refusal> {
+        for (flag, etag) in &record.flag_etags {
+            if self.flag(environment, flag).unwrap_or_default().etag != *etag {
+                return outdated(flag);
+            }
+        }
+
+        if let Some((name, _)) = record
+            .pins
+            .iter()
+            .find(|(name, pin)| self.pin(name) != **pin)
+        {
+            return outdated(part(name, 3));
+        }
+
+        Ok(())
+    }
+
+    /// Refuses a step whose author has lost the right to it while the request waited.
+    fn check_author_may(
+        &self,
+        author: &Context,
+        request: &ChangeRequest,
+        step: &change_record::Step,
+        flag: &Key,
+    ) -> Result<(), Refusal> {
+        let may_request = |role| {
+            (role == Role::Edit
+                && request.needs_approval
+                && self.may_request(&author.principal, flag))
+                || (step.rests_on_approval && self.may(&author.principal, Role::Member, flag))
+        };
+
+        if !step
+            .roles()
+            .any(|role| self.may(&author.principal, role, flag) || may_request(role))
+        {
+            let message = format!(
+                "{} no longer has the right to make this change",
+                author.principal.id
+            );
+
+            return not_permitted("", "", message);
+        }
+
+        Ok(())
+    }
+
+    /// Keeps users who were erased while the request waited off the list, and notes that in the review.
+    fn skip_erased_users(
+        &self,
+        environment: &str,
+        update: &mut UpdateSegmentUnits,
+        request: &mut ChangeRequest,
+    ) {
+        let created_ms = request.create_time.as_ref().map(unix_ms);
+        let asked = update.add.len();
+        update
+            .add
+            .retain(|user| self.erased_ms(environment, *user) < created_ms);
+        if let Some(review) = request.review.as_mut().filter(|_| update.add.len() < asked) {
+            let skipped = asked - update.add.len();
+            review.warnings.push(format!(
+                "Erased since the request, and therefore not added: {skipped} of {asked}."
+            ));
+        }
     }
 
     fn cancel_schedules(
@@ -762,11 +785,7 @@ impl State {
             .as_ref()
             .map_or("", |review| review.summary.as_str());
 
-        let detail = format!(
-            "{}: {summary} {}",
-            request.state().as_str_name().to_lowercase(),
-            request.reason
-        );
+        let detail = detail::change_request(request.state(), summary, &request.reason);
 
         let name = request.name.clone();
         record.request = Some(ChangeRequest {
@@ -785,18 +804,15 @@ impl State {
         )?;
 
         Ok(Outcome {
-            detail: detail.trim_end().to_owned(),
+            detail,
             touched,
             ..outcome
         })
     }
 }
 
-pub(super) fn action(c: &ReviewChange) -> &'static str {
-    match c.verdict() {
-        Verdict::Approve => "change.approve",
-        Verdict::Reject => "change.reject",
-        Verdict::Comment => "change.comment",
-        Verdict::Cancel | Verdict::Unspecified => "change.cancel",
-    }
+fn outdated<T>(what: &str) -> Result<T, Refusal> {
+    let message =
+        format!("{what} has changed since this change was reviewed; its author must refresh it");
+    wrong_state("", "", message)
 }

@@ -1,5 +1,6 @@
 //! The course of a rollout that started at feature level 7 or later: its turns, and the rollback that undoes only it.
 
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::{
     Decision, Flag, GuardDecision, GuardHealth, GuardTurn, OnHarm, Rollout, RolloutCourse, Trip,
@@ -14,12 +15,15 @@ use crate::flags::Change;
 use crate::guards::rollouts::{PER_USER_LEVEL, RELEASE_LEVEL, at_share, next_stage};
 use crate::state::Key;
 
-/// The periods with normal totals that come before a retry.
+/// For how many periods the whole service's metrics must be normal before a rollout that stepped back tries the higher
+/// share again.
 const NORMAL_PERIODS: i64 = 15;
-/// A rollout that is resumed after more periods than this gets a new baseline, because a harmless hour has passed.
+/// A rollout that is resumed after more than this many periods measures its baseline again, because the last hour is
+/// then free of its harm.
 const STALE_BASELINE_PERIODS: i64 = 240;
 
-/// The course of a rollout that starts now, or that a person has given a new baseline.
+/// A fresh course, the guard's record of a rollout's progress.
+/// A rollout gets one when it starts, and when a person gives it a new baseline.
 pub(super) fn new_course(now_ms: i64) -> RolloutCourse {
     RolloutCourse {
         baseline_ms: now_ms,
@@ -36,7 +40,8 @@ impl State {
         self.rollout_mut(flag)?.course.as_mut()
     }
 
-    /// Whether a guard decision is a turn, or undoes a rollout.
+    /// Whether a guard's decision changes a rollout's course, as a step back or a retry does, or undoes the
+    /// rollout.
     pub(super) fn is_about_course(&self, decision: &Decision) -> bool {
         self.feature_level() >= crate::guards::rollouts::COURSE_LEVEL
             && decision
@@ -45,7 +50,7 @@ impl State {
                 .is_some_and(|guard| guard.turn != 0 || guard.undo)
     }
 
-    /// Returns the flag's new definition, if it changes.
+    /// Checks a decision about a rollout's course, and returns the flag's new definition if it changes.
     pub(super) fn check_course(
         &self,
         flag: &Key,
@@ -232,7 +237,7 @@ impl State {
         }
     }
 
-    /// Keeps the routes that the decision which completes a rollout could not judge.
+    /// Stores, for a completed rollout, which of the service's routes had too little traffic to be checked.
     pub(super) fn note_unjudged_routes(&mut self, flag: &Key, completion: &Decision) {
         let inputs = completion
             .guard
@@ -246,7 +251,7 @@ impl State {
         }
     }
 
-    /// A rollout that is undone during the day after has not ended after all.
+    /// Reopens a completed rollout that is undone within the day after its completion.
     fn reopen_completed(&mut self, flag: &Key) {
         let rollout = self
             .flag_mut(flag)
@@ -263,7 +268,8 @@ impl State {
         }
     }
 
-    /// Undoes the flag's rollout for an alarm's decision, if the rollout asks for that. Returns whether it did.
+    /// Undoes the flag's rollout because an external alarm has fired, if the rollout is set to be undone then.
+    /// Returns whether it did.
     pub(super) fn undo_for_alarm(
         &mut self,
         ctx: &Context,
@@ -299,8 +305,8 @@ impl State {
         true
     }
 
-    /// The decision that has undone the flag's rollout, if a further alarm is about the same harm: it has the same source,
-    /// or comes within an hour. Any other alarm trips the flag.
+    /// The earlier decision that undid the flag's rollout, if a new alarm is about the same harm: it has the same
+    /// source, or comes within an hour.
     pub(super) fn undo_covering_alarm(
         &self,
         flag: &Key,
@@ -313,7 +319,7 @@ impl State {
             .undone
             .as_ref()
             .filter(|_| self.feature_level() >= RELEASE_LEVEL)?;
-        let is_recent = now_ms - undone.time.as_ref().map_or(0, unix_ms) < crate::learning::HOUR_MS;
+        let is_recent = now_ms - undone.time.as_ref().map_or(0, unix_ms) < HOUR_MS;
         (is_recent || super::trip::is_from(&undone.reason, source)).then(|| undone.decision.clone())
     }
 
@@ -337,7 +343,7 @@ impl State {
         }
     }
 
-    /// The deadline counts from a new share.
+    /// Notes when the rollout reached a new share, because its deadline counts from then.
     pub(super) fn note_share_reached(&mut self, now_ms: i64, flag: &Key) {
         let times_watches = self.feature_level() >= PER_USER_LEVEL;
         if let Some(course) = self.course_mut(flag) {
@@ -348,7 +354,8 @@ impl State {
         }
     }
 
-    /// A person advances the rollout, and so accepts the problems that its guardrails have reported.
+    /// Records that a person has advanced the rollout despite its guardrails' warnings, so that those warnings no
+    /// longer hold it.
     pub(super) fn accept_problems(&mut self, flag: &Key) {
         let health = self
             .stored::<GuardHealth>(&flag.0, &flag.1)
@@ -368,7 +375,8 @@ impl State {
         }
     }
 
-    /// A watch that a guardrail has held starts again, because some of it was harmed or not seen.
+    /// Restarts the time for which a rollout is watched at 100%, because a guardrail saw harm or had no data during a
+    /// part of it.
     pub(super) fn restart_watch(&mut self, now_ms: i64, flag: &Key) {
         if let Some(rollout) = self
             .rollout_mut(flag)
@@ -378,7 +386,8 @@ impl State {
         }
     }
 
-    /// A person goes on with a rollout. If its totals are abnormal, they have accepted them as the new baseline.
+    /// Clears the guard's objections when a person continues a rollout.
+    /// If service-wide metrics are abnormal, they become the new baseline.
     pub(super) fn overrule_course(&mut self, now_ms: i64, flag: &Key) {
         let Some(course) = self.course_mut(flag) else {
             return;
@@ -395,7 +404,8 @@ impl State {
         self.note_share_reached(now_ms, flag);
     }
 
-    /// A person resumes the flag after a rollback. The last hour may hold its harm, so a recent baseline stays.
+    /// Resets a rollout's pauses and retries when a person resumes the flag after a rollback.
+    /// A recent baseline is kept, because a new one would be measured on the harmed traffic.
     pub(super) fn restart_course(&mut self, now_ms: i64, flag: &Key) {
         let stale_ms = now_ms - STALE_BASELINE_PERIODS * self.telemetry_period_ms();
         if let Some(Rollout {

@@ -9,7 +9,9 @@
 //!                                                                        └─ SHADOW    recorded, never applied
 //! ```
 
+use featureops_proto::internal::audit::detail;
 use featureops_proto::log::{Done, ExperimentRecord, OwnerRecord, Refusal, SubmitDecision, reply};
+use featureops_proto::v1::Experiment;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Run};
@@ -133,55 +135,8 @@ impl State {
             }
         };
 
-        match record.state() {
-            Phase::Running => {}
-            Phase::Tripped => {
-                return tripped(
-                    "decision.experiment",
-                    &decision.experiment,
-                    "the flag is tripped",
-                );
-            }
-            other => {
-                return wrong_state(
-                    "decision.experiment",
-                    other.as_str_name(),
-                    "the experiment does not run",
-                );
-            }
-        }
-
-        if expected_flag_version != flag_version {
-            let message = format!("the flag is at version {flag_version} now");
-            return refuse(
-                ErrorCode::StaleDecision,
-                "owner.expected_flag_version",
-                expected_flag_version,
-                message,
-            );
-        }
-
-        if decision.generation as usize != record.generations.len() {
-            let message = format!("generation {} lives now", record.generations.len());
-            return refuse(
-                ErrorCode::StaleDecision,
-                "decision.generation",
-                decision.generation,
-                message,
-            );
-        }
-
-        {
-            use prost::Message as _;
-            let bytes = decision.encoded_len();
-            if bytes > MAX_DECISION_BYTES {
-                return invalid(
-                    "decision",
-                    bytes,
-                    format!("at most {MAX_DECISION_BYTES} bytes"),
-                );
-            }
-        }
+        check_is_current(record, decision, expected_flag_version, flag_version)?;
+        check_size(decision)?;
 
         self.check_inputs(record, decision)?;
         crate::experiments::policies::check_decision(record, decision)?;
@@ -203,37 +158,7 @@ impl State {
             ActionClass::Trip | ActionClass::Promote => record.runs.clone(),
         };
 
-        let floor = control_floor(&definition);
-        if class == ActionClass::Reallocate
-            && record.optimizer.is_some()
-            && decision
-                .weights_after
-                .first()
-                .is_some_and(|control| *control < floor)
-        {
-            let message = format!("a policy must leave control at least {floor} basis points");
-            return refuse(
-                ErrorCode::BelowFloor,
-                "decision.weights_after",
-                format!("{:?}", decision.weights_after),
-                message,
-            );
-        }
-
-        let holdout_weight = |runs: &[Run]| weights_of(runs, definition.arms.len()).pop();
-        if record
-            .optimizer
-            .as_ref()
-            .is_some_and(|optimizer| optimizer.holdout)
-            && holdout_weight(&runs) != holdout_weight(&record.runs)
-        {
-            let weights = format!("{:?}", decision.weights_after);
-            return not_permitted(
-                "decision.weights_after",
-                weights,
-                "a policy must not move the holdout",
-            );
-        }
+        check_reserved_shares(record, &definition, decision, class, &runs)?;
 
         let level = self.effective_level(&flag, class);
         let approval = self.check_ramp(record, decision)? || decision.needs_approval;
@@ -318,8 +243,8 @@ impl State {
         Ok(self.decision_done(number, status == Status::Applied, vec![record.number]))
     }
 
-    /// Checks that a decision's inputs match the moments frozen at its position and the experiment's current
-    /// bounds.
+    /// Checks that a decision was computed from the sums that were frozen at its log position, and under the
+    /// experiment's current limits.
     fn check_inputs(&self, record: &ExperimentRecord, decision: &Decision) -> Result<(), Refusal> {
         let Some(given) = &decision.inputs else {
             return invalid("decision.inputs", "", "missing");
@@ -388,7 +313,7 @@ impl State {
         }
     }
 
-    /// Assigns a record its number and time, and stores it.
+    /// Gives a decision its number and time, and stores it.
     pub(super) fn file_decision(
         &mut self,
         ctx: &Context,
@@ -508,7 +433,7 @@ impl State {
             .get(number)
             .map_or("", |(_, decision)| decision.status().as_str_name());
 
-        let detail = format!("{name} {status}");
+        let detail = detail::decision(&name, status);
         let done = Done {
             name: name.clone(),
             decision: name,
@@ -524,7 +449,7 @@ impl State {
         }
     }
 
-    /// Supersedes this flag's pending proposals.
+    /// Marks this flag's waiting proposals as outdated, so that nobody can approve them.
     pub(super) fn supersede(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
         self.supersede_except(ctx, flag, 0, effects);
     }
@@ -582,6 +507,112 @@ impl State {
     }
 }
 
+/// Refuses a decision that was made for an earlier state of the experiment or its flag.
+///
+/// This is the fence: an actor that decided on old data cannot overwrite what happened since.
+fn check_is_current(
+    record: &ExperimentRecord,
+    decision: &Decision,
+    expected_flag_version: u64,
+    flag_version: u64,
+) -> Result<(), Refusal> {
+    match record.state() {
+        Phase::Running => {}
+        Phase::Tripped => {
+            return tripped(
+                "decision.experiment",
+                &decision.experiment,
+                "the flag is tripped",
+            );
+        }
+        other => {
+            return wrong_state(
+                "decision.experiment",
+                other.as_str_name(),
+                "the experiment does not run",
+            );
+        }
+    }
+
+    if expected_flag_version != flag_version {
+        let message = format!("the flag is at version {flag_version} now");
+        return refuse(
+            ErrorCode::StaleDecision,
+            "owner.expected_flag_version",
+            expected_flag_version,
+            message,
+        );
+    }
+
+    if decision.generation as usize != record.generations.len() {
+        let message = format!("generation {} lives now", record.generations.len());
+        return refuse(
+            ErrorCode::StaleDecision,
+            "decision.generation",
+            decision.generation,
+            message,
+        );
+    }
+
+    Ok(())
+}
+
+fn check_size(decision: &Decision) -> Result<(), Refusal> {
+    let bytes = prost::Message::encoded_len(decision);
+    if bytes > MAX_DECISION_BYTES {
+        return invalid(
+            "decision",
+            bytes,
+            format!("at most {MAX_DECISION_BYTES} bytes"),
+        );
+    }
+
+    Ok(())
+}
+
+/// Refuses a split that takes control below its floor, or that changes the holdout's share.
+fn check_reserved_shares(
+    record: &ExperimentRecord,
+    definition: &Experiment,
+    decision: &Decision,
+    class: ActionClass,
+    runs: &[Run],
+) -> Result<(), Refusal> {
+    let floor = control_floor(definition);
+    if class == ActionClass::Reallocate
+        && record.optimizer.is_some()
+        && decision
+            .weights_after
+            .first()
+            .is_some_and(|control| *control < floor)
+    {
+        let message = format!("a policy must leave control at least {floor} basis points");
+        return refuse(
+            ErrorCode::BelowFloor,
+            "decision.weights_after",
+            format!("{:?}", decision.weights_after),
+            message,
+        );
+    }
+
+    let holdout_weight = |runs: &[Run]| weights_of(runs, definition.arms.len()).pop();
+    if record
+        .optimizer
+        .as_ref()
+        .is_some_and(|optimizer| optimizer.holdout)
+        && holdout_weight(runs) != holdout_weight(&record.runs)
+    {
+        let weights = format!("{:?}", decision.weights_after);
+        return not_permitted(
+            "decision.weights_after",
+            weights,
+            "a policy must not move the holdout",
+        );
+    }
+
+    Ok(())
+}
+
 fn previous(owner: &OwnerRecord) -> Result<Outcome, Refusal> {
     match owner
         .last_reply
@@ -602,7 +633,8 @@ fn previous(owner: &OwnerRecord) -> Result<Outcome, Refusal> {
     }
 }
 
-/// A decision's status at an autonomy level; `None` if it is not even recorded.
+/// Whether a decision is applied, proposed or only recorded at an autonomy level.
+/// `None` if it is not even recorded.
 fn disposition(class: ActionClass, level: AutonomyLevel, reduces: bool) -> Option<Status> {
     use AutonomyLevel as L;
     match (level, class) {
@@ -621,7 +653,7 @@ fn disposition(class: ActionClass, level: AutonomyLevel, reduces: bool) -> Optio
     }
 }
 
-/// Whether no new arm gains traffic and at least one loses some.
+/// Whether a split only takes traffic from new variants: none gains, and at least one loses.
 fn reduces_exposure(
     definition: &featureops_proto::v1::Experiment,
     before: &[Run],

@@ -1,5 +1,6 @@
 //! A person approves, rejects or reverts a decision.
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::{Refusal, ResolveDecision, resolve_decision};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
@@ -398,7 +399,7 @@ impl State {
 
         self.record(
             &ctx,
-            "flag.demote",
+            AuditAction::FlagDemote,
             flag_name(flag),
             detail,
             String::new(),

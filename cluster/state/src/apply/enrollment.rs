@@ -1,5 +1,6 @@
 //! Closing an experiment's enrollment while its users' windows finish.
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::{CloseEnrollment, ExperimentRecord, ExposureFact, Refusal};
 use featureops_proto::timestamp;
 use featureops_proto::v1::decision::{Action, Status};
@@ -112,7 +113,7 @@ impl State {
                 let detail = "its duration has passed".to_owned();
                 self.record(
                     ctx,
-                    "experiment.close",
+                    AuditAction::ExperimentClose,
                     name,
                     detail,
                     String::new(),

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use featureops_proto::internal::names;
 use featureops_proto::log::{
     Done, EnvironmentRecord, ImportFlags, Imported, Refusal, Reply, SetEnvironment, reply,
 };
@@ -460,7 +461,7 @@ fn written<'a>(state: &'a State, environment: &'a str, plan: &'a Plan) -> Writte
 /// An environment with default settings.
 fn named(id: &str) -> Environment {
     Environment {
-        name: format!("environments/{id}"),
+        name: names::environment(id),
         ..Environment::default()
     }
 }

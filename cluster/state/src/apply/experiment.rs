@@ -1,5 +1,6 @@
 //! Experiments: start, pause, stop.
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::targeting::serve_rest;
 use featureops_proto::log::{
     ExperimentRecord, GenerationRecord, OwnerRecord, PauseExperiment, Refusal, StartExperiment,
@@ -622,7 +623,7 @@ impl State {
         );
         self.record(
             ctx,
-            "flag.restore_autonomy",
+            AuditAction::FlagRestoreAutonomy,
             flag_name(flag),
             detail,
             String::new(),

@@ -1,6 +1,7 @@
 //! Changes to a running experiment's allocation, and the bounds that they must keep.
 
 use featureops_proto::ErrorCode;
+use featureops_proto::internal::audit::detail;
 use featureops_proto::log::{ExperimentRecord, Refusal, SetAllocation};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 
@@ -51,13 +52,7 @@ impl State {
 
         effects.push(flag_changed(&flag));
         let mut outcome = self.experiment_done(number, effects);
-        let scope = if c.new_users_only {
-            " for new users"
-        } else {
-            ""
-        };
-
-        outcome.detail = format!("weights {:?}{scope}", c.weights_basis_points);
+        outcome.detail = detail::allocation(&c.weights_basis_points, c.new_users_only);
         Ok(outcome)
     }
 

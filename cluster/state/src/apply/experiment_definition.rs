@@ -69,45 +69,7 @@ impl State {
             }
         }
 
-        if given.control_floor_basis_points > BUCKETS {
-            return invalid(
-                "experiment.control_floor_basis_points",
-                given.control_floor_basis_points,
-                "0 to 10000",
-            );
-        }
-
-        if given
-            .new_arm_cap_basis_points
-            .is_some_and(|cap| cap > BUCKETS)
-        {
-            return invalid("experiment.new_arm_cap_basis_points", "", "0 to 10000");
-        }
-
-        if given
-            .cool_down_seconds
-            .is_some_and(|seconds| !(0..=86_400 * 30).contains(&seconds))
-        {
-            return invalid("experiment.cool_down_seconds", "", "0 to 2592000 (30 days)");
-        }
-
-        if given.duration_seconds != 0 && !(60..=366 * 86_400).contains(&given.duration_seconds) {
-            return invalid(
-                "experiment.duration_seconds",
-                given.duration_seconds,
-                "60 to 31622400 (366 days)",
-            );
-        }
-
-        if given.duration_seconds != 0 && !crate::experiments::policies::may_have_duration(given) {
-            let message =
-                "a ramp, a search or a contextual bandit has no last look; leave out the duration";
-            return invalid(
-                "experiment.duration_seconds",
-                given.duration_seconds,
-                message,
-            );
-        }
+        check_shares_and_times(given)?;
 
         if given.guardrails.len() + given.secondary_metrics.len() > MAX_METRICS {
             return invalid(
@@ -132,27 +94,7 @@ impl State {
             );
         }
 
-        let attribute = given.unit_attribute.as_str();
-        if attribute.len() > 64
-            || attribute.contains('.')
-            || ["targetingKey", "anonymousId"].contains(&attribute)
-        {
-            let message =
-                "must be a top-level context attribute of at most 64 bytes, such as accountId";
-            return invalid("experiment.unit_attribute", attribute.to_owned(), message);
-        }
-
-        if !attribute.is_empty() && crate::experiments::policies::is_contextual(given) {
-            let message =
-                "a contextual bandit chooses for each user, so it cannot keep an account together";
-            return invalid("experiment.unit_attribute", attribute.to_owned(), message);
-        }
-
-        if !attribute.is_empty() && !given.layer.is_empty() {
-            let message =
-                "a layer divides users, which would split an account; leave out the layer";
-            return invalid("experiment.unit_attribute", attribute.to_owned(), message);
-        }
+        check_unit_attribute(given)?;
 
         ramps::check(given)?;
         crate::experiments::dimensions::check(given)?;
@@ -189,6 +131,77 @@ impl State {
         }
         ctx.require_human("a first arm (control) that is not the flag's default variant")
     }
+}
+
+/// Checks the ranges of the floor, the cap, the cool-down and the duration.
+fn check_shares_and_times(given: &Experiment) -> Result<(), Refusal> {
+    if given.control_floor_basis_points > BUCKETS {
+        return invalid(
+            "experiment.control_floor_basis_points",
+            given.control_floor_basis_points,
+            "0 to 10000",
+        );
+    }
+
+    if given
+        .new_arm_cap_basis_points
+        .is_some_and(|cap| cap > BUCKETS)
+    {
+        return invalid("experiment.new_arm_cap_basis_points", "", "0 to 10000");
+    }
+
+    if given
+        .cool_down_seconds
+        .is_some_and(|seconds| !(0..=86_400 * 30).contains(&seconds))
+    {
+        return invalid("experiment.cool_down_seconds", "", "0 to 2592000 (30 days)");
+    }
+
+    if given.duration_seconds != 0 && !(60..=366 * 86_400).contains(&given.duration_seconds) {
+        return invalid(
+            "experiment.duration_seconds",
+            given.duration_seconds,
+            "60 to 31622400 (366 days)",
+        );
+    }
+
+    if given.duration_seconds != 0 && !crate::experiments::policies::may_have_duration(given) {
+        let message =
+            "a ramp, a search or a contextual bandit has no last look; leave out the duration";
+        return invalid(
+            "experiment.duration_seconds",
+            given.duration_seconds,
+            message,
+        );
+    }
+
+    Ok(())
+}
+
+/// Checks the attribute of an experiment that assigns accounts instead of users.
+fn check_unit_attribute(given: &Experiment) -> Result<(), Refusal> {
+    let attribute = given.unit_attribute.as_str();
+    if attribute.len() > 64
+        || attribute.contains('.')
+        || ["targetingKey", "anonymousId"].contains(&attribute)
+    {
+        let message =
+            "must be a top-level context attribute of at most 64 bytes, such as accountId";
+        return invalid("experiment.unit_attribute", attribute.to_owned(), message);
+    }
+
+    if !attribute.is_empty() && crate::experiments::policies::is_contextual(given) {
+        let message =
+            "a contextual bandit chooses for each user, so it cannot keep an account together";
+        return invalid("experiment.unit_attribute", attribute.to_owned(), message);
+    }
+
+    if !attribute.is_empty() && !given.layer.is_empty() {
+        let message = "a layer divides users, which would split an account; leave out the layer";
+        return invalid("experiment.unit_attribute", attribute.to_owned(), message);
+    }
+
+    Ok(())
 }
 
 /// The setting, if any, that loosens a bound and therefore needs a person.

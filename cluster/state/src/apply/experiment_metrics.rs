@@ -2,6 +2,7 @@
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{Refusal, SlotRecord};
+use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::{Experiment, MetricInput, Role};
 
@@ -159,38 +160,8 @@ impl State {
                 ..MetricInput::default()
             };
 
-            if definition.kind() == Kind::Ratio {
-                let mut part = |name: &str| {
-                    let part = self.metrics.get(&key(&id.0, name))?;
-                    let kind = part.definition.as_ref()?.kind();
-                    let mut slot = shape.slot(part.number, kind, NO_CAP)?;
-                    if kind == Kind::Proportion {
-                        slot = shape.slot(part.number | COUNTER_BIT, Kind::Count, NO_CAP)?;
-                    }
-                    Some((slot, part.definition.as_ref().map_or(0, scale)))
-                };
-
-                let (numerator, a) = part(&definition.numerator).ok_or_else(full)?;
-                let (denominator, b) = part(&definition.denominator).ok_or_else(full)?;
-                input.slot = numerator as u32;
-                input.denominator_slot = denominator as u32;
-                input.pair = shape.pair(numerator, denominator) as u32;
-                input.decimal_scale = a;
-                input.denominator_decimal_scale = b;
-            } else {
-                let cap = cap(definition);
-                input.capped = cap.is_some();
-                let slot = shape.slot(record.number, definition.kind(), cap.unwrap_or(NO_CAP));
-                input.slot = slot.ok_or_else(full)? as u32;
-                if definition.aggregation() == Aggregation::EventMean {
-                    let events = shape
-                        .slot(record.number | COUNTER_BIT, Kind::Count, NO_CAP)
-                        .ok_or_else(full)?;
-                    input.set_kind(Kind::Ratio);
-                    input.denominator_slot = events as u32;
-                    input.pair = shape.pair(input.slot as usize, events) as u32;
-                }
-            }
+            self.assign_slots(&id.0, record.number, definition, &mut shape, &mut input)
+                .ok_or_else(full)?;
 
             inputs.push(input);
         }
@@ -207,6 +178,49 @@ impl State {
         }
 
         Ok((shape, inputs))
+    }
+
+    /// Gives a metric its slots in the ledger: one, or two for a ratio. `None` if the ledger has no slot left.
+    fn assign_slots(
+        &self,
+        environment: &str,
+        number: u32,
+        definition: &Metric,
+        shape: &mut Shape,
+        input: &mut MetricInput,
+    ) -> Option<()> {
+        if definition.kind() == Kind::Ratio {
+            let mut part = |name: &str| {
+                let part = self.metrics.get(&key(environment, name))?;
+                let kind = part.definition.as_ref()?.kind();
+                let mut slot = shape.slot(part.number, kind, NO_CAP)?;
+                if kind == Kind::Proportion {
+                    slot = shape.slot(part.number | COUNTER_BIT, Kind::Count, NO_CAP)?;
+                }
+                Some((slot, part.definition.as_ref().map_or(0, scale)))
+            };
+
+            let (numerator, numerator_scale) = part(&definition.numerator)?;
+            let (denominator, denominator_scale) = part(&definition.denominator)?;
+            input.slot = numerator as u32;
+            input.denominator_slot = denominator as u32;
+            input.pair = shape.pair(numerator, denominator) as u32;
+            input.decimal_scale = numerator_scale;
+            input.denominator_decimal_scale = denominator_scale;
+        } else {
+            let cap = cap(definition);
+            input.capped = cap.is_some();
+            let slot = shape.slot(number, definition.kind(), cap.unwrap_or(NO_CAP));
+            input.slot = slot? as u32;
+            if definition.aggregation() == Aggregation::EventMean {
+                let events = shape.slot(number | COUNTER_BIT, Kind::Count, NO_CAP)?;
+                input.set_kind(Kind::Ratio);
+                input.denominator_slot = events as u32;
+                input.pair = shape.pair(input.slot as usize, events) as u32;
+            }
+        }
+
+        Some(())
     }
 }
 

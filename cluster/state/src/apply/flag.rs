@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_proto::Collection;
+use featureops_proto::internal::audit::detail;
 use featureops_proto::log::{ArchiveFlag, FlagRecord, Refusal, RevertFlag, SetFlag};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::token::Role;
@@ -276,7 +277,7 @@ impl State {
 
         let done = done(&flag_name(key), version, etag);
         let detail = if detail.is_empty() {
-            format!("version {version}")
+            detail::flag_version(version)
         } else {
             detail
         };

@@ -3,6 +3,7 @@
 //! Every node runs this when a guardrail's decision reaches it through the log.
 //! The flag's autonomy level says whether the decision applies, waits for a person, or is only recorded.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{
@@ -19,16 +20,15 @@ use crate::experiments::allocation::{BUCKETS, move_exactly};
 use crate::experiments::optimizer::Cause;
 use crate::flags::Change;
 use crate::guards::{GuardPlan, ramps, shares};
-use crate::learning::DAY_MS;
 use crate::state::Key;
 
-/// How long a hold lasts, in telemetry periods.
+/// How long the guard pauses traffic increases, in telemetry periods.
 const HOLD_PERIODS: i64 = 15;
-/// After traffic was reduced, growth waits for a person.
+/// The length of a pause that only a person ends. The guard sets it after it has reduced traffic.
 const UNTIL_RELEASED_MS: i64 = 366 * DAY_MS;
 const MAX_BYTES: usize = 1 << 20;
 
-/// A checked decision that can no longer fail.
+/// A guard's decision that has passed all checks, so that applying it cannot fail.
 struct Step {
     action: GuardAction,
     weights: Vec<u32>,
@@ -37,13 +37,13 @@ struct Step {
     hold: Hold,
 }
 
-/// What becomes of a hold that the owner ends.
+/// How a decision changes the guard's pause of traffic increases.
 enum Hold {
     Unchanged,
-    /// With the ramps that it pauses.
+    /// A pause begins. The rules are the timed ramps that it stops.
     Begins(Vec<Rule>),
     Ends,
-    /// The decision is about a rollout's course, which has a state of its own.
+    /// The decision is about a rollout, which keeps its own record of whether it is paused.
     Course,
 }
 
@@ -180,7 +180,8 @@ impl State {
         ))
     }
 
-    /// The start of a rollout has authorized its stages, so no autonomy level applies.
+    /// Applies the guard's decision to move a rollout to its next stage.
+    /// It needs no approval, because the person who started the rollout has approved its stages.
     fn submit_advance(
         &mut self,
         ctx: &Context,
@@ -500,7 +501,8 @@ impl State {
         }
     }
 
-    /// Like weights set by hand, this reaches enrolled users, and reverting an earlier reallocation cannot undo it.
+    /// Sets an experiment's shares of traffic on the guard's behalf.
+    /// Unlike a bandit's change, this also moves the users who are already enrolled.
     fn override_allocation(
         &mut self,
         number: u32,
@@ -538,7 +540,7 @@ impl State {
         Ok(())
     }
 
-    /// Restores the shares from before a hold, a step down or a removal.
+    /// Reverts a guard's decision, by restoring the shares from before it paused, reduced or removed traffic.
     pub(super) fn revert_guard_decision(
         &mut self,
         ctx: &Context,
@@ -625,7 +627,8 @@ impl State {
         Ok(())
     }
 
-    /// Ends the guard's hold and discards its evidence, so that it does not repeat what a person has just overruled.
+    /// Ends the guard's pause and discards its evidence, so that it does not repeat what a person has just
+    /// overruled.
     pub(super) fn reset_guard(&mut self, ctx: &Context, flag: &Key) {
         let has_progress = self
             .flags
@@ -652,7 +655,7 @@ impl State {
         }
     }
 
-    /// Log time until which the guard keeps the flag from growing, or 0.
+    /// The log time until which the guard pauses the flag's traffic increases, or 0.
     pub(crate) fn guard_hold_ms(&self, flag: &Key) -> i64 {
         let until_ms = self
             .flags

@@ -1,5 +1,6 @@
 //! Holds that no decision begins or ends: after an outage, a person's edit, or the removal of the guardrails.
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::v1::{Guard, GuardAction, GuardProgress};
 
 use super::{Context, flag_changed, flag_name};
@@ -132,7 +133,7 @@ impl State {
                 .get(&flag)
                 .is_some_and(|record| record.trip.is_some());
 
-            if !is_tripped && self.postpone_ramps(ctx, &flag, (before_ms, start_ms), "", effects) {
+            if !is_tripped && self.postpone_ramps(ctx, &flag, before_ms, start_ms, "", effects) {
                 let detail = format!(
                     "its ramp is postponed, because no guardrail watched it for {} s",
                     gap_ms / 1_000
@@ -140,7 +141,7 @@ impl State {
 
                 self.record(
                     ctx,
-                    "flag.set",
+                    AuditAction::FlagSet,
                     flag_name(&flag),
                     detail,
                     String::new(),
@@ -155,7 +156,8 @@ impl State {
         &mut self,
         ctx: &Context,
         flag: &Key,
-        (from_ms, until_ms): (i64, i64),
+        from_ms: i64,
+        until_ms: i64,
         decision: &str,
         effects: &mut Vec<Effect>,
     ) -> bool {

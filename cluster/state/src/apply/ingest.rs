@@ -26,16 +26,17 @@ use crate::experiments::optimizer::{follow_up_end_ms, has_phases, phase_start_ms
 use crate::ledger::{Enrolled, Exposed, Held, Occurrence};
 use crate::state::Route;
 
-/// Events of one batch.
+/// The most events in one batch.
 pub const MAX_EVENTS: usize = 4_096;
 /// How far ahead of log time an event may lie, in minutes.
 const EARLY_MINUTES: u32 = 5;
-/// Log time is up to one tick behind the clocks that stamp events.
+/// The interval at which the leader advances log time. An event's own time may be this much ahead of it.
 const TICK_MS: i64 = 500;
-/// An exposure that an evaluation implies reaches the log well within this time.
+/// How long an exposure may take to travel from an evaluation to the log. It normally takes far less.
 const EXPOSURE_DELAY_MS: i64 = 2_000;
 
-/// Whether an event that arrives after follow-up has ended also happened after it. One without its own time did.
+/// Whether an event happened after `end_ms`, when the experiment stopped counting.
+/// An event without a time of its own counts as later.
 pub(super) fn is_after(event: &OutcomeFact, end_ms: i64) -> bool {
     event.minute == 0
         || i64::from(event.minute) * 60_000 + i64::from(event.millisecond)
@@ -50,7 +51,7 @@ impl Held {
     }
 }
 
-/// The second of an event's own time, from 1.
+/// The second within its minute at which an event happened, counted from 1.
 pub(super) fn second_of(event: &OutcomeFact) -> u8 {
     if event.minute == 0 {
         0
@@ -59,7 +60,7 @@ pub(super) fn second_of(event: &OutcomeFact) -> u8 {
     }
 }
 
-/// Whether the batch's sender may trip the experiment's flag.
+/// Whether the batch's sender is trusted enough that its events may trigger the flag's kill switch.
 pub(super) fn is_trusted(batch: &Batch, record: &ExperimentRecord) -> bool {
     !batch.from_browser
         && record
@@ -68,7 +69,7 @@ pub(super) fn is_trusted(batch: &Batch, record: &ExperimentRecord) -> bool {
             .is_some_and(|definition| definition.flag.starts_with(&batch.flag_prefix))
 }
 
-/// Whether the slot feeds a guardrail that acts only on trusted events.
+/// Whether the experiment's metric at position `slot` is a guardrail that acts only on events from trusted senders.
 pub(super) fn is_guarded(record: &ExperimentRecord, slot: usize) -> bool {
     let metric_of = |slot: usize| {
         record
@@ -168,8 +169,9 @@ impl State {
         Ingested { batches: replies }
     }
 
-    /// The reply to a batch in which validation rejected every event, of a producer that has no window: nothing of it could
-    /// count, so it takes no place in the log or among the producers, and a repeat is judged anew. `None`: propose it.
+    /// Answers a batch without writing to the log, if every event in it is invalid and its sender has sent nothing
+    /// before.
+    /// `None` means that the batch must go through the log.
     #[must_use]
     pub fn unrecorded(&self, batch: &Batch) -> Option<BatchReply> {
         let is_kept = !(batch.links.is_empty() && batch.holdout_slots.is_empty())
@@ -243,7 +245,7 @@ impl State {
         (events > MAX_EVENTS).then_some(events)
     }
 
-    /// Applies all of a batch but its outcomes.
+    /// Applies everything in a batch except its metric events, which must follow the exposures.
     pub(super) fn exposures(&mut self, batch: &mut Batch) -> Verdicts {
         self.drop_erased_rows(batch);
         self.drop_repeated_messages(batch);
@@ -260,7 +262,7 @@ impl State {
         list
     }
 
-    /// The verdict on an event's time in unix minutes; 0 means now.
+    /// Checks that an event's time, in unix minutes, is neither too early nor too late. A time of 0 means now.
     pub(super) fn timed(&self, minute: u32, late_ms: i64) -> Result<u32, Verdict> {
         let now = self.clock.minute();
         if minute == 0 {
@@ -347,7 +349,8 @@ impl State {
 
                 let verdict = self.expose(
                     event.experiment,
-                    (event.arm as u8, current as u8),
+                    event.arm as u8,
+                    current as u8,
                     unit,
                     minute,
                     Some(event),
@@ -413,11 +416,13 @@ impl State {
         }
     }
 
-    /// Records an exposure and counts the outcomes that waited for it. Without `event`, only a receipt tells of it.
+    /// Records an exposure, and counts the user's events that arrived before it.
+    /// `event` is `None` if only a receipt shows the exposure.
     fn expose(
         &mut self,
         number: u32,
-        (arm, generation): (u8, u8),
+        arm: u8,
+        generation: u8,
         unit: u64,
         own_minute: u32,
         event: Option<&ExposureFact>,
@@ -550,8 +555,8 @@ impl State {
         }
     }
 
-    /// An outcome joins what was running when it came, never what started while it waited: minutes cannot tell those apart,
-    /// places in the log can. The outcomes wait under `id`, and count for `unit`, which has just enrolled or was just linked.
+    /// Counts the events that arrived before their user was enrolled, and that have waited under `id`.
+    /// Each counts only for the experiments that were running when it arrived.
     pub(super) fn join_waiting(&mut self, number: u32, id: u64, unit: u64, has_enrolled: bool) {
         if !self.waiting.has(id) {
             return;
@@ -639,7 +644,7 @@ impl State {
         }
     }
 
-    /// Notes an outcome whose receipt was issued to another key, as happens when a visitor signs in.
+    /// Counts an event whose receipt was issued to another user id. That happens when a visitor signs in.
     pub(super) fn count_unmatched(&mut self, event: &OutcomeFact) {
         let Some(receipt) = &event.unverified_receipt else {
             return;
@@ -664,7 +669,8 @@ impl State {
         }
     }
 
-    /// An outcome whose receipt says which experiment and arm it belongs to: its event and window in minutes.
+    /// Counts an event whose receipt names its experiment and variant.
+    /// `minute` is the event's time, and `window` the metric's window in minutes.
     pub(super) fn by_receipt(
         &mut self,
         batch: &Batch,
@@ -765,57 +771,40 @@ impl State {
             .ledgers
             .get(&number)
             .map_or(0, |ledger| ledger.minute(exposed_minute));
-
-        match row {
-            None => {
-                let verdict = self.expose(
-                    number,
-                    (arm as u8, generation as u8),
-                    unit,
-                    exposed_minute,
-                    None,
-                );
-
-                if verdict != Verdict::Counted {
-                    return self.counted(number, verdict);
-                }
+        let keeps_first_arm = crate::experiments::optimizer::applies(record);
+        let mut expose = || {
+            self.expose(
+                number,
+                arm as u8,
+                generation as u8,
+                unit,
+                exposed_minute,
+                None,
+            )
+        };
+        let exposure = match row {
+            None => expose(),
+            Some(row) if u32::from(row.arm) == arm => Verdict::Counted,
+            Some(_) if keeps_first_arm => {
+                // This only notes the switch. The event counts for the first variant.
+                expose();
+                Verdict::Counted
             }
-            Some(row)
-                if u32::from(row.arm) != arm && crate::experiments::optimizer::applies(record) =>
-            {
-                // Notes the switch; the outcome counts for the first arm.
-                self.expose(
-                    number,
-                    (arm as u8, generation as u8),
-                    unit,
-                    exposed_minute,
-                    None,
-                );
-            }
-            Some(row) if u32::from(row.arm) != arm => {
-                // A later receipt of another arm is news of a crossing; an older one speaks of a stay that is over.
-                if exposed <= row.minute {
-                    return self.counted(number, Verdict::OutsideWindow);
-                }
-                let verdict = self.expose(
-                    number,
-                    (arm as u8, generation as u8),
-                    unit,
-                    exposed_minute,
-                    None,
-                );
+            // An older receipt of another variant belongs to a stay that is over.
+            Some(row) if exposed <= row.minute => Verdict::OutsideWindow,
+            // A later one shows that the user has crossed over.
+            Some(_) => expose(),
+        };
 
-                if verdict != Verdict::Counted {
-                    return self.counted(number, verdict);
-                }
-            }
-            Some(_) => {}
+        if exposure != Verdict::Counted {
+            return self.counted(number, exposure);
         }
 
         self.attribute(route, unit, event.value, at)
     }
 
-    /// The identity that chose the receipt's arm, else the one that evaluation would use now.
+    /// Chooses which of a user's ids, the anonymous or the signed-in one, an event counts for.
+    /// It prefers the id that was given the receipt's variant.
     fn unit_of_receipt(&self, record: &ExperimentRecord, event: &OutcomeFact, arm: u32) -> u64 {
         let user = event.unit_hash;
         let units = Units::of(record);
@@ -854,7 +843,7 @@ impl State {
         let mut left = Vec::new();
         let verdict = match ledger.row(unit) {
             _ if !ledger.keeps(unit) => Verdict::Thinned,
-            Some(row) => ledger.measure((row, unit), (route.slot, value), at, &mut left),
+            Some(row) => ledger.measure(row, unit, route.slot, value, at, &mut left),
             None => Verdict::NoExposure,
         };
         ledger.count(verdict);
@@ -864,7 +853,8 @@ impl State {
         verdict
     }
 
-    /// An experiment held so many sums of single units, and holds so many now.
+    /// Updates how many per-user sums the whole cluster holds, after one experiment's number went from `before` to
+    /// `now`.
     pub(super) fn sums_changed(&mut self, experiment: u32, before: u64, now: u64) {
         self.entries = self.entries - before + now;
         if now > before && now > self.budgets().experiment_sums {
@@ -879,7 +869,7 @@ impl State {
         verdict
     }
 
-    /// Counts an event that no unit's row took, in every experiment that uses its metric.
+    /// Counts an event that matched no enrolled user, in every experiment that uses its metric.
     pub(super) fn count_unjoined(&mut self, metric: u32, verdict: Verdict) {
         for route in self.routes.get(&metric).into_iter().flatten() {
             if let Some(ledger) = self.ledgers.get_mut(&route.experiment) {

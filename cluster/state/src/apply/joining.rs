@@ -365,7 +365,7 @@ impl State {
                 } else if !ledger.keeps(unit) {
                     Verdict::Thinned
                 } else if let Some(row) = ledger.row(unit) {
-                    ledger.measure((row, unit), (slot, event.value), at, &mut left)
+                    ledger.measure(row, unit, slot, event.value, at, &mut left)
                 } else {
                     judge(event.place, None);
                     continue;

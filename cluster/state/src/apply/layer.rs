@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_proto::Collection;
+use featureops_proto::internal::audit::detail;
 use featureops_proto::log::{
     DeleteHoldout, DeleteLayer, ExperimentRecord, HoldoutRecord, LayerRecord, Refusal, SetHoldout,
     SetLayer, SetLayerShare,
@@ -162,10 +163,7 @@ impl State {
         for number in &changed {
             self.replaced(ctx, *number, "holdout", effects);
         }
-        let detail = format!(
-            "{} basis points, everywhere {}",
-            given.basis_points, given.everywhere
-        );
+        let detail = detail::holdout(given.basis_points, given.everywhere);
 
         Ok(Outcome {
             done: done(&given.name, version, etag),
@@ -448,10 +446,7 @@ impl State {
             }
 
             let mut outcome = self.experiment_done(number, effects);
-            outcome.detail = format!(
-                "{had} -> {want} of layer {}, asked for at the start",
-                layer.1
-            );
+            outcome.detail = detail::layer_share(had, want, &layer.1) + ", asked for at the start";
 
             return Ok(outcome);
         }
@@ -491,7 +486,7 @@ impl State {
 
         self.replaced(ctx, number, change, effects);
         let mut outcome = self.experiment_done(number, effects);
-        outcome.detail = format!("{have} -> {want} of layer {}", layer.1);
+        outcome.detail = detail::layer_share(have, want, &layer.1);
         Ok(outcome)
     }
 

@@ -203,6 +203,11 @@ impl State {
             return Ok(());
         }
 
+        self.check_ratio_parts(id, metric)
+    }
+
+    /// Checks that a ratio's numerator and denominator are two different, uncapped totals.
+    fn check_ratio_parts(&self, id: &Key, metric: &Metric) -> Result<(), Refusal> {
         for (field, part) in [
             ("metric.numerator", &metric.numerator),
             ("metric.denominator", &metric.denominator),

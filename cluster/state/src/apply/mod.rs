@@ -15,6 +15,7 @@ mod course;
 mod decision;
 mod decision_review;
 mod deletion;
+mod described;
 mod draft;
 mod enrollment;
 mod environment;
@@ -58,6 +59,7 @@ mod token_rotation;
 mod trip;
 mod unit;
 
+pub(crate) use self::described::described;
 use featureops_proto::log::{Done, OwnerStamp, Refusal, Reply, entry, reply};
 use featureops_proto::v1::{Principal, principal};
 use featureops_proto::{Collection, ErrorCode, Name};
@@ -308,7 +310,6 @@ impl State {
             owner: command.owner,
         };
 
-        let (action, resource) = described(&command.kind);
         if command.request_id.len() > MAX_REQUEST_ID_BYTES {
             let length = command.request_id.len();
             let message = format!("at most {MAX_REQUEST_ID_BYTES} bytes");
@@ -353,10 +354,9 @@ impl State {
             about.flags.extend(crate::access::concerns::changed_flags(
                 effects.get(first_effect..).unwrap_or_default(),
             ));
-            let named = self.record_action(&command.kind);
             self.record_about(
                 &ctx,
-                (named.as_deref().unwrap_or(action), resource),
+                self.act_of(&command.kind),
                 about,
                 detail,
                 code,
@@ -390,7 +390,7 @@ impl State {
             ));
         }
         self.check_verified(ctx)?;
-        self.check_level(kind, described(kind).0)?;
+        self.check_level(kind)?;
         self.check_approval(ctx, kind)?;
         self.execute(ctx, kind, effects)
     }
@@ -611,167 +611,4 @@ pub fn flag_changed(key: &Key) -> Effect {
 /// The name of a flag.
 pub fn flag_name(key: &Key) -> String {
     Name::format(&key.0, Collection::Flags, &key.1)
-}
-
-/// Verb and object, as the audit names them.
-pub fn described(kind: &entry::Command) -> (&'static str, String) {
-    use entry::Command as C;
-    match kind {
-        C::Initialize(c) => ("cluster.initialize", c.cluster.clone()),
-        C::ConfirmTime(_) => ("clock.confirm", String::new()),
-        C::RotateReceiptKey(_) => ("cluster.rotate_receipt_key", String::new()),
-        C::SetBudgets(_) => ("cluster.set_budgets", String::new()),
-        C::SetEnvironment(c) => (
-            "environment.set",
-            c.environment
-                .as_ref()
-                .map(|environment| environment.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::ImportFlags(c) if !c.promoted_from.is_empty() => ("flag.promote", c.parent.clone()),
-        C::ImportFlags(c) => ("flag.import", c.parent.clone()),
-        C::SetFlag(c) => (
-            "flag.set",
-            c.flag
-                .as_ref()
-                .map(|flag| flag.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::ArchiveFlag(c) => ("flag.archive", c.name.clone()),
-        C::SetSegment(c) => (
-            "segment.set",
-            c.segment
-                .as_ref()
-                .map(|segment| segment.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::DeleteSegment(c) => ("segment.delete", c.name.clone()),
-        C::UpdateSegmentUnits(c) => {
-            let action = match (c.add.is_empty(), c.remove.is_empty()) {
-                (false, true) => "segment.add_units",
-                (true, false) => "segment.remove_units",
-                _ => "segment.update_units",
-            };
-
-            (action, c.name.clone())
-        }
-        C::RevertFlag(c) => ("flag.revert", c.name.clone()),
-        C::SetMetric(c) => (
-            "metric.set",
-            c.metric
-                .as_ref()
-                .map(|metric| metric.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::CreateExperiment(c) => (
-            "experiment.create",
-            c.experiment
-                .as_ref()
-                .map(|experiment| experiment.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::UpdateExperiment(c) => (
-            "experiment.update",
-            c.experiment
-                .as_ref()
-                .map(|experiment| experiment.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::DiscardExperiment(c) => ("experiment.discard", c.name.clone()),
-        C::StartExperiment(c) => ("experiment.start", c.name.clone()),
-        C::PauseExperiment(c) => ("experiment.pause", c.name.clone()),
-        C::StopExperiment(c) => ("experiment.stop", c.name.clone()),
-        C::SetAllocation(c) => ("experiment.set_allocation", c.name.clone()),
-        C::SetLayerShare(c) => ("experiment.set_layer_share", c.name.clone()),
-        C::ChangeAddedMetrics(c) => ("experiment.change_metrics", c.name.clone()),
-        C::CloseEnrollment(c) => ("experiment.close", c.name.clone()),
-        C::ChangeCampaign(c) => (campaign::action(c), c.name.clone()),
-        C::StartRollout(c) => (
-            "rollout.start",
-            c.rollout
-                .as_ref()
-                .map(|rollout| rollout.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::ChangeRollout(c) => (rollout::action(c), c.name.clone()),
-        C::SetLayer(c) => (
-            "layer.set",
-            c.layer
-                .as_ref()
-                .map(|layer| layer.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::DeleteLayer(c) => ("layer.delete", c.name.clone()),
-        C::SetHoldout(c) => (
-            "holdout.set",
-            c.holdout
-                .as_ref()
-                .map(|holdout| holdout.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::DeleteHoldout(c) => ("holdout.delete", c.name.clone()),
-        C::SubmitDecision(c) => (
-            "decision.submit",
-            c.decision
-                .as_ref()
-                .map(|decision| decision.flag.clone())
-                .unwrap_or_default(),
-        ),
-        C::ResolveDecision(c) => ("decision.resolve", c.name.clone()),
-        C::TripFlag(c) => (
-            if c.alarm { "flag.alarm" } else { "flag.trip" },
-            c.name.clone(),
-        ),
-        C::ResumeFlag(c) => ("flag.resume", c.name.clone()),
-        C::SetOversight(c) => (
-            "oversight.set",
-            c.oversight
-                .as_ref()
-                .map(|oversight| oversight.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::SetFlagAutonomy(c) => ("flag.set_autonomy", c.name.clone()),
-        C::AssignOwners(_) => ("cluster.assign_owners", String::new()),
-        C::CreateSchedule(c) => (
-            "schedule.create",
-            c.schedule
-                .as_ref()
-                .map(|schedule| schedule.name.clone())
-                .unwrap_or_default(),
-        ),
-        C::CancelSchedule(c) => ("schedule.cancel", c.name.clone()),
-        C::ExecuteSchedule(c) => ("schedule.execute", c.name.clone()),
-        C::EraseUnit(c) => ("unit.erase", c.parent.clone()),
-        C::PutRecord(c) => ("record.put", c.name.clone()),
-        C::DeleteRecord(c) => ("record.delete", c.name.clone()),
-        C::PutBlobChunk(c) => ("blob.put", c.digest.clone()),
-        C::AddAggregates(c) => ("aggregate.add", c.kind.clone()),
-        C::CreateToken(c) if c.overlap_seconds.is_some() => ("token.rotate", token::resource_of(c)),
-        C::CreateToken(c) if c.key_id.is_empty() && c.secret_hash.is_empty() => {
-            ("token.update", token::resource_of(c))
-        }
-        C::CreateToken(c) => ("token.create", token::resource_of(c)),
-        C::RevokeToken(c) => ("token.revoke", c.name.clone()),
-        C::RevokeLastToken(c) => ("token.disable_authentication", c.name.clone()),
-        C::AssignTeam(c) => ("team.assign", team::resource_of(c)),
-        C::DeleteEnvironment(c) => ("environment.delete", c.name.clone()),
-        C::NoteRefusal(_) => ("request.refuse", String::new()),
-        C::NoteMembers(_) => ("cluster.members", String::new()),
-        C::RaiseLevel(c) => ("cluster.raise_level", c.feature_level.to_string()),
-        C::NoteBackup(note) if note.streamed.is_some() => ("cluster.stream_backup", String::new()),
-        C::NoteBackup(_) => ("cluster.note_backup", String::new()),
-        C::NoteLiveness(_) => ("cluster.liveness", String::new()),
-        C::SubmitChange(c) => {
-            let request = c.record.as_ref().and_then(|record| record.request.as_ref());
-            (
-                "change.submit",
-                request
-                    .map(|request| request.name.clone())
-                    .unwrap_or_default(),
-            )
-        }
-        C::ReviewChange(c) => (change::action(c), c.name.clone()),
-        C::Tick(_) => ("tick", String::new()),
-        C::Ingest(_) | C::IngestStream(_) => ("ingest", String::new()),
-    }
 }

@@ -6,6 +6,8 @@
 //!                └─> resume: the first stage
 //! ```
 
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
 use featureops_proto::log::{ChangeRollout, Refusal, SetFlag, StartRollout};
 use featureops_proto::v1::change_rollout_request::Action;
@@ -352,7 +354,14 @@ impl State {
         let name = rollout.name.clone();
         let note = format!("{} changed the flag", ctx.principal.id);
         self.end_rollout(ctx, flag, Phase::Cancelled, note.clone());
-        self.record(ctx, "rollout.cancel", name, note, String::new(), effects);
+        self.record(
+            ctx,
+            AuditAction::RolloutCancel,
+            name,
+            note,
+            String::new(),
+            effects,
+        );
     }
 
     /// After a rollback, the rollout starts from its first stage.
@@ -453,9 +462,8 @@ impl State {
             }
             Action::Advance => {
                 let step = self.check_advance(&flag)?;
-                let reached = next_stage(rollout)
-                    .map_or("complete".to_owned(), |next| percent(next.basis_points));
-                detail = format!("{reached}: {detail}");
+                let next_share = next_stage(rollout).map(|next| percent(next.basis_points));
+                detail = detail::rollout_advance(next_share.as_deref(), &detail);
                 self.overrule_course(ctx.now_ms, &flag);
                 self.accept_problems(&flag);
                 self.advance_rollout(ctx, &flag, step, "");
@@ -479,14 +487,5 @@ impl State {
             detail,
             touched: Vec::new(),
         })
-    }
-}
-
-pub(super) fn action(c: &ChangeRollout) -> &'static str {
-    match c.action() {
-        Action::Pause | Action::Unspecified => "rollout.pause",
-        Action::Resume => "rollout.resume",
-        Action::Advance => "rollout.advance",
-        Action::Cancel | Action::Keep => "rollout.cancel",
     }
 }

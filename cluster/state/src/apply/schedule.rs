@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::{
     ArchiveFlag, CancelSchedule, CreateSchedule, Done, ExecuteSchedule, Refusal, ScheduleRecord,
     SetFlag,
@@ -21,6 +22,7 @@ use featureops_proto::{Collection, ErrorCode, Name, unix_ms};
 use prost::Message as _;
 
 use super::audited::About;
+use super::audited::Act;
 use super::flag::known_enums;
 use super::{
     Context, Outcome, caller_of, check_description, flag_name, invalid, limit_reached, not_found,
@@ -405,8 +407,8 @@ impl State {
             .as_ref()
             .and_then(|definition| definition.action.as_ref())
         {
-            Some(Action::Archive(_)) => "flag.archive",
-            _ => "flag.set",
+            Some(Action::Archive(_)) => AuditAction::FlagArchive,
+            _ => AuditAction::FlagSet,
         };
 
         match written {
@@ -441,7 +443,7 @@ impl State {
 
                 self.record_about(
                     &author,
-                    (action, flag),
+                    Act::new(action, flag),
                     about,
                     detail,
                     String::new(),

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::names;
 use featureops_proto::log::{
     DeleteSegment, Done, ImportFlags, Refusal, SegmentRecord, SegmentUnitsChanged, SetSegment,
     UpdateSegmentUnits,
@@ -115,7 +116,7 @@ impl State {
     ) -> Result<(), Refusal> {
         for promoted_segment in &c.segments {
             let [source, name] = [&c.promoted_from, &c.parent]
-                .map(|parent| format!("{parent}/segments/{}", promoted_segment.segment));
+                .map(|parent| names::child(parent, "segments", &promoted_segment.segment));
             let from = parse(&source, Collection::Segments)?;
             let to = parse(&name, Collection::Segments)?;
             let Some(segment) = self

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::{ExperimentRecord, Tick};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{Principal, Verdict, principal};
@@ -16,11 +17,12 @@ use crate::effect::Effect;
 use crate::experiments::ramps;
 use crate::state::{Frozen, key};
 
-/// Freezes kept for an experiment: a proposal in flight may rest on an earlier one.
+/// How many frozen copies of an experiment's sums are kept, because a decision in flight may rest on an earlier
+/// one.
 const FREEZES: usize = 4;
-/// An owner rests this long after a decision; it looks again a tick later.
+/// How long an experiment's actor waits after one decision before it considers the next.
 const PACE_MS: i64 = 1_500;
-/// Waiting outcomes that leave with one tick, at most.
+/// The most waiting events that expire in one clock tick.
 const EXPIRED_A_TICK: usize = 65_536;
 
 impl State {
@@ -58,7 +60,7 @@ impl State {
             let detail = format!("log time moved by {} ms across a restart", now_ms - before);
             self.record(
                 &ctx,
-                "clock.restart",
+                AuditAction::ClockRestart,
                 String::new(),
                 detail,
                 String::new(),
@@ -78,7 +80,7 @@ impl State {
         }
     }
 
-    /// Log time has entered another minute: what lies before it is sealed in every series.
+    /// Closes the finished minutes in every experiment's time series, once log time has entered a new minute.
     fn seal(&mut self, before_ms: i64) {
         let minute = self.clock.minute();
         if before_ms / 60_000 == self.clock.now_ms() / 60_000 {
@@ -103,7 +105,8 @@ impl State {
         }
     }
 
-    /// Ended experiments stop counting a metric's outcomes one window and its late limit after their end.
+    /// Stops counting a metric for an ended experiment, once the last user's window and the allowance for late events
+    /// have passed.
     pub(crate) fn close_windows(&mut self, now_ms: i64) {
         while let Some(&(until_ms, metric, number)) = self.ended.first()
             && until_ms <= now_ms
@@ -164,7 +167,7 @@ impl State {
         }
     }
 
-    /// Something holds the owner off that will pass without a new event: its pace, a cool-down, a freeze window.
+    /// Whether the experiment's actor must be woken even without new events, because it is waiting for a pause to end.
     fn looks_again(&self, record: &ExperimentRecord, now_ms: i64) -> bool {
         let paced = record.last_decision_ms.saturating_add(PACE_MS) > now_ms;
         let flag = record

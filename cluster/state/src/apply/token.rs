@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use featureops_proto::internal::names;
 use featureops_proto::internal::token::{LOCAL_ROLES, role_text};
 use featureops_proto::log::{CreateToken, Refusal, RevokeToken, TokenRecord};
 use featureops_proto::v1::token::Role;
@@ -320,7 +321,7 @@ impl State {
 pub(super) fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
     let id = name.strip_prefix("tokens/").unwrap_or_default();
     // The id follows the same rules as other names.
-    match environment_of(&format!("environments/{id}")) {
+    match environment_of(&names::environment(id)) {
         Ok(_) => Ok(id),
         Err(_) => {
             let message = "must be tokens/{token}, of 1 to 128 letters, digits or . _ - :";
@@ -332,6 +333,77 @@ pub(super) fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> 
 /// Validates and normalizes a definition, and strips its output fields.
 pub(super) fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
     let roles: BTreeSet<i32> = given.roles.iter().copied().collect();
+    check_roles(given, &roles)?;
+
+    let environments: BTreeSet<&String> = given.environments.iter().collect();
+    if environments.len() > MAX_TOKEN_ENVIRONMENTS {
+        let message = format!("names at most {MAX_TOKEN_ENVIRONMENTS}; without any it is of all");
+        return invalid("token.environments", environments.len(), message);
+    }
+
+    for environment in &environments {
+        if let Err(error) = environment_of(&names::environment(environment)) {
+            return invalid("token.environments", environment, error);
+        }
+    }
+
+    check_environment_roles(given)?;
+
+    let prefix = &given.flag_prefix;
+    if !prefix.is_empty() && environment_of(&names::environment(&format!("{prefix}."))).is_err() {
+        let message = "no flag's key begins so: up to 127 letters, digits or . _ - :".to_owned();
+        return invalid("token.flag_prefix", prefix, message);
+    }
+
+    if given.single_sign_on && given.expire_time.is_none() {
+        return invalid(
+            "token.expire_time",
+            "",
+            "is missing; a sign-in session must end",
+        );
+    }
+
+    // Signing out replaces a session with one that has ended.
+    if !given.single_sign_on && expire_ms(given).is_some_and(|end_ms| end_ms <= ctx.now_ms) {
+        let message = "lies in the past; choose a later time, or none".to_owned();
+        return invalid(
+            "token.expire_time",
+            given
+                .expire_time
+                .map(|time| time.to_string())
+                .unwrap_or_default(),
+            message,
+        );
+    }
+
+    if given.description.len() > MAX_TOKEN_DESCRIPTION_BYTES {
+        let message = format!("at most {MAX_TOKEN_DESCRIPTION_BYTES} bytes");
+        return invalid(
+            "token.description",
+            format!("{} bytes", given.description.len()),
+            message,
+        );
+    }
+
+    Ok(Token {
+        name: String::new(),
+        roles: roles.into_iter().collect(),
+        environments: environments.into_iter().cloned().collect(),
+        flag_prefix: prefix.clone(),
+        expire_time: given.expire_time,
+        description: given.description.clone(),
+        single_sign_on: given.single_sign_on,
+        client_flags_only: given.client_flags_only,
+        environment_roles: given.environment_roles.clone(),
+        groups: given.groups.clone(),
+        limited_to_teams: given.limited_to_teams,
+        all_teams_roles: given.all_teams_roles.clone(),
+        ..Token::default()
+    })
+}
+
+/// Refuses unknown roles, and roles that may not be combined with each other or with a scope.
+fn check_roles(given: &Token, roles: &BTreeSet<i32>) -> Result<(), Refusal> {
     if roles.is_empty() {
         let message =
             "evaluate, track, view, edit, approve, operate, admin, agent or join".to_owned();
@@ -403,18 +475,13 @@ pub(super) fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         }
     }
 
-    let environments: BTreeSet<&String> = given.environments.iter().collect();
-    if environments.len() > MAX_TOKEN_ENVIRONMENTS {
-        let message = format!("names at most {MAX_TOKEN_ENVIRONMENTS}; without any it is of all");
-        return invalid("token.environments", environments.len(), message);
-    }
+    Ok(())
+}
 
-    for environment in &environments {
-        if let Err(error) = environment_of(&format!("environments/{environment}")) {
-            return invalid("token.environments", environment, error);
-        }
-    }
-
+/// Checks the roles that a token has in single environments, and those that reach all teams.
+fn check_environment_roles(given: &Token) -> Result<(), Refusal> {
+    let has = |role: Role| given.roles.contains(&(role as i32));
+    let environments = &given.environments;
     if given.environment_roles.len() > MAX_TOKEN_ENVIRONMENTS * LOCAL_ROLES.len() {
         return invalid(
             "token.environment_roles",
@@ -469,57 +536,7 @@ pub(super) fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         }
     }
 
-    let prefix = &given.flag_prefix;
-    if !prefix.is_empty() && environment_of(&format!("environments/{prefix}.")).is_err() {
-        let message = "no flag's key begins so: up to 127 letters, digits or . _ - :".to_owned();
-        return invalid("token.flag_prefix", prefix, message);
-    }
-
-    if given.single_sign_on && given.expire_time.is_none() {
-        return invalid(
-            "token.expire_time",
-            "",
-            "is missing; a sign-in session must end",
-        );
-    }
-
-    // Signing out replaces a session with one that has ended.
-    if !given.single_sign_on && expire_ms(given).is_some_and(|end_ms| end_ms <= ctx.now_ms) {
-        let message = "lies in the past; choose a later time, or none".to_owned();
-        return invalid(
-            "token.expire_time",
-            given
-                .expire_time
-                .map(|time| time.to_string())
-                .unwrap_or_default(),
-            message,
-        );
-    }
-
-    if given.description.len() > MAX_TOKEN_DESCRIPTION_BYTES {
-        let message = format!("at most {MAX_TOKEN_DESCRIPTION_BYTES} bytes");
-        return invalid(
-            "token.description",
-            format!("{} bytes", given.description.len()),
-            message,
-        );
-    }
-
-    Ok(Token {
-        name: String::new(),
-        roles: roles.into_iter().collect(),
-        environments: environments.into_iter().cloned().collect(),
-        flag_prefix: prefix.clone(),
-        expire_time: given.expire_time,
-        description: given.description.clone(),
-        single_sign_on: given.single_sign_on,
-        client_flags_only: given.client_flags_only,
-        environment_roles: given.environment_roles.clone(),
-        groups: given.groups.clone(),
-        limited_to_teams: given.limited_to_teams,
-        all_teams_roles: given.all_teams_roles.clone(),
-        ..Token::default()
-    })
+    Ok(())
 }
 
 /// Roles and scope in one line, for the audit.

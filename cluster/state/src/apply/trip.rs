@@ -113,8 +113,8 @@ impl State {
         })
     }
 
-    /// Where choosing a safe variant would wait for approval, a trip takes the variant that is false. A flag without one is
-    /// disabled instead, and that is the trip's outcome.
+    /// Finds a way to turn off a flag that has no safe variant, without waiting for approval.
+    /// It serves the variant that is false. If there is none, it disables the flag.
     fn provide_kill_switch(
         &mut self,
         ctx: &Context,
@@ -229,7 +229,7 @@ impl State {
         }
     }
 
-    /// Switches to the safe variant and closes the generation.
+    /// Turns the kill switch on: everyone gets the safe variant, and the experiment's current generation ends.
     pub(super) fn trip(
         &mut self,
         ctx: &Context,
@@ -292,8 +292,8 @@ impl State {
         })
     }
 
-    /// Restores targeting and allocation. The experiment gets a new generation with its previous weights, and
-    /// stays paused if it was.
+    /// Turns the kill switch off, so that the flag's rules apply again.
+    /// Its experiment gets a new generation with the previous shares, and stays paused if it was.
     pub(super) fn resume(
         &mut self,
         ctx: &Context,
@@ -341,7 +341,8 @@ impl State {
             self.postpone_ramps(
                 ctx,
                 key,
-                (featureops_proto::unix_ms(&time), ctx.now_ms),
+                featureops_proto::unix_ms(&time),
+                ctx.now_ms,
                 decision,
                 effects,
             );
@@ -354,7 +355,8 @@ impl State {
         Ok(())
     }
 
-    /// Experiments to check, version and etag.
+    /// What the reply to a flag's write needs: the experiments to check afterwards, the flag's version, and its
+    /// etag.
     fn flag_facts(&self, key: &Key) -> (Vec<u32>, u64, String) {
         match self.flags.get(key) {
             Some(record) => {

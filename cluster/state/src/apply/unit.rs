@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use featureops_proto::internal::names;
 use featureops_proto::log::{Done, EraseUnit, Refusal, UnitErased};
 use featureops_proto::{ErrorCode, environment_of};
 
@@ -14,7 +15,7 @@ use crate::effect::Effect;
 use crate::state::Key;
 
 /// Stands for every environment.
-const EVERYWHERE: &str = "environments/-";
+const EVERYWHERE: &str = names::EVERY_ENVIRONMENT;
 const ALIAS_LEVEL: u32 = 6;
 
 impl State {
@@ -25,23 +26,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         ctx.require_human("erasing a unit")?;
-        let only = match c.parent.as_str() {
-            EVERYWHERE => None,
-            parent => match environment_of(parent) {
-                Ok(environment) => Some(environment.to_owned()),
-                Err(error) => return invalid("parent", parent, error),
-            },
-        };
-
-        if let Some(only) = &only
-            && self
-                .environments_after("", usize::MAX)
-                .binary_search(only)
-                .is_err()
-        {
-            let message = "no such environment; `environments/-` stands for all of them";
-            return not_found("parent", &c.parent, message);
-        }
+        let only = self.erasure_scope(&c.parent)?;
 
         if c.unit_key_id != self.unit_key_id {
             let given = format!("{:016x}", c.unit_key_id);
@@ -61,41 +46,7 @@ impl State {
             ..UnitErased::default()
         };
 
-        let mut touched = Vec::new();
-        for (number, ledger) in &mut self.ledgers {
-            if !self
-                .experiments
-                .get(number)
-                .is_some_and(|record| covers(&record.environment))
-            {
-                continue;
-            }
-
-            let sums = ledger.entries;
-            let mut devices = Vec::new();
-            let mut found = false;
-            for (unlinked_devices, had_links) in names.iter().map(|name| ledger.unlink(*name)) {
-                devices.extend(unlinked_devices);
-                found |= had_links;
-            }
-
-            for id in devices.iter().chain(&names).copied() {
-                let gone = ledger.erase(id);
-                found |= gone != crate::ledger::Erased::default();
-                self.rows = self.rows.saturating_sub(u64::from(gone.stays > 0));
-                erased.stays += gone.stays;
-                erased.sums += gone.sums;
-                erased.marks += gone.marks;
-                erased.sampled += u32::from(gone.sampled);
-            }
-
-            ids.extend(devices);
-            if found {
-                self.entries = self.entries.saturating_sub(sums - ledger.entries);
-                erased.experiments += 1;
-                touched.push(*number);
-            }
-        }
+        let touched = self.erase_from_ledgers(&names, covers, &mut ids, &mut erased);
 
         let mut waiting = std::mem::take(&mut self.waiting);
         for id in &ids {
@@ -179,16 +130,7 @@ impl State {
 
         self.erasures.batch_left -= u32::from(self.is_announced(c));
         effects.extend(ids.into_iter().map(|unit| Effect::UnitErased { unit }));
-        let detail = format!(
-            "{} experiments, {} stays, {} sums, {} marks, {} sampled, {} waiting outcomes, {} segments",
-            erased.experiments,
-            erased.stays,
-            erased.sums,
-            erased.marks,
-            erased.sampled,
-            erased.waiting,
-            erased.segments
-        );
+        let detail = erasure_detail(&erased);
 
         let detail = if is_first {
             format!("a list of {} units; the first had {detail}", c.batch_size)
@@ -208,6 +150,77 @@ impl State {
             detail,
             touched,
         })
+    }
+
+    /// The one environment that an erasure is limited to, or `None` for all of them.
+    fn erasure_scope(&self, parent: &str) -> Result<Option<String>, Refusal> {
+        let only = match parent {
+            EVERYWHERE => None,
+            parent => match environment_of(parent) {
+                Ok(environment) => Some(environment.to_owned()),
+                Err(error) => return invalid("parent", parent, error),
+            },
+        };
+
+        if let Some(only) = &only
+            && self
+                .environments_after("", usize::MAX)
+                .binary_search(only)
+                .is_err()
+        {
+            let message = "no such environment; `environments/-` stands for all of them";
+            return not_found("parent", parent, message);
+        }
+
+        Ok(only)
+    }
+
+    /// Erases a user from the ledgers of the covered environments, and returns the experiments that had them.
+    /// The user's linked devices are erased too, and added to `ids`.
+    fn erase_from_ledgers(
+        &mut self,
+        names: &BTreeSet<u64>,
+        covers: impl Fn(&str) -> bool,
+        ids: &mut BTreeSet<u64>,
+        erased: &mut UnitErased,
+    ) -> Vec<u32> {
+        let mut touched = Vec::new();
+        for (number, ledger) in &mut self.ledgers {
+            if !self
+                .experiments
+                .get(number)
+                .is_some_and(|record| covers(&record.environment))
+            {
+                continue;
+            }
+
+            let sums = ledger.entries;
+            let mut devices = Vec::new();
+            let mut found = false;
+            for (unlinked_devices, had_links) in names.iter().map(|name| ledger.unlink(*name)) {
+                devices.extend(unlinked_devices);
+                found |= had_links;
+            }
+
+            for id in devices.iter().chain(names).copied() {
+                let gone = ledger.erase(id);
+                found |= gone != crate::ledger::Erased::default();
+                self.rows = self.rows.saturating_sub(u64::from(gone.stays > 0));
+                erased.stays += gone.stays;
+                erased.sums += gone.sums;
+                erased.marks += gone.marks;
+                erased.sampled += u32::from(gone.sampled);
+            }
+
+            ids.extend(devices);
+            if found {
+                self.entries = self.entries.saturating_sub(sums - ledger.entries);
+                erased.experiments += 1;
+                touched.push(*number);
+            }
+        }
+
+        touched
     }
 
     /// Whether the audit log has the list that this unit is of.
@@ -273,4 +286,18 @@ impl State {
 
         Ok(count)
     }
+}
+
+/// What the audit log says about an erasure.
+fn erasure_detail(erased: &UnitErased) -> String {
+    format!(
+        "{} experiments, {} stays, {} sums, {} marks, {} sampled, {} waiting outcomes, {} segments",
+        erased.experiments,
+        erased.stays,
+        erased.sums,
+        erased.marks,
+        erased.sampled,
+        erased.waiting,
+        erased.segments
+    )
 }

@@ -1,5 +1,6 @@
 //! What the cluster knows of loads: up to when their events are complete, which load owns a period, and who was erased.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::ErasedUser;
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{LoadedEvent, LoadedExperiment, ReplacedPeriod, ReplacedRows};
@@ -87,7 +88,7 @@ impl Resource for ErasedUser {
     const MAX_BYTES: usize = 64;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
     /// The longest retention of the history. No load takes older rows.
-    const RETENTION_MS: Option<i64> = Some(400 * crate::learning::DAY_MS);
+    const RETENTION_MS: Option<i64> = Some(400 * DAY_MS);
     const ESSENTIAL: bool = true;
 }
 

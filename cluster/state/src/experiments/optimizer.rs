@@ -2,6 +2,7 @@
 //!
 //! An experiment keeps the rules it started with, so raising the level never changes how a running one counts.
 
+use featureops_proto::internal::units::{DAY_SECONDS, WEEK_SECONDS};
 use featureops_proto::log::{ExperimentRecord, OptimizerRecord, Refusal};
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{
@@ -30,10 +31,7 @@ const DIRECT_SHIP_RULES_VERSION: u32 = 5;
 /// From this feature level, younger users may count once the complete ones have 100 conversions.
 const YOUNG_USERS_LEVEL: u32 = 9;
 const YOUNG_USERS_RULES_VERSION: u32 = 6;
-/// The default minimum duration. Only an explicit one below it shortens follow-up.
-const WEEK_SECONDS: i64 = 7 * DAY_SECONDS;
 const DEFAULT_CONTROL_FLOOR: u32 = 500;
-const DAY_SECONDS: i64 = 86_400;
 const MIN_CONFIRMATION_MS: i64 = 5_000;
 /// How often an owner that waits only for time looks again.
 const REVIEW_MS: i64 = 5_000;

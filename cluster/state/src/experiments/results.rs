@@ -147,7 +147,7 @@ fn form_of(metric: &Metric) -> Form {
 }
 
 /// What merging two runs confounds, as for the ledger's strata. Runs that differ in a zero weight come last.
-fn merging_cost([first, second]: [&WeightRun; 2], later_users: u64) -> (bool, u128) {
+fn merging_cost(first: &WeightRun, second: &WeightRun, later_users: u64) -> (bool, u128) {
     let pairs = || {
         first
             .weights_basis_points
@@ -171,7 +171,7 @@ fn merge_most_alike(runs: &mut Vec<WeightRun>) {
         .enumerate()
         .filter_map(|(at, three)| match three {
             [first, second, next] => Some((
-                merging_cost([first, second], next.earlier_users),
+                merging_cost(first, second, next.earlier_users),
                 at,
                 next.earlier_users,
             )),

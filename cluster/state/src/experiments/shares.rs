@@ -17,6 +17,7 @@
 //! only from a receipt. If an experiment is reallocated at least every two minutes, its test does not
 //! advance.
 
+use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::SampleRatio;
 
@@ -26,7 +27,6 @@ use crate::experiments::optimizer::has_phases;
 
 /// Whole minutes after a change's own minute in which clients may still use the old weights.
 const SETTLING_MINUTES: u32 = 1;
-const MINUTE_MS: i64 = 60_000;
 
 /// Adds `units` that enrolled under `weights` (basis points) to the sums.
 fn close(into: &mut SampleRatio, units: &[u64], weights: &[u32]) {

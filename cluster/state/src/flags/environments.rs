@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::names;
 use featureops_proto::log::{CompiledAgainst, EnvironmentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{Environment, FractionalVersion};
@@ -37,7 +38,7 @@ impl State {
             .and_then(|record| record.definition.clone())
             .unwrap_or_default();
         Environment {
-            name: format!("environments/{environment}"),
+            name: names::environment(environment),
             environment_version: record.map_or(0, |record| record.version),
             etag: etag(record.map(AsRef::as_ref)),
             update_time: record.and_then(|record| timestamp_if_set(record.update_ms)),

@@ -1,11 +1,12 @@
 //! What the cluster keeps about relays, and the other additions to flag delivery at feature level 7.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Condition, Flag, RelayStatus, Segment};
 use prost_types::value::Kind;
 
-use crate::learning::{DAY_MS, KEYLESS};
+use crate::learning::KEYLESS;
 use crate::store::{AggregateKind, Resource, WhenFull};
 
 pub const LEVEL: u32 = 7;

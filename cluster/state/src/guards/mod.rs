@@ -17,6 +17,7 @@ mod shape;
 pub mod shares;
 pub mod watches;
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
@@ -29,7 +30,6 @@ pub(crate) use shape::named;
 
 use crate::State;
 use crate::apply::{invalid, limit_reached, not_found, not_permitted};
-use crate::learning::DAY_MS;
 use crate::store::{AggregateKind, Change, Merge, Resource, Stored, WhenFull};
 
 /// The feature level that introduced guarded flags.

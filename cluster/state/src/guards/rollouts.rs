@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::names;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::rollout::{Stage, State as Phase};
 use featureops_proto::v1::rule::Serve;
@@ -58,7 +59,7 @@ pub fn parse_name(name: &str) -> Result<(&str, &str), Refusal> {
 
 #[must_use]
 pub fn name(environment: &str, flag: &str) -> String {
-    format!("environments/{environment}/{COLLECTION}/{flag}")
+    names::resource(environment, COLLECTION, flag)
 }
 
 /// The rollout that has not ended.

@@ -241,7 +241,8 @@ impl State {
     fn require_operator(
         &self,
         ctx: &Context,
-        (flag, owner): (&Key, &str),
+        flag: &Key,
+        owner: &str,
         field: &str,
         what: &str,
     ) -> Result<(), Refusal> {
@@ -294,7 +295,8 @@ impl State {
 
             self.require_operator(
                 ctx,
-                (&key(environment, &flag), &owner),
+                &key(environment, &flag),
+                &owner,
                 "metric",
                 "this metric's kind and direction",
             )?;
@@ -351,7 +353,8 @@ impl State {
         } else {
             self.require_operator(
                 ctx,
-                (id, &format!("flag {}", id.1)),
+                id,
+                &format!("flag {}", id.1),
                 "flag.safe_variant",
                 "its safe variant",
             )

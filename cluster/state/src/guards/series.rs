@@ -2,12 +2,12 @@
 //!
 //! Their labels start with environment, flag, series name, variant and class. Totals over all traffic have no flag or variant.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 
 use super::{CLUSTERS, EVIDENCE_LEVEL};
 use crate::events::telemetry::BLOCK_BUCKETS;
-use crate::learning::DAY_MS;
 use crate::store::{AggregateKind, Merge};
 
 /// The class of events whose variant a split chose.

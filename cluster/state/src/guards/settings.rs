@@ -1,5 +1,6 @@
 //! Guardrails that are not set on a flag: an environment's defaults and an experiment's. Also a rollout's stored sums.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
@@ -11,7 +12,6 @@ use super::{check_rules, rules};
 use crate::State;
 use crate::apply::{invalid, not_found, not_permitted, wrong_state};
 use crate::guards::rollouts::LEVEL;
-use crate::learning::DAY_MS;
 use crate::store::{Change, Resource, WhenFull};
 
 /// The id of an environment's [`GuardSettings`].

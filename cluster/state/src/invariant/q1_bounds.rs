@@ -5,21 +5,21 @@ use crate::events::producers::{MAX_PRODUCERS, MAX_VERDICT_BYTES, NODE_PRODUCERS}
 use crate::ledger::MAX_SAMPLED;
 
 pub fn check(state: &State) -> Result<(), String> {
-    let rows: u64 = state
-        .ledgers
-        .values()
-        .filter(|ledger| !ledger.released)
-        .map(|ledger| ledger.rows)
-        .sum();
+    check_definitions(state)?;
+    check_ledgers(state)?;
+    state.decisions.check()
+}
 
-    let most = |name: &str, value: u64, bound: u64| {
-        if value <= bound {
-            Ok(())
-        } else {
-            Err(format!("{name}: {value}, bound {bound}"))
-        }
-    };
+fn most(name: &str, value: u64, bound: u64) -> Result<(), String> {
+    if value <= bound {
+        Ok(())
+    } else {
+        Err(format!("{name}: {value}, bound {bound}"))
+    }
+}
 
+/// Checks the bounds on what people define, and on what the state remembers of producers and members.
+fn check_definitions(state: &State) -> Result<(), String> {
     most(
         "producers",
         state.producers.len() as u64,
@@ -150,6 +150,18 @@ pub fn check(state: &State) -> Result<(), String> {
         crate::members::MAX_MEMBERS as u64,
     )?;
 
+    Ok(())
+}
+
+/// Checks that the ledgers stay within their budgets, and that the running totals of rows and sums are right.
+fn check_ledgers(state: &State) -> Result<(), String> {
+    let rows: u64 = state
+        .ledgers
+        .values()
+        .filter(|ledger| !ledger.released)
+        .map(|ledger| ledger.rows)
+        .sum();
+
     let budgets = state.budgets();
     if rows != state.rows {
         return Err(format!("rows over all: {rows}, counted {}", state.rows));
@@ -214,5 +226,5 @@ pub fn check(state: &State) -> Result<(), String> {
         }
     }
 
-    state.decisions.check()
+    Ok(())
 }

@@ -73,7 +73,8 @@ impl Shard {
         &mut self,
         shape: &Shape,
         row: Row,
-        (slot, table): (usize, u8),
+        slot: usize,
+        table: u8,
         value: i64,
         cell: &mut Cell,
     ) -> Result<i64, Verdict> {

@@ -111,7 +111,8 @@ impl Ledger {
         unit: u64,
         slot: usize,
         value: i64,
-        (unix_minute, window): (u32, u32),
+        unix_minute: u32,
+        window: u32,
         left: &mut Vec<(u64, usize)>,
     ) -> Verdict {
         loop {
@@ -245,7 +246,7 @@ mod tests {
         let mut left = Vec::new();
         for unit in 1..=3 {
             ledger.expose(unit, 0, 1, 1, None);
-            let verdict = ledger.outcome_in_room(unit, slot, 1, (1, 60), &mut left);
+            let verdict = ledger.outcome_in_room(unit, slot, 1, 1, 60, &mut left);
             assert_eq!(
                 verdict,
                 if unit == 1 {

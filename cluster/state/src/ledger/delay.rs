@@ -3,11 +3,11 @@
 //! Conversions that arrived after a time, less those of users who enrolled after it, were pending at that time. By Little's
 //! law, pending conversions divided by the arrival rate is their mean delay.
 
+use featureops_proto::internal::units::HOUR_MINUTES;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{MetricInput, Role};
 
 use super::Ledger;
-use super::strata::HOUR_MINUTES;
 
 /// Fewer pending conversions may be stragglers.
 const MIN_PENDING: i128 = 5;

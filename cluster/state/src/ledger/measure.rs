@@ -25,8 +25,10 @@ impl Ledger {
     /// `left` receives the thinning steps that were needed to make room.
     pub fn measure(
         &mut self,
-        (row, unit): (Row, u64),
-        (slot, value): (usize, i64),
+        row: Row,
+        unit: u64,
+        slot: usize,
+        value: i64,
         at: Occurrence,
         left: &mut Vec<(u64, usize)>,
     ) -> Verdict {
@@ -45,7 +47,7 @@ impl Ledger {
         }
         let mut verdict = self.add_outcome(row, unit, slot, value, at.minute, at.window);
         if verdict == Verdict::NoRoom {
-            verdict = self.outcome_in_room(unit, slot, value, (at.minute, at.window), left);
+            verdict = self.outcome_in_room(unit, slot, value, at.minute, at.window, left);
         } else if let Some(before) = before {
             self.note_untrusted(row, slot, before);
         }
@@ -57,7 +59,7 @@ impl Ledger {
             let is_proportion =
                 matches!(self.shape.slots.get(slot), Some((_, SlotKind::Seen { .. })));
             if !is_proportion || now.seen != row.seen {
-                self.measure((now, unit), (counter, 1), at, left);
+                self.measure(now, unit, counter, 1, at, left);
             }
         }
 

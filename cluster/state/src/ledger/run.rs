@@ -187,10 +187,7 @@ impl Ledger {
         };
         let counts = |event: &&Event| slot_of(slots, event).is_some();
         if number >= self.kept {
-            for event in part.iter().filter(counts) {
-                self.count(Verdict::Thinned);
-                judge(event.place, Some(Verdict::Thinned));
-            }
+            self.reject_thinned(part.iter().filter(counts), judge);
 
             return;
         }
@@ -265,7 +262,7 @@ impl Ledger {
                                     .add(at, row.arm, event.unit, (slot, value), shape, cell)
                                     .ok_or(Verdict::SumOverflow)?;
                             } else {
-                                let more = shard.add(shape, row, (slot, table), value, cell)?;
+                                let more = shard.add(shape, row, slot, table, value, cell)?;
                                 *entries = entries.saturating_add_signed(more);
                             }
 
@@ -316,6 +313,18 @@ impl Ledger {
         }
         if counted > 0 {
             self.count_all(Verdict::Counted, counted);
+        }
+    }
+
+    /// Rejects the events of a shard that thinning has dropped.
+    fn reject_thinned<'a>(
+        &mut self,
+        events: impl Iterator<Item = &'a Event>,
+        judge: &mut impl FnMut(u32, Option<Verdict>),
+    ) {
+        for event in events {
+            self.count(Verdict::Thinned);
+            judge(event.place, Some(Verdict::Thinned));
         }
     }
 }

@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use featureops_proto::internal::units::HOUR_MINUTES;
 use featureops_proto::log::{ExperimentRecord, SeriesCellRecord, SeriesRecord, SeriesUnitsRecord};
 use featureops_proto::v1::{Int128, Role};
 
@@ -22,8 +23,6 @@ use featureops_proto::v1::{Int128, Role};
 pub const MINUTES: u32 = 64;
 /// Sealed hours kept.
 pub const HOURS: u32 = 168;
-/// Minutes of an hour.
-const HOUR: u32 = 60;
 
 /// Events of one arm and slot in one period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -329,7 +328,7 @@ impl Series {
 
         Self {
             minutes: Track::new(1, MINUTES, arms, (0..slots).map(|_| true), minute),
-            hours: Track::new(HOUR, HOURS, arms, (0..slots).map(decides), minute),
+            hours: Track::new(HOUR_MINUTES, HOURS, arms, (0..slots).map(decides), minute),
         }
     }
 
@@ -416,7 +415,7 @@ impl Series {
     pub fn restore(&mut self, record: &SeriesRecord) -> Option<()> {
         let track = match record.width_minutes {
             1 => &mut self.minutes,
-            HOUR => &mut self.hours,
+            HOUR_MINUTES => &mut self.hours,
             _ => return None,
         };
         track.restore(record)

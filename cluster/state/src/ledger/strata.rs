@@ -11,12 +11,11 @@
 
 mod cohorts;
 
+use featureops_proto::internal::units::HOUR_MINUTES;
 use featureops_proto::v1;
 
 /// Strata kept.
 pub const MAX_STRATA: usize = 64;
-/// Initial length of a stratum.
-pub const HOUR_MINUTES: u32 = 60;
 
 /// Sums over the units of one arm in one stratum.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

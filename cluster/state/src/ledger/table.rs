@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_proto::internal::units::HOUR_MINUTES;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::{EventCounts, Verdict};
 
@@ -21,117 +22,120 @@ use super::rows::{HASH_BITS, MAX_MINUTE, Row, Rows};
 use super::sample::Sample;
 use super::series::Series;
 use super::shape::{Shape, SlotKind};
-use super::strata::{Change, HOUR_MINUTES, Strata};
+use super::strata::{Change, Strata};
 
-/// Rows by the hash's top byte, so that growth and copy-on-write touch a small part.
+/// The rows are split into this many shards by their hash's top byte, so that growing or copying touches only a
+/// small part.
 pub const SHARDS: usize = 256;
 
-/// A unit's enrollment in its first arm, kept when it crosses to another.
+/// A user's enrollment in their first variant, which is kept when they cross over to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Side {
-    /// The first arm.
+    /// The variant that the user saw first.
     pub arm: u8,
-    /// Minute of its first exposure, since the ledger's base.
+    /// The minute of the user's first exposure, counted from the ledger's `base_minute`.
     pub minute: u32,
-    /// Generation of that exposure.
+    /// The experiment's generation at the user's first exposure.
     pub generation: u8,
-    /// Seen bits in that arm.
+    /// One bit for each conversion metric that the user completed in the first variant.
     pub seen: u16,
-    /// The unit changed arms again: its outcomes no longer count.
+    /// Whether the user changed variants a second time. Their events then no longer count.
     pub twice: bool,
 }
 
 /// The rows and sums of one part of the hash space.
 #[derive(Debug, Clone, Default)]
 pub struct Shard {
-    /// One row per unit.
+    /// One row for each user.
     pub rows: Rows,
-    /// One table per summed metric.
+    /// For each metric that sums values, a table of each user's sum.
     pub entries: Vec<Entries>,
-    /// First arms of units that crossed.
+    /// The first enrollment of each user who has crossed over to another variant.
     pub side: BTreeMap<u64, Side>,
 }
 
-/// The effect of an exposure.
+/// What an exposure did to the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exposed {
-    /// The unit is new to the experiment.
+    /// The user is new to the experiment.
     New,
-    /// It was seen in another arm before and counts in this one now.
+    /// The user saw another variant before, and now counts for this one.
     Crossed(Crossing),
-    /// It was recorded in this arm before.
+    /// The user was already recorded in this variant.
     Repeated,
-    /// The unit was known in this arm only from a receipt, and this is its exposure.
+    /// The user was known in this variant only from a receipt, and this is the missing exposure.
     Found,
-    /// It changed arms more than once.
+    /// The user has changed variants more than once.
     CrossedTwice,
-    /// The unit is not in the part of the hash space that is counted.
+    /// The ledger is full and samples its users, and this user is outside the sample.
     Thinned,
 }
 
-/// From which arm a unit crossed.
+/// Where a user who crossed over came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Crossing {
-    /// Its first arm.
+    /// The variant that the user saw first.
     pub from: u8,
 }
 
-/// Exact per-unit statistics of one experiment. Clones are copy-on-write.
+/// One experiment's table of users: each user's variant and metric values, and the totals per variant.
+/// A clone shares the memory until one of them changes.
 #[derive(Debug, Clone)]
 pub struct Ledger {
-    /// Minute zero of the rows, in unix minutes.
+    /// The unix minute from which the rows count their minutes.
     pub base_minute: u32,
     pub(crate) shape: Arc<Shape>,
     pub(crate) shards: Vec<Arc<Shard>>,
     pub(crate) strata: Arc<Strata>,
     pub(crate) clusters: Arc<Clusters>,
-    /// The time series.
+    /// Users and events over time, for the experiment's charts.
     pub series: Series,
-    /// The unit sample.
+    /// A bounded sample of users, with their values.
     pub sample: Sample,
-    /// Links, and the latest enrollments.
+    /// The links from visitors to users, and the latest enrollments.
     pub identity: Identity,
-    /// Units recorded.
+    /// The number of users recorded.
     pub rows: u64,
-    /// Number of per-unit sums, excluding those of capped metrics.
+    /// How many per-user sums the ledger holds for metrics without a cap on their value.
     pub entries: u64,
-    /// Number of per-unit sums of capped metrics, which are never compacted.
+    /// How many per-user sums the ledger holds for metrics with a cap on their value.
+    /// These are never dropped to save memory.
     pub capped: u64,
-    /// Beyond this many, a new capped sum gets [`Verdict::NoRoom`].
+    /// The limit on `capped`. Beyond it, a new capped sum gets [`Verdict::NoRoom`].
     pub capped_most: u64,
-    /// Beyond this many, a new link is lost.
+    /// The limit on links from visitors to users. Beyond it, a new link is lost.
     pub links_most: u64,
-    /// By covariate: units whose first exposure lacked it.
+    /// For each covariate, the number of users whose first exposure lacked it.
     pub missing: Vec<u64>,
-    /// Only shards below this index are counted.
+    /// How many shards still count. Thinning lowers it when the ledger is full.
     pub kept: usize,
-    /// Units removed by thinning.
+    /// The number of users that thinning has removed.
     pub thinned: u64,
-    /// Units in two arms.
+    /// The number of users who were seen in two variants.
     pub crossed: u64,
-    /// Users count once, for the arm of their first exposure; `crossed` stays 0.
+    /// Whether each user counts only for the variant of their first exposure. `crossed` then stays 0.
     pub first_exposure: bool,
-    /// Users who were served another arm than the one they count for.
+    /// The number of users who later saw another variant, but still count for their first one.
     pub switched: u64,
-    /// Recent guardrail events.
+    /// The guardrail metrics' recent events, from which sudden harm is detected.
     pub monitor: Monitor,
-    /// Counters for data-quality checks; present from `rules_version` 3.
+    /// Counts of events for the data-quality warnings. Experiments that began under older rules have none.
     pub counts: Option<EventCounts>,
-    /// The length that a cohort starts with.
+    /// How many minutes of enrollment a new cohort of users spans.
     pub(super) cohort_minutes: u32,
-    /// Earlier phases, oldest first.
+    /// The experiment's earlier phases, oldest first. A new phase restarts the count of results.
     pub phases: Arc<Vec<PhaseRecord>>,
-    /// Who had which arm in the last of them.
+    /// Each user's variant in the previous phase.
     pub previous_arms: PreviousArms,
-    /// Units whose exposure came from a receipt.
+    /// The users whose exposure has not arrived, and whose variant is known only from the receipt on an event.
     pub marks: Marks,
     /// Exposures rejected because the ledger was full.
     pub lost: u64,
-    /// Events by verdict.
+    /// How many events got each verdict, such as counted or late.
     pub verdicts: BTreeMap<i32, u64>,
-    /// Something changed since the moments were last frozen.
+    /// Whether anything has changed since the sums were last frozen for decisions.
     pub dirty: bool,
-    /// Rows and sums were freed; moments and counters remain.
+    /// Whether the per-user rows and sums have been freed. The totals and counters remain.
     pub released: bool,
 }
 
@@ -177,7 +181,7 @@ impl Ledger {
         }
     }
 
-    /// Frees the rows, sums and provisional marks, keeping the counts.
+    /// Frees the per-user data of an ended experiment, and keeps its totals.
     pub fn release(&mut self) {
         if self.released {
             return;
@@ -204,12 +208,13 @@ impl Ledger {
         })
     }
 
-    /// The unit is in the part of the hash space that is counted.
+    /// Whether the user is in a shard that still counts, so that thinning has not removed them.
     pub fn keeps(&self, unit: u64) -> bool {
         shard_of(unit) < self.kept
     }
 
-    /// The rows and crossing records that this exposure would add.
+    /// The room that recording this exposure would take: the number of new rows, and of new records of a change of
+    /// variant.
     pub fn takes(&self, unit: u64, arm: u8) -> (u64, u64) {
         match self.row(unit) {
             None => (1, 0),
@@ -220,14 +225,14 @@ impl Ledger {
         }
     }
 
-    /// Minute since the base, at least 1.
+    /// Converts a unix minute to minutes since the ledger's base. The result is at least 1.
     pub fn minute(&self, unix_minute: u32) -> u32 {
         unix_minute
             .saturating_sub(self.base_minute)
             .clamp(1, MAX_MINUTE)
     }
 
-    /// Counts a verdict.
+    /// Counts one event under its verdict.
     pub fn count(&mut self, verdict: Verdict) {
         self.count_all(verdict, 1);
     }
@@ -238,19 +243,19 @@ impl Ledger {
         self.dirty = true;
     }
 
-    /// The unit's row.
+    /// The user's row, if they are enrolled.
     pub fn row(&self, unit: u64) -> Option<Row> {
         self.shards.get(shard_of(unit))?.rows.get(key_of(unit))
     }
 
-    /// False only if the unit has no row. Much faster than [`Self::row`].
+    /// A fast check that may say yes wrongly, but says no only if the user has no row. [`Self::row`] is exact.
     pub fn may_have(&self, unit: u64) -> bool {
         self.shards
             .get(shard_of(unit))
             .is_some_and(|shard| shard.rows.may_have(key_of(unit)))
     }
 
-    /// The unit's enrollment in its first arm, if it crossed.
+    /// The user's enrollment in their first variant, if they have crossed over.
     pub fn side(&self, unit: u64) -> Option<Side> {
         self.shards
             .get(shard_of(unit))?
@@ -259,8 +264,8 @@ impl Ledger {
             .copied()
     }
 
-    /// Records that the unit saw the arm. `minute` is since the base; `marked` carries log time when the exposure is known
-    /// only from a receipt.
+    /// Records that the user saw the variant. `minute` counts from the ledger's base.
+    /// `marked` is the log time, given if only a receipt shows the exposure.
     pub fn expose(
         &mut self,
         unit: u64,
@@ -320,7 +325,8 @@ impl Ledger {
         outcome
     }
 
-    /// Opens the minute's stratum if needed, in the clusters too.
+    /// Makes sure that there is a group for the users who enroll in this minute.
+    /// Results compare variants within such groups.
     fn open(&mut self, generation: u8, minute: u32) {
         if self.strata.find(generation, minute).is_some() {
             return;
@@ -328,7 +334,8 @@ impl Ledger {
         self.change_strata(|strata| strata.open(generation, minute));
     }
 
-    /// The part of the minute in which a new user enrolls. Opens a cohort if needed.
+    /// Which of this minute's cohorts a new user joins.
+    /// A cohort is a group of users who enrolled at about the same time. One is opened if there is none.
     fn cohort_part(&mut self, minute: u32) -> u8 {
         self.strata.part_at(minute).unwrap_or_else(|| {
             // A phase's ledger holds one generation only.
@@ -429,7 +436,7 @@ impl Ledger {
         Exposed::Crossed(Crossing { from: row.arm })
     }
 
-    /// Prefetches the data for a unit's outcome, so that several cache misses overlap.
+    /// Prefetches the memory that a user's event will need, so that the cache misses of several events overlap.
     pub fn touch(&self, unit: u64, slot: usize) {
         let Some(shard) = self.shards.get(shard_of(unit)) else {
             return;
@@ -443,7 +450,8 @@ impl Ledger {
         }
     }
 
-    /// Adds an outcome: its time in unix minutes, the window in minutes.
+    /// Counts a user's event for the experiment's metric at position `slot`.
+    /// It counts only within `window` minutes of the user's exposure.
     pub fn outcome(
         &mut self,
         unit: u64,
@@ -462,7 +470,7 @@ impl Ledger {
         self.add_outcome(row, unit, slot, value, unix_minute, window)
     }
 
-    /// Adds an outcome for the unit with this row.
+    /// Counts an event for a user whose row the caller has already found.
     pub(super) fn add_outcome(
         &mut self,
         row: Row,
@@ -569,7 +577,7 @@ impl Ledger {
         let Some(cell) = at.and_then(|at| strata.cell_at(at, row.arm)) else {
             return Verdict::NoRoom;
         };
-        match Arc::make_mut(shard).add(&self.shape, row, (slot, table), value, cell) {
+        match Arc::make_mut(shard).add(&self.shape, row, slot, table, value, cell) {
             Ok(more) => {
                 self.entries = self.entries.saturating_add_signed(more);
                 self.dirty = true;
@@ -607,7 +615,7 @@ impl Ledger {
         Verdict::Counted
     }
 
-    /// Bytes held by tables and moments.
+    /// The bytes of memory that the ledger's tables and sums hold.
     pub fn bytes(&self) -> u64 {
         let shards: usize = self
             .shards

@@ -224,13 +224,7 @@ impl State {
     /// # Errors
     /// [`SnapshotError`] when a section is missing, malformed, or contradicts another.
     pub fn from_sections(sections: &[Section]) -> Result<Self, SnapshotError> {
-        let find = |name: &str| {
-            sections
-                .iter()
-                .find(|section| section.name == name)
-                .ok_or_else(|| error(name, "missing"))
-        };
-
+        let find = |name: &str| required(sections, name);
         let mut state = Self::new();
         let header: HeaderRecord = records(find("header")?)?
             .pop()
@@ -241,66 +235,7 @@ impl State {
         state.feature_level = header.feature_level;
         state.restored = header.restored;
         state.backup = optional::<v1::BackupRecord>(sections, "backup")?.pop();
-        for environment in optional::<EnvironmentRecord>(sections, "environments")? {
-            state
-                .environments
-                .insert(environment.environment.clone(), Arc::new(environment));
-        }
-
-        state.restore_segments(sections)?;
-        for layer in optional::<LayerRecord>(sections, "layers")? {
-            state
-                .layers
-                .insert(key(&layer.environment, &layer.layer), Arc::new(layer));
-        }
-
-        for holdout in optional::<HoldoutRecord>(sections, "holdouts")? {
-            state.holdouts.insert(
-                key(&holdout.environment, &holdout.holdout),
-                Arc::new(holdout),
-            );
-        }
-
-        for flag in records::<FlagRecord>(find("flags")?)? {
-            state.dependents.insert(links(&flag));
-            state.segment_users.insert(links_of_flag(&flag));
-            state
-                .flags
-                .insert(key(&flag.environment, &flag.flag), Arc::new(flag));
-        }
-
-        for history in records::<FlagHistoryRecord>(find("histories")?)? {
-            for version in &history.versions {
-                FlagVersionRecord::decode(version.as_ref())
-                    .map_err(|decode_error| error("histories", &decode_error.to_string()))?;
-            }
-
-            state
-                .histories
-                .insert(key(&history.environment, &history.flag), Arc::new(history));
-        }
-
-        for metric in records::<MetricRecord>(find("metrics")?)? {
-            let id = key(&metric.environment, &metric.metric);
-            state.metric_keys.insert(metric.number, id.clone());
-            state.metrics.insert(id, Arc::new(metric));
-        }
-
-        for experiment in records::<ExperimentRecord>(find("experiments")?)? {
-            let id = key(&experiment.environment, &experiment.experiment);
-            if crate::experiments::is_listed(&experiment) {
-                state.experiment_numbers.insert(id, experiment.number);
-            }
-            state
-                .experiments
-                .insert(experiment.number, Arc::new(experiment));
-        }
-
-        for oversight in records::<OversightRecord>(find("oversight")?)? {
-            state
-                .oversight
-                .insert(oversight.environment.clone(), Arc::new(oversight));
-        }
+        state.restore_definitions(sections)?;
 
         for schedule in optional::<ScheduleRecord>(sections, "schedules")? {
             state.schedules.put(Arc::new(schedule));
@@ -377,6 +312,67 @@ impl State {
         Ok(state)
     }
 
+    /// Restores what people define: environments, segments, layers, flags, metrics, experiments and oversight.
+    fn restore_definitions(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
+        let find = |name: &str| required(sections, name);
+        for environment in optional::<EnvironmentRecord>(sections, "environments")? {
+            self.environments
+                .insert(environment.environment.clone(), Arc::new(environment));
+        }
+
+        self.restore_segments(sections)?;
+        for layer in optional::<LayerRecord>(sections, "layers")? {
+            self.layers
+                .insert(key(&layer.environment, &layer.layer), Arc::new(layer));
+        }
+
+        for holdout in optional::<HoldoutRecord>(sections, "holdouts")? {
+            self.holdouts.insert(
+                key(&holdout.environment, &holdout.holdout),
+                Arc::new(holdout),
+            );
+        }
+
+        for flag in records::<FlagRecord>(find("flags")?)? {
+            self.dependents.insert(links(&flag));
+            self.segment_users.insert(links_of_flag(&flag));
+            self.flags
+                .insert(key(&flag.environment, &flag.flag), Arc::new(flag));
+        }
+
+        for history in records::<FlagHistoryRecord>(find("histories")?)? {
+            for version in &history.versions {
+                FlagVersionRecord::decode(version.as_ref())
+                    .map_err(|decode_error| error("histories", &decode_error.to_string()))?;
+            }
+
+            self.histories
+                .insert(key(&history.environment, &history.flag), Arc::new(history));
+        }
+
+        for metric in records::<MetricRecord>(find("metrics")?)? {
+            let id = key(&metric.environment, &metric.metric);
+            self.metric_keys.insert(metric.number, id.clone());
+            self.metrics.insert(id, Arc::new(metric));
+        }
+
+        for experiment in records::<ExperimentRecord>(find("experiments")?)? {
+            let id = key(&experiment.environment, &experiment.experiment);
+            if crate::experiments::is_listed(&experiment) {
+                self.experiment_numbers.insert(id, experiment.number);
+            }
+            self.experiments
+                .insert(experiment.number, Arc::new(experiment));
+        }
+
+        for oversight in records::<OversightRecord>(find("oversight")?)? {
+            self.oversight
+                .insert(oversight.environment.clone(), Arc::new(oversight));
+        }
+
+        Ok(())
+    }
+
     /// A missing section means no segments.
     fn restore_segments(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
         let mut lists = BTreeMap::<Key, Vec<u64>>::new();
@@ -432,6 +428,14 @@ impl State {
         }
         self.close_windows(self.clock.now_ms());
     }
+}
+
+/// A section that every snapshot has.
+fn required<'a>(sections: &'a [Section], name: &str) -> Result<&'a Section, SnapshotError> {
+    sections
+        .iter()
+        .find(|section| section.name == name)
+        .ok_or_else(|| error(name, "missing"))
 }
 
 fn error(section: &str, detail: &str) -> SnapshotError {

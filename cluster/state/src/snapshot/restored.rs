@@ -9,6 +9,7 @@
 //! The old cluster may keep running, and its later receipts may name numbers that the new one assigns
 //! differently. This is not a log command, so a running cluster cannot be marked as restored.
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::{
     HistoryCheck, HistoryPart, HistoryProgress, MembersRecord, ReceiptKey, Refusal, RestoredRecord,
     StoredRecord,
@@ -210,7 +211,7 @@ impl State {
         self.restored = Some(from);
         self.record(
             &ctx,
-            "cluster.restore",
+            AuditAction::ClusterRestore,
             new.cluster.clone(),
             detail,
             String::new(),

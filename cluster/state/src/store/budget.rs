@@ -3,6 +3,7 @@
 //! When it is full, what is oldest and can be spared goes: periods of aggregates, and the inputs of decisions. Records are
 //! never dropped. New ones are refused once records and blobs take half of the budget.
 
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::Refusal;
 
 use super::AggregateKind;
@@ -130,7 +131,7 @@ impl State {
             );
             self.record(
                 ctx,
-                "stores.trim",
+                AuditAction::StoresTrim,
                 String::new(),
                 detail,
                 String::new(),

@@ -1,5 +1,6 @@
 //! What a kind of record declares, and the names and commands derived from that.
 
+use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{DeleteRecord, PutRecord, Refusal};
 use featureops_proto::v1::Principal;
@@ -180,7 +181,7 @@ fn check<R: Resource>(change: &Change<'_, [u8]>) -> Result<Vec<String>, Refusal>
 pub fn record_name<R: Resource>(environment: &str, id: &str) -> String {
     match environment {
         CLUSTER => format!("{}/{id}", R::COLLECTION),
-        _ => format!("environments/{environment}/{}/{id}", R::COLLECTION),
+        _ => names::resource(environment, R::COLLECTION, id),
     }
 }
 

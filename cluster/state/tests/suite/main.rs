@@ -1,6 +1,10 @@
 //! Tests of the state machine, driven by log entries.
 
 #![allow(
+    clippy::too_many_lines,
+    reason = "a test tells one story from start to end"
+)]
+#![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     clippy::unwrap_used,

@@ -186,7 +186,7 @@ fn findings(data: &[Finding], report: &Report<'_>) -> Vec<Finding> {
     let mismatch = report.srm().filter(|_| report.mismatches()).map(|p_value| Finding {
         id: "sample_ratio",
         text: format!(
-            "sample ratio mismatch: the arm sizes do not match the traffic split (p = {}), so the results \
+            "sample ratio mismatch: the variant sizes do not match the traffic split (p = {}), so the results \
              are unreliable",
             p_text(p_value)
         ),

@@ -89,7 +89,7 @@ impl<'a> Automatic<'a> {
         let mut notes = Vec::new();
         if is_undecided && arm_verdict.contrast.is_none() && !is_early {
             notes.push(say(format!(
-                "A verdict needs at least {USERS_MIN} users in each arm."
+                "A recommendation needs at least {USERS_MIN} users in each variant."
             )));
         }
 

@@ -12,6 +12,7 @@ use featureops_actors::supervisor::{self, FlagKey, Task, TaskSet};
 use featureops_core::replication::freshness;
 use featureops_core::store;
 use featureops_decision::campaign::{self, Plan, Step};
+use featureops_proto::internal::names;
 use featureops_proto::internal::value::number_of;
 use featureops_proto::log::change_campaign::{Change, Empty};
 use featureops_proto::v1::{
@@ -159,7 +160,7 @@ pub async fn generate_with_notes(
     };
 
     let request = GenerateVariationsRequest {
-        parent: format!("environments/{environment}"),
+        parent: names::environment(environment),
         brief: Some(brief),
         flag: campaign.flag.clone(),
         no_model,

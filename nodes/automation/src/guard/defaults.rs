@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use featureops_guard::{ALL_TRAFFIC, suggest};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use featureops_state::telemetry::HOURLY;
 
 /// The environment's own defaults, or else those that suit its telemetry. Without any telemetry in the last day, only

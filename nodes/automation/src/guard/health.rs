@@ -165,7 +165,7 @@ fn telemetry_hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> String {
     };
 
     if !is_received(ALL_TRAFFIC) && state.metric(environment, &rule.metric).is_some() {
-        return "it reads telemetry, but a metric of this name is defined now; set it again to read that metric's outcomes".to_owned();
+        return "it reads telemetry, but a metric of this name is defined now; set it again to read that metric's events".to_owned();
     } else if is_received(flag) && rule.filters.is_empty() {
         return "check that the services and their collector are sending".to_owned();
     } else if is_received(flag) {
@@ -216,13 +216,13 @@ pub(super) fn add_hint(state: &State, plan: &GuardPlan, coverage: &mut GuardCove
     let hint = match rule.source() {
         _ if !rule.query.is_empty() => queries::hint(state, plan, rule).to_owned(),
         Source::Outcomes if plan.experiment != 0 => {
-            "only outcomes of enrolled users count".to_owned()
+            "only events of enrolled users count".to_owned()
         }
         Source::Outcomes if rule.statistic == "rate" && rule.per.is_empty() => {
-            "send its outcomes with the targeting key, and report successes as 0".to_owned()
+            "send its events with the targeting key, and report successes as 0".to_owned()
         }
         Source::Outcomes => {
-            "send its outcomes with the targeting key and the attributes that the flag's rules read"
+            "send its events with the targeting key and the attributes that the flag's rules read"
                 .to_owned()
         }
         _ => telemetry_hint(state, plan, rule),

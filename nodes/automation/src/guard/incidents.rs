@@ -9,6 +9,7 @@ use featureops_core::request::named_decision;
 use featureops_core::{Core, store};
 use featureops_guard::gather::is_unattributed;
 use featureops_guard::policy::HORIZON;
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::incident::{Recovery, State as Phase};
 use featureops_proto::v1::{
@@ -18,7 +19,6 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
 use featureops_state::guards::{GuardPlan, LEVEL};
-use featureops_state::learning::{DAY_MS, HOUR_MS};
 use featureops_state::store::{ABSENT, Stored, put_record, record_name};
 use tonic::Status;
 

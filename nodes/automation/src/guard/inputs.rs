@@ -14,6 +14,7 @@ use featureops_guard::sources::{self, Evidence, Observed, PAST_PERIODS, Situatio
 use featureops_guard::totals::Comparison;
 use featureops_guard::versions::Policy;
 use featureops_guard::{ALL_TRAFFIC, evidence, hold_fast_ramp};
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
@@ -23,7 +24,7 @@ use featureops_proto::v1::{
 use featureops_state::guards::series::FROM_SPANS;
 use featureops_state::guards::settings::REQUEST_DURATION;
 use featureops_state::guards::{GuardPlan, GuardShape, USERS};
-use featureops_state::learning::HOUR_MS;
+use featureops_state::store::Resource;
 use featureops_state::{State, rollouts};
 
 use super::like_for_like::{self, Latency};
@@ -34,12 +35,13 @@ use super::services::Surroundings;
 use super::{forecasts, health, incidents, readers};
 use crate::learning::millis;
 
-/// A flag's newest decisions that are looked at.
+/// How many of a flag's newest decisions are examined.
 const MAX_DECISIONS: usize = 16;
-/// For how long stored counts of harmed users count. Lasting harm renews them once a period.
+/// For how many periods stored counts of harmed users stay valid. Harm that continues renews them once a period.
 const HARMED_USERS_PERIODS: i64 = 3;
 
-/// The distinct users of a flag, or of one variant, in this hour and the last: in its outcomes or its spans, whichever has more.
+/// How many distinct users a flag, or one variant, had in this hour and the last.
+/// It takes the larger of the counts from events and from spans.
 fn recent_users(state: &State, series: &[&str]) -> f64 {
     let points = state.aggregates(&USERS, series, 0);
     let count = |is_spans: bool| {
@@ -53,7 +55,8 @@ fn recent_users(state: &State, series: &[&str]) -> f64 {
     count(false).max(count(true))
 }
 
-/// Sets each arm's recent users, or 0 if its events name none. Only a decision needs them.
+/// Fills in each variant's number of recent users, or 0 if its events name no users.
+/// Only a decision's record needs them.
 pub fn count_users(core: &Core, plan: &GuardPlan, inputs: &mut GuardInputs) {
     core.replica.read(|state| {
         // The flag surely has this many: two standard errors fewer than estimated.
@@ -65,7 +68,7 @@ pub fn count_users(core: &Core, plan: &GuardPlan, inputs: &mut GuardInputs) {
     });
 }
 
-/// The other flags that changed from 15 periods before a time on.
+/// Counts the other flags that have changed since 15 periods before `time_ms`.
 fn concurrent_changes(core: &Core, plan: &GuardPlan, inputs: &GuardInputs, time_ms: i64) -> u32 {
     let from_ms = time_ms - HORIZON * inputs.period_ms;
     let changes = core
@@ -77,7 +80,7 @@ fn concurrent_changes(core: &Core, plan: &GuardPlan, inputs: &GuardInputs, time_
         .count() as u32
 }
 
-/// The window, its guardrails, and the inputs without any series.
+/// Starts a judgement: it returns the window of periods, the flag's guardrails, and inputs that have no data yet.
 fn begin<'a>(core: &'a Core, plan: &'a GuardPlan) -> (Window<'a>, Vec<GuardRule>, GuardInputs) {
     let mut window = Window::last(core, &plan.environment, plan.window_periods.into());
     window.first = window.first.max(plan.reset_ms / window.period_ms + 1);
@@ -99,7 +102,8 @@ fn begin<'a>(core: &'a Core, plan: &'a GuardPlan) -> (Window<'a>, Vec<GuardRule>
     (window, rules, inputs)
 }
 
-/// The inputs of `guard/1`, which decides below feature level 5.
+/// Builds the inputs for the oldest version of the guard's rules, `guard/1`.
+/// It is used until all nodes of the cluster support a newer one.
 pub fn of_splits(core: &Core, plan: &GuardPlan, baselines: Vec<GuardBaseline>) -> GuardInputs {
     let (window, rules, mut inputs) = begin(core, plan);
     count_users(core, plan, &mut inputs);
@@ -123,7 +127,8 @@ fn findings(decision: &Decision) -> &[GuardReading] {
     decision.guard.as_ref().map_or(&[], |guard| &guard.findings)
 }
 
-/// The periods from the onset of each recent harm until its variant was no longer served.
+/// The spans of time in which a known harmful variant was being served.
+/// Bad metrics in them already have an explanation.
 fn explained(state: &State, window: &Window<'_>, plan: &GuardPlan) -> Vec<RangeInclusive<i64>> {
     let ended = state
         .flag_decisions(&plan.environment, &plan.flag)
@@ -158,7 +163,7 @@ fn explained(state: &State, window: &Window<'_>, plan: &GuardPlan) -> Vec<RangeI
         .collect()
 }
 
-/// The findings of the proposals that were rejected since a time.
+/// The harm that was reported in the proposals that a person has rejected since a time.
 pub(super) fn rejected_since(state: &State, plan: &GuardPlan, since_ms: i64) -> Vec<GuardReading> {
     let recent = state
         .flag_decisions(&plan.environment, &plan.flag)
@@ -244,7 +249,7 @@ fn situation(
     situation
 }
 
-/// A guardrail's evidence, and its events from the senders whom it trusts.
+/// Reads one guardrail's data for a judgement. It also returns what only trusted senders have reported.
 fn evidence_of(
     window: &Window<'_>,
     plan: &GuardPlan,
@@ -315,21 +320,22 @@ fn evidence_of(
         return (vec![evidence], observed);
     }
     let (mut all, _) = assemble(Senders::All);
-    all.distrust("anybody could have sent some of these outcomes: their token is a browser's, or limited to other flags");
+    all.distrust("anybody could have sent some of these events: their token is a browser's, or limited to other flags");
     (vec![evidence, all], observed)
 }
 
-/// A flag's inputs, and what the policy makes of them.
+/// The inputs of a flag's guard policy, and the policy's assessment of them.
 pub struct Assessed {
     pub inputs: GuardInputs,
     pub assessment: Assessment,
-    /// What the gate's record should hold, if it is to be written.
+    /// The gate's updated sums, if they need to be stored.
     pub gate: Option<GateSums>,
-    /// What the record of a rollout's baseline should hold, if it is to be written.
+    /// The rollout's updated baseline, if it needs to be stored.
     pub baseline: Option<RolloutBaseline>,
 }
 
-/// The policy that decides. A rollout or an experiment that started below feature level 7 keeps its rules.
+/// Chooses the version of the guard's policy.
+/// A rollout or an experiment that started below feature level 7 keeps its earlier rules.
 fn policy(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> Policy {
     let has_current_records = inputs
         .stage
@@ -356,7 +362,8 @@ fn policy(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> Policy {
     policy
 }
 
-/// The stored counts of harmed users, while they are recent, and about a present guardrail and share.
+/// The stored counts of harmed users, if they are recent and still describe the flag's current guardrails and
+/// share.
 fn harmed_users(window: &Window<'_>, plan: &GuardPlan) -> Option<HarmedUsers> {
     let mut counts = window.core.replica.read(|state| {
         let stored = state.stored::<HarmedUsers>(&plan.environment, &plan.flag)?;
@@ -374,7 +381,7 @@ fn harmed_users(window: &Window<'_>, plan: &GuardPlan) -> Option<HarmedUsers> {
     Some(counts)
 }
 
-/// Adds what keeps a rollout from going on, apart from its metrics.
+/// Adds the circumstances, other than its metrics, that keep a rollout from advancing.
 fn add_surroundings(window: &Window<'_>, plan: &GuardPlan, inputs: &mut GuardInputs) {
     let Some((stage, course)) = inputs
         .stage
@@ -423,7 +430,9 @@ fn add_surroundings(window: &Window<'_>, plan: &GuardPlan, inputs: &mut GuardInp
     inputs.open_incident = incident.flatten().unwrap_or(0);
 }
 
-/// Data is not expected from before `resumed_ms`.
+/// Reads a flag's recent telemetry, builds the inputs of the guard's policy, and judges them.
+///
+/// `resumed_ms` is when the node last resumed after a pause. No data is expected from before then.
 pub fn assess(
     core: &Core,
     plan: &GuardPlan,
@@ -435,33 +444,7 @@ pub fn assess(
         let mut shape = state.guard_shape(plan);
         shape.expected_ms = shape.expected_ms.max(resumed_ms);
 
-        // Harm that the flag's autonomy only lets it record stops growth too.
-        let since_ms = inputs
-            .change_ms
-            .max(plan.reset_ms)
-            .max(state.log_time_ms() - HOUR_MS);
-
-        let is_open = |old: &&Decision| {
-            old.status() == Status::Proposed
-                || (old.status() == Status::Shadow
-                    && plan.autonomy < AutonomyLevel::A2Recommend
-                    && millis(old.time) >= since_ms)
-        };
-
-        let mut decisions = state
-            .flag_decisions(&plan.environment, &plan.flag)
-            .filter(is_open);
-        inputs.proposal_pending = decisions.any(|old| {
-            old.guard
-                .as_ref()
-                .is_some_and(|guard| guard.action() > GuardAction::Hold)
-        });
-
-        inputs.rejected = rejected_since(
-            state,
-            plan,
-            inputs.change_ms.max(state.log_time_ms() - HOUR_MS),
-        );
+        note_earlier_decisions(state, plan, &mut inputs);
 
         inputs.stage = state.rollout_stage(&plan.environment, &plan.flag);
         let next = state.guard_next_share(plan);
@@ -490,24 +473,9 @@ pub fn assess(
 
     inputs.version = situation.policy().version;
     inputs.harmed_users = harmed_users(&window, plan);
-    let stored = || {
-        Some(
-            core.replica
-                .read(|state| state.stored(&plan.environment, &plan.flag))?
-                .value,
-        )
-    };
-
-    let mut totals = Comparison::new(&inputs, &situation, stored).filter(|_| !rules.is_empty());
-    let stored = || {
-        Some(
-            core.replica
-                .read(|state| state.stored(&plan.environment, &plan.flag))?
-                .value,
-        )
-    };
-
-    let mut gathering = Gathering::new(&situation, next, shape.since_ms, stored);
+    let mut totals = Comparison::new(&inputs, &situation, || stored_for(core, plan))
+        .filter(|_| !rules.is_empty());
+    let mut gathering = Gathering::new(&situation, next, shape.since_ms, || stored_for(core, plan));
     inputs.grown_ms = shape.grown_ms;
     inputs.reach_basis_points = shape.reach_basis_points;
     inputs.promotes = plan.experiment != 0;
@@ -588,6 +556,63 @@ pub fn assess(
     }
     add_surroundings(&window, plan, &mut inputs);
 
+    add_hints(core, plan, &situation, &mut inputs);
+
+    let shares = |time_ms| core.replica.read(|state| state.guard_shares(plan, time_ms));
+    hold_fast_ramp(&mut inputs.coverage, &situation, shares);
+    baselines.retain(|baseline| is_usable(baseline, &inputs, &situation, window.first));
+    inputs.baselines = baselines;
+
+    let assessment = judge(core, plan, &mut inputs);
+    Assessed {
+        inputs,
+        assessment,
+        gate,
+        baseline,
+    }
+}
+
+/// Reads one of the records that the guard stores for the flag, such as the gate's sums.
+fn stored_for<R: Resource>(core: &Core, plan: &GuardPlan) -> Option<R> {
+    let stored = core
+        .replica
+        .read(|state| state.stored(&plan.environment, &plan.flag))?;
+    Some(stored.value)
+}
+
+/// Notes whether a proposal to reduce traffic is open, and what a person has rejected in the last hour.
+fn note_earlier_decisions(state: &State, plan: &GuardPlan, inputs: &mut GuardInputs) {
+    // Harm that the flag's autonomy only lets it record stops growth too.
+    let since_ms = inputs
+        .change_ms
+        .max(plan.reset_ms)
+        .max(state.log_time_ms() - HOUR_MS);
+
+    let is_open = |old: &&Decision| {
+        old.status() == Status::Proposed
+            || (old.status() == Status::Shadow
+                && plan.autonomy < AutonomyLevel::A2Recommend
+                && millis(old.time) >= since_ms)
+    };
+
+    let mut decisions = state
+        .flag_decisions(&plan.environment, &plan.flag)
+        .filter(is_open);
+    inputs.proposal_pending = decisions.any(|old| {
+        old.guard
+            .as_ref()
+            .is_some_and(|guard| guard.action() > GuardAction::Hold)
+    });
+
+    inputs.rejected = rejected_since(
+        state,
+        plan,
+        inputs.change_ms.max(state.log_time_ms() - HOUR_MS),
+    );
+}
+
+/// Adds the likely cause to each guardrail that has no data.
+fn add_hints(core: &Core, plan: &GuardPlan, situation: &Situation, inputs: &mut GuardInputs) {
     // Every rollout waits for its first data, which calls for no action.
     let needs_hint = |problem| {
         problem == Problem::NoData || (problem == Problem::Waiting && !situation.is_rollout)
@@ -600,9 +625,16 @@ pub fn assess(
         core.replica
             .read(|state| health::add_hint(state, plan, coverage));
     }
+}
 
-    let shares = |time_ms| core.replica.read(|state| state.guard_shares(plan, time_ms));
-    hold_fast_ramp(&mut inputs.coverage, &situation, shares);
+/// Whether a metric may be compared with its baseline.
+/// That needs a guardrail without a control group, and periods that no known event disturbs.
+fn is_usable(
+    baseline: &GuardBaseline,
+    inputs: &GuardInputs,
+    situation: &Situation,
+    first_period: i64,
+) -> bool {
     let is_uncontrolled = |rule: &Option<GuardRule>| {
         inputs.totals.iter().any(|totals| totals.rule == *rule)
             && rule
@@ -614,11 +646,14 @@ pub fn assess(
         && situation
             .explained
             .iter()
-            .all(|periods| *periods.end() < window.first);
+            .all(|periods| *periods.end() < first_period);
 
-    baselines.retain(|baseline| is_clean && is_uncontrolled(&baseline.rule));
-    inputs.baselines = baselines;
-    let assessment = protect::assess(&inputs);
+    is_clean && is_uncontrolled(&baseline.rule)
+}
+
+/// Runs the policy. If all traffic got worse, it runs again with the other changes of that time, which may be to blame.
+fn judge(core: &Core, plan: &GuardPlan, inputs: &mut GuardInputs) -> protect::Assessment {
+    let assessment = protect::assess(inputs);
     let shifts = assessment
         .verdicts
         .iter()
@@ -626,19 +661,9 @@ pub fn assess(
         .flat_map(|(_, verdict)| &verdict.harms);
 
     let Some(onset_ms) = shifts.map(|harm| millis(harm.reading.onset_time)).min() else {
-        return Assessed {
-            inputs,
-            assessment,
-            gate,
-            baseline,
-        };
+        return assessment;
     };
 
-    inputs.concurrent_changes = concurrent_changes(core, plan, &inputs, onset_ms);
-    Assessed {
-        assessment: protect::assess(&inputs),
-        inputs,
-        gate,
-        baseline,
-    }
+    inputs.concurrent_changes = concurrent_changes(core, plan, inputs, onset_ms);
+    protect::assess(inputs)
 }

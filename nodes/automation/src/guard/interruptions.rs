@@ -4,6 +4,7 @@ use featureops_core::access::caller;
 use featureops_core::request::named_decision;
 use featureops_guard::versions::Policy;
 use featureops_guard::wording;
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::incident::State as Phase;
 use featureops_proto::v1::{
@@ -11,7 +12,6 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
-use featureops_state::learning::HOUR_MS;
 use featureops_state::store::Stored;
 
 use super::TASK;

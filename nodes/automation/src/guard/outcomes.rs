@@ -13,6 +13,7 @@ use featureops_core::Core;
 use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::Published;
 use featureops_evaluation::events::{Reading, nested};
+use featureops_proto::internal::names;
 use featureops_proto::log::event_log::Source as EventSource;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::token::Role;
@@ -196,7 +197,7 @@ impl GuardQueue {
             self.refresh(core);
         }
         let environment = environment
-            .strip_prefix("environments/")
+            .strip_prefix(names::ENVIRONMENTS)
             .unwrap_or(&environment);
         let routes = Arc::clone(self.routes.load().get(environment)?);
         let published = Arc::clone(&core.publisher.load());
@@ -279,7 +280,7 @@ impl GuardQueue {
         if now_ms / 60_000 != lost.last_ms / 60_000 {
             tracing::warn!(
                 outcomes,
-                "guardrails miss outcomes: the node is overloaded or the log is unavailable"
+                "guardrails miss events: the node is overloaded or the log is unavailable"
             );
         }
         *lost = Lost {

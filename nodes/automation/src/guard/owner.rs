@@ -37,39 +37,42 @@ use super::{TASK, baselines, compute, day_after, forecasts, health, incidents, i
 use crate::learning::millis;
 use crate::tasks::placement::owns_flag;
 
-/// Flags that are judged at the same time.
+/// The most flags that are judged at the same time.
 const WORKERS: usize = 2;
-/// Within a period, a flag is judged again after this many milliseconds per guarded flag at the earliest.
+/// Limits how often a flag is judged within one period.
+/// The pause is this many milliseconds, times the number of guarded flags on the node.
 const PACE_MS: u64 = 40;
-/// Periods for which a shift that follows the flag's change is left to the policy, whose decision opens the incident.
+/// If a metric shifts after the flag's own change, the policy gets this many periods to decide before an incident
+/// is opened without it.
 const DECISION_PERIODS: i64 = 8;
 
-/// The period in which baselines were last checked, and whether each had shifted. Flags with the same guardrail share one.
+/// A cache of whether each metric has left its baseline, with the period for which that was checked.
+/// Flags with the same guardrail share an entry.
 type Shifts = parking_lot::Mutex<(i64, BTreeMap<String, bool>)>;
 
-/// What the owners of one node share.
+/// What the guard tasks of all flags on one node share.
 pub struct Owners {
     core: Arc<Core>,
     workers: Semaphore,
     owned: AtomicU64,
     shifts: Arc<Shifts>,
-    /// For the history and the forecasts, with the period of their last write.
+    /// The writers of the metrics' history and of the forecasts, with the period of their last write.
     writers: Mutex<Option<([AggregateWriter; 2], i64)>>,
 }
 
-/// What an owner remembers between checks.
+/// What a flag's guard task remembers between checks.
 #[derive(Default)]
 pub struct Seen {
     plan: Option<Arc<GuardPlan>>,
-    /// Where the complete periods ended at the last judgement.
+    /// The end of the complete periods at the time of the last judgement.
     complete: i64,
-    /// The events of the current period.
+    /// How many events the current period had at the last judgement.
     events: f64,
     /// When counts of harmed users were last stored.
     harmed_users_ms: i64,
     /// Log time of the last judgement.
     judged_ms: i64,
-    /// When judging began again after log time had jumped. No data could arrive during the jump.
+    /// When the guard resumed after a gap in the cluster's clock, as after an outage. It expects no data from that gap.
     resumed_ms: i64,
     forecasts: forecasts::Open,
 }
@@ -79,16 +82,17 @@ pub struct Seen {
 struct Judgement {
     decision: Option<Decision>,
     coverage: Vec<GuardCoverage>,
-    /// Metrics that are worse for a reason that no decision names.
+    /// Metrics that got worse without a decision that explains it. They can open an incident.
     shifted: Vec<GuardReading>,
-    /// Series id, time and value for the history.
+    /// The points that still have to be written to the metrics' history, as series id, time and value.
     unsaved: Vec<(String, i64, f64)>,
     settled: Vec<(usize, bool)>,
     gate: Option<GateSums>,
     baseline: Option<RolloutBaseline>,
 }
 
-/// A timed ramp's shares move every second, which is no news.
+/// Whether two plans of a flag are the same for the guard.
+/// It ignores a timed ramp's shares, which move every second.
 fn is_unchanged(old: &GuardPlan, new: &GuardPlan) -> bool {
     let settings = |plan: &GuardPlan| {
         (
@@ -102,8 +106,7 @@ fn is_unchanged(old: &GuardPlan, new: &GuardPlan) -> bool {
     settings(old) == settings(new) && old.rules == new.rules && old.progress == new.progress
 }
 
-/// The guardrails whose new events cannot wait until their period is complete. In a rollout the counts of harmed users
-/// cover the spans until then, and its last stage compares only whole periods.
+/// The guardrails that are checked as soon as data arrive, without waiting for the end of the period.
 fn urgent_rules<'a>(
     state: &State,
     plan: &'a GuardPlan,
@@ -123,7 +126,8 @@ fn urgent_rules<'a>(
         .collect()
 }
 
-/// The events since a time that could make one of these guardrails act before the period ends.
+/// Counts the events that have arrived for these guardrails since a time.
+/// If the count is unchanged, an early check can be skipped.
 fn urgent_events(state: &State, plan: &GuardPlan, urgent: &[&GuardRule], since_ms: i64) -> f64 {
     let points = |kind| state.aggregates(kind, &[&plan.environment, &plan.flag], since_ms);
     let mut with_users = points(&BY_USER);
@@ -148,7 +152,8 @@ fn urgent_events(state: &State, plan: &GuardPlan, urgent: &[&GuardRule], since_m
         .sum()
 }
 
-/// The flag's guardrails whose metric has left its baseline over all traffic.
+/// Checks each guardrail's metric over all traffic against its seasonal baseline, and returns the baselines that it
+/// has left.
 fn scan(
     window: &Window<'_>,
     plan: &GuardPlan,
@@ -329,7 +334,8 @@ impl Owners {
         }
     }
 
-    /// This process's epoch. If another process owns the flag, claims it for the next check, which fences the other.
+    /// The epoch that this process must put on its decisions about the flag.
+    /// If another process still guards the flag, this one takes over for the next check.
     async fn epoch(&self, (environment, flag): &FlagKey) -> Result<Option<u64>, Status> {
         let health = self.core.replica.health();
         let local_owner = GuardOwner {
@@ -356,7 +362,8 @@ impl Owners {
         .map(|_| None)
     }
 
-    /// An unanswered decision is not repeated: if it was applied, the sequence has moved on.
+    /// Submits a decision to the log, once.
+    /// An unanswered one is not repeated, because the next check will see whether it was applied.
     async fn submit(&self, plan: &GuardPlan, epoch: u64, decision: Decision) -> Result<(), Status> {
         tracing::info!(
             flag = plan.flag,
@@ -423,7 +430,8 @@ impl Owners {
         events.is_some_and(|events| std::mem::replace(&mut seen.events, events) != events) || is_due
     }
 
-    /// Adds to the history and the settled forecasts, and writes both once a period.
+    /// Collects a judgement's points for the metrics' history and its settled forecasts, and writes both once a
+    /// period.
     async fn keep(
         &self,
         environment: &str,

@@ -89,7 +89,12 @@ fn divide(cell: &mut Cell, groups: &[f64], period: i64) {
 
 /// The first period from `first` on whose sums have arrived before most of their users. A node of an earlier release
 /// stores the sums first, and in between all of the period's new events would pass for those of one very large user.
-fn awaiting_users([sums, by_user]: [&[Point<'_>]; 2], first: i64, period_ms: i64) -> Option<i64> {
+fn awaiting_users(
+    sums: &[Point<'_>],
+    by_user: &[Point<'_>],
+    first: i64,
+    period_ms: i64,
+) -> Option<i64> {
     let mut lacking: BTreeMap<i64, f64> = BTreeMap::new();
     let is_recent = |point: &&Point<'_>| point.start_ms / period_ms >= first;
     for point in sums.iter().filter(is_recent) {
@@ -308,7 +313,8 @@ impl<'a> Reader<'a> {
         }
         if knows_users {
             let awaited = awaiting_users(
-                [&sums, &by_user],
+                &sums,
+                &by_user,
                 complete.saturating_sub(1),
                 self.window.period_ms,
             );
@@ -608,7 +614,7 @@ mod tests {
         let sums = [7, 8, 9].map(|period| point(period, &[100.0, 5.0, 5.0]));
         let whole: &[f64] = &[100.0, 60.0, 3.0, 40.0, 2.0];
         let half: &[f64] = &[50.0, 30.0, 3.0, 20.0, 2.0];
-        let awaited = |by_user: &[Point<'_>]| awaiting_users([&sums, by_user], 8, 1_000);
+        let awaited = |by_user: &[Point<'_>]| awaiting_users(&sums, by_user, 8, 1_000);
         assert_eq!(
             awaited(&[point(8, whole), point(9, whole)]),
             None,

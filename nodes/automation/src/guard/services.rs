@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use featureops_guard::{ALL_TRAFFIC, Bin, Cell, Traffic, quantile_of, totals};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_state::guards::series::{self, EVALUATIONS, INCOMPLETE_TRACES, NO_SERVER_SPAN};
 use featureops_state::guards::settings::REQUEST_ERRORS;
-use featureops_state::learning::DAY_MS;
 use featureops_state::services::{self, SERVICE_HISTORY, SERVICES};
 use featureops_state::store::AggregateKind;
 use featureops_state::telemetry::HOURLY;

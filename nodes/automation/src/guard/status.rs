@@ -191,7 +191,7 @@ fn missing(plan: &GuardPlan, rule: &GuardRule) -> String {
     let hint = match (plan.has_control(), rule.source()) {
         (false, _) => "Check the metric's name.".to_owned(),
         (true, Source::Outcomes) if plan.experiment != 0 => {
-            "Only outcomes of enrolled users count.".to_owned()
+            "Only events of enrolled users count.".to_owned()
         }
         (true, Source::Outcomes) => {
             "Outcomes need the targeting key, and the attributes that the flag's rules read."

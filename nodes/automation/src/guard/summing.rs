@@ -128,13 +128,7 @@ impl<'a> Sums<'a> {
         }
     }
 
-    fn add(
-        &mut self,
-        (event, unit): (&'a Event<'_>, u64),
-        share: f64,
-        need: &Need,
-        is_reserved: bool,
-    ) {
+    fn add(&mut self, event: &'a Event<'_>, unit: u64, share: f64, need: &Need, is_reserved: bool) {
         let weighted = Weighted::new(unit, event.value, share);
         let bucket = Histogram::bucket_of(event.value);
         weighted.add_clustered(&mut self.by_user);
@@ -221,7 +215,8 @@ impl<'a> Summing<'a> {
                     .entry((variant, share.is_some(), is_trusted, event.start_ms))
                     .or_insert_with(|| Sums::new(need));
                 sums.add(
-                    (event, unit),
+                    event,
+                    unit,
                     share.unwrap_or(1.0),
                     need,
                     self.routes.is_reserved,

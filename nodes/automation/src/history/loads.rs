@@ -217,7 +217,8 @@ impl History {
         &self,
         state: &State,
         rows: &Rows<'_>,
-        (load, sent): (ReplacingLoad, u64),
+        load: ReplacingLoad,
+        sent: u64,
         period: &Range<i64>,
     ) -> Result<Option<(u64, i64, i64)>, Status> {
         let parts_since_load =
@@ -226,7 +227,7 @@ impl History {
             part.min_event_ms < period.start || part.max_event_ms >= period.end
         };
         let others = self.search(state, Table::Events, is_outside)?;
-        rows.moved([&parts_since_load, &others], (load.id, sent), period)
+        rows.moved(&parts_since_load, &others, load.id, sent, period)
             .map_err(unavailable)
     }
 }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use featureops_core::usage::daily_users;
 use featureops_history::plan::{MetricPlan, Subject};
 use featureops_history::query::{self, Sample};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use tonic::Status;
 
 use super::question::{new_plan, of_experiment};
@@ -133,7 +133,7 @@ impl<'a> Population<'a> {
     pub fn measure(&self, metric: &Metric) -> Result<Sample, Status> {
         let Self { state, subject, .. } = self;
         let find = |key: &str| state.metric(&subject.environment, key);
-        let metric = MetricPlan::new(metric, (&[], None), &find).map_err(unavailable)?;
+        let metric = MetricPlan::new(metric, &[], None, &find).map_err(unavailable)?;
         let plan = new_plan(state, subject.clone(), vec![metric], &BTreeSet::new());
         let source = self.history.open(
             state,

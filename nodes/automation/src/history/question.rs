@@ -72,7 +72,7 @@ impl OwnEvents {
             return Err(refusal::invalid(
                 "events",
                 "",
-                "each needs a unit, and a value that is finite or absent",
+                "each needs a user, and a value that is finite or absent",
             ));
         }
 
@@ -399,7 +399,7 @@ impl Question {
                 )
             })?;
 
-            let mut plan = MetricPlan::new(&metric, (&request.event_filter, request.cap), &find)
+            let mut plan = MetricPlan::new(&metric, &request.event_filter, request.cap, &find)
                 .map_err(|error| refusal::invalid("metrics", key, error))?;
             plan.key.clone_from(key);
             if phase.is_none() && !request.complete_windows {
@@ -418,35 +418,7 @@ impl Question {
             .map(plan_of)
             .collect::<Result<Vec<_>, Status>>()?;
 
-        let is_read = |name: &&String| {
-            **name == request.activation_event
-                || metrics
-                    .iter()
-                    .flat_map(|metric| &metric.measures)
-                    .any(|measure| measure.event == **name)
-        };
-
-        let unread_events: Vec<String> = own_events
-            .names
-            .iter()
-            .filter(|name| !is_read(name))
-            .cloned()
-            .collect();
-
-        if !unread_events.is_empty() && unread_events.len() == own_events.names.len() {
-            let read: Vec<&str> = metrics
-                .iter()
-                .flat_map(|metric| &metric.measures)
-                .map(|measure| measure.event.as_str())
-                .collect();
-
-            let fix = format!(
-                "no row would be used, because the metrics read '{}'; correct the column event, or --metric",
-                read.join("', '")
-            );
-
-            return Err(refusal::invalid("events", unread_events.join(", "), fix));
-        }
+        let unread_events = unread_events(&request, &metrics, &own_events)?;
 
         let mut kept = state.history_settings().keep;
         kept.extend(
@@ -799,4 +771,43 @@ impl Question {
         ledger::compare(self, &answer, &mut result);
         Ok(result)
     }
+}
+
+/// The names of the query's own events that no metric reads. It is an error if that is all of them.
+fn unread_events(
+    request: &QueryExperimentRequest,
+    metrics: &[MetricPlan],
+    own_events: &OwnEvents,
+) -> Result<Vec<String>, Status> {
+    let is_read = |name: &&String| {
+        **name == request.activation_event
+            || metrics
+                .iter()
+                .flat_map(|metric| &metric.measures)
+                .any(|measure| measure.event == **name)
+    };
+
+    let unread_events: Vec<String> = own_events
+        .names
+        .iter()
+        .filter(|name| !is_read(name))
+        .cloned()
+        .collect();
+
+    if !unread_events.is_empty() && unread_events.len() == own_events.names.len() {
+        let read: Vec<&str> = metrics
+            .iter()
+            .flat_map(|metric| &metric.measures)
+            .map(|measure| measure.event.as_str())
+            .collect();
+
+        let fix = format!(
+            "no row would be used, because the metrics read '{}'; correct the column event, or --metric",
+            read.join("', '")
+        );
+
+        return Err(refusal::invalid("events", unread_events.join(", "), fix));
+    }
+
+    Ok(unread_events)
 }

@@ -7,10 +7,10 @@ use featureops_evaluation::UnitKey;
 use featureops_history::behavior::{Behavior, MAX_EVENTS, explore};
 use featureops_history::plan::Measure;
 use featureops_history::query::{self, Sample};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{Experiment, Metric, QueryExperimentRequest};
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use tonic::Status;
 
 use super::{History, OwnEvents, Question, unavailable};
@@ -40,7 +40,8 @@ impl History {
     /// Events are missing, so a finding could be wrong.
     pub fn sample(
         &self,
-        (state, key): (&State, &UnitKey),
+        state: &State,
+        key: &UnitKey,
         experiment: &Experiment,
         metric: &str,
         named: &[String],
@@ -128,9 +129,11 @@ impl History {
         let source = self.open(state, i64::MAX, (since_ms, i64::MAX), Arc::default())?;
         let behavior = explore(
             &source,
-            (environment, since_ms),
+            environment,
+            since_ms,
             &Measure::new(goal, &[]).map_err(unavailable)?,
-            (&events, !steps.is_empty()),
+            &events,
+            !steps.is_empty(),
         );
 
         match source.gaps().pop() {

@@ -145,7 +145,7 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
             && !has_winner =>
         {
             (
-                "has no verdict after eight weeks",
+                "has no recommendation after eight weeks",
                 format!(
                     "{}Stop it, unless such a change would matter.",
                     remaining_effects(result)

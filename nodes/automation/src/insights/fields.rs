@@ -180,7 +180,7 @@ impl Outcome {
             (_, Verdict::Kill) => "Kill",
             (_, Verdict::Blocked) => "Blocked",
             (_, Verdict::Iterate) => "Iterate",
-            (Reading::Early, _) => "Early reading",
+            (Reading::Early, _) => "Early result",
             (_, Verdict::KeepRunning | Verdict::Unspecified) => "Keep running",
         };
 

@@ -1,15 +1,14 @@
 //! What a winner is worth: the lift to plan for, and that lift per month at the experiment's traffic.
 
 use featureops_decision::analysis::winners_curse::planning_lift;
+use featureops_proto::internal::units::{DAY_MINUTES, WEEK_MINUTES};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{ExpectedGain, ExperimentResult, LoadedExperiment};
 use featureops_state::{ExperimentView, State};
 
-const DAY_MINUTES: f64 = 1_440.0;
-const WEEK_MINUTES: f64 = 7.0 * DAY_MINUTES;
-const MONTH_MINUTES: f64 = 30.0 * DAY_MINUTES;
+const MONTH_MINUTES: f64 = 30.0 * (DAY_MINUTES as f64);
 
 /// What turns a difference per user into an amount per month.
 pub(super) struct Scale {
@@ -28,7 +27,7 @@ fn last_week(view: &ExperimentView) -> Option<(f64, f64)> {
         .enrollment_close_time
         .or(view.experiment.end_time);
     let end = minute(closed.as_ref().map_or(view.inputs.log_time_ms, unix_ms));
-    let start = f64::from(view.strata.first()?.start_minute).max(end - WEEK_MINUTES);
+    let start = f64::from(view.strata.first()?.start_minute).max(end - (WEEK_MINUTES as f64));
 
     let mut users = 0.0;
     for cohort in &view.strata {
@@ -64,7 +63,7 @@ impl Scale {
         Self {
             // A few hours say too little about a month.
             monthly_users: traffic
-                .filter(|(users, minutes)| *users >= 1.0 && *minutes >= DAY_MINUTES)
+                .filter(|(users, minutes)| *users >= 1.0 && *minutes >= (DAY_MINUTES as f64))
                 .map(|(users, minutes)| users * MONTH_MINUTES / minutes),
             unit: metric.map(|metric| metric.unit).unwrap_or_default(),
         }

@@ -321,7 +321,7 @@ impl Material {
         let asked = (is_own_test(question) && !is_default(question))
             .then(|| self.outcome_in(context))
             .transpose()?;
-        let mut answer = analyze(view, (self.outcome()?, asked), &self.traffic, question)?;
+        let mut answer = analyze(view, self.outcome()?, asked, &self.traffic, question)?;
         answer.position = featureops_core::request::position(self.position);
         answer.log_time = featureops_proto::timestamp_if_set(self.log_time_ms);
         answer.earlier_phases = phases::results(view, &self.phases);
@@ -370,7 +370,8 @@ fn is_default(question: &Question) -> bool {
 /// The result's estimates under the test that was asked for. `asked` is the result at another error rate.
 fn analyze(
     view: &ExperimentView,
-    (outcome, asked): (Outcome, Option<Outcome>),
+    outcome: Outcome,
+    asked: Option<Outcome>,
     traffic: &Traffic,
     question: &Question,
 ) -> Result<ExperimentAnalysis, Status> {

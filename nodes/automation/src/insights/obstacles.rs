@@ -13,6 +13,7 @@ use featureops_core::usage::read::flag_usage;
 use featureops_evaluation::flagd::always_decides;
 use featureops_evaluation::limits::MAX_PREREQUISITE_LEVELS;
 use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
@@ -20,7 +21,6 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{PERSONALIZED_ARM, unix_ms};
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use featureops_text::check::is_personalized_rule;
 use prost_types::Struct;
 

@@ -5,6 +5,7 @@ use featureops_decision::hygiene::Finding;
 use featureops_decision::internal::is_crossing_a_fault;
 use featureops_decision::internal::result::{Context, Judgement, is_from_history, judge_in};
 use featureops_proto::internal::number::lift as percent;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Role;
@@ -18,7 +19,6 @@ use featureops_text::format::count_text;
 use featureops_text::internal::result::NEEDS_DIRECTION;
 use tonic::Status;
 
-const DAY_MS: i64 = 86_400_000;
 /// The outlook is for the users so far, and for those of so many more days.
 const OUTLOOK_DAYS: [i64; 3] = [0, 7, 28];
 /// Results are refreshed at least hourly.
@@ -464,7 +464,7 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         }
         (_, Reading::Early | Reading::Inconclusive) if !found.stopped_loads.is_empty() => {
             format!(
-                "Load the latest events of {}; the verdict waits for them.",
+                "Load the latest events of {}; the recommendation waits for them.",
                 found.stopped_loads.join(", ")
             )
         }

@@ -88,7 +88,7 @@ pub fn search(
         });
 
     let rows = Rows::of(users, dimensions.len(), metric.kind() == Kind::Ratio);
-    search_rows((&rows, dimensions), metric, view, question, traffic)
+    search_rows(&rows, dimensions, metric, view, question, traffic)
 }
 
 /// The clearest findings, as a result names them.
@@ -171,7 +171,8 @@ pub fn search_history(
 
     Some(
         match automation.history.sample(
-            (state, automation.unit_key.get()?),
+            state,
+            automation.unit_key.get()?,
             &view.experiment,
             &metric.metric,
             &[],
@@ -193,14 +194,15 @@ pub fn search_history(
                 });
 
                 let rows = Rows::of(users, sample.dimensions.len(), sample.is_ratio);
-                search_rows((&rows, &sample.dimensions), metric, view, question, traffic)
+                search_rows(&rows, &sample.dimensions, metric, view, question, traffic)
             }
         },
     )
 }
 
 fn search_rows(
-    (rows, dimensions): (&Rows, &[String]),
+    rows: &Rows,
+    dimensions: &[String],
     metric: &MetricInput,
     view: &ExperimentView,
     question: &Question,
@@ -246,7 +248,8 @@ fn search_rows(
             answer.findings.push(told(
                 &finding,
                 number + 1,
-                (at, &arm.variant),
+                at,
+                &arm.variant,
                 view,
                 metric,
                 traffic,
@@ -361,7 +364,8 @@ impl Rows {
 fn told(
     finding: &Finding,
     number: usize,
-    (at, variant): (usize, &str),
+    at: usize,
+    variant: &str,
     view: &ExperimentView,
     metric: &MetricInput,
     traffic: &Traffic,

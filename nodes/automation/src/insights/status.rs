@@ -9,6 +9,7 @@ use featureops_decision::policy::engine::Evidence;
 use featureops_decision::policy::promotion::Step;
 use featureops_decision::policy::{bandit, ramp, thompson};
 use featureops_decision::{blocks, sample_ratio};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
@@ -241,7 +242,7 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
     }
 
     // A cool-down takes at most 30 days, and a guardrail's hold has no set end.
-    if view.cool_down_until_ms - view.inputs.log_time_ms > 31 * featureops_state::learning::DAY_MS {
+    if view.cool_down_until_ms - view.inputs.log_time_ms > 31 * DAY_MS {
         reasons.push(format!(
             "a guardrail holds the flag; see 'featureops guardrail get {}'",
             view.experiment.flag

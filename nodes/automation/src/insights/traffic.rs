@@ -2,10 +2,10 @@
 
 use featureops_decision::analysis::arrivals;
 use featureops_decision::analysis::power::duration;
+use featureops_proto::internal::units::DAY_MINUTES;
 use featureops_proto::v1::DaysLeft;
 use featureops_state::{ExperimentView, PeriodView, State};
 
-const DAY_MINUTES: u32 = 24 * 60;
 /// Error of the interval.
 const ALPHA: f64 = 0.1;
 /// Full periods from which on the first one, which the start cut short, is left out.
@@ -53,21 +53,23 @@ impl Traffic {
 
         let hours = series(true);
         for span in [DAY_MINUTES, 60] {
-            let traffic = Self::between(&hours, arms, (started, now), (60, span));
+            let traffic = Self::between(&hours, arms, started, now, 60, span);
             if traffic.spans.len() >= 2 {
                 return traffic;
             }
         }
 
-        Self::between(&series(false), arms, (started, now), (1, 1))
+        Self::between(&series(false), arms, started, now, 1, 1)
     }
 
     /// Sealed periods of `period` minutes, put together into spans that end with the newest sealed one.
     fn between(
         periods: &[PeriodView],
         arms: usize,
-        (started, now): (u32, u32),
-        (period, span): (u32, u32),
+        started: u32,
+        now: u32,
+        period: u32,
+        span: u32,
     ) -> Self {
         // The open period is log time's.
         let end = now - now % period;
@@ -170,7 +172,7 @@ mod tests {
         let day = DAY_MINUTES;
         let periods = [0, day, 2 * day].map(|at| period(start + at, &[100, 60, 40]));
         let now = start + 3 * day + 7;
-        let traffic = Traffic::between(&periods, 3, (start + 5, now), (60, day));
+        let traffic = Traffic::between(&periods, 3, start + 5, now, 60, day);
         assert_eq!(traffic.spans, vec![vec![100, 60, 40]; 3]);
         let left = traffic.days_left(1_600.0, 1, 1.0).unwrap();
         assert!(
@@ -184,7 +186,7 @@ mod tests {
     #[test]
     fn without_traffic_nothing_is_forecast() {
         assert_eq!(Traffic::default().days_left(10.0, 1, 1.0), None);
-        let silent = Traffic::between(&[], 2, (600_000, 600_600), (60, 60));
+        let silent = Traffic::between(&[], 2, 600_000, 600_600, 60, 60);
         assert_eq!(silent.days_left(10.0, 1, 1.0), None);
     }
 }

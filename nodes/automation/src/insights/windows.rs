@@ -40,7 +40,7 @@ pub fn older_rules(view: &ExperimentView, windows: &[Window], now_ms: i64) -> Op
 
     let text = match view.experiment.state() {
         experiment::State::Running => {
-            "it started below feature level 5, so its verdict counts users who have not had time to convert and can \
+            "it started below feature level 5, so its recommendation counts users who have not had time to convert and can \
              favor a variant that only converts sooner; wait for the metric's window before you ship. After a stop, \
              later events still count and dilute the result"
         }

@@ -11,6 +11,7 @@ use featureops_core::usage::day_of;
 use featureops_learning::Kind;
 use featureops_learning::impact::{Change, Rollout};
 use featureops_learning::stale::{Decision, Lifetime, Report};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::cleanup_decision::Action;
 use featureops_proto::v1::experiment::Policy;
@@ -21,7 +22,6 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, Name, id_of, timestamp};
 use featureops_state::State;
 use featureops_state::guards::serves_alike;
-use featureops_state::learning::DAY_MS;
 use featureops_state::store::{Resource, put_record, record_name};
 use tonic::Status;
 
@@ -30,15 +30,16 @@ use super::stale::{Evidence, WEEKLY, action_of, announcement, flag_type};
 use super::{experiments, flags, impact, key_of, millis, record_id, versions};
 use crate::webhooks;
 
-/// Records per collection. The rest waits for the next one.
+/// The most examples that one collection stores. The rest wait for the next collection.
 pub const MAX_COLLECTED: usize = 500;
-/// A change that stands this long has succeeded.
+/// A flag change counts as a success if nobody undoes it within this time.
 const WATCH_MS: i64 = DAY_MS;
 const REPLAYED_USERS: usize = 500;
-/// Challengers are tried out on about this many flags.
+/// A newly trained stale-flag model is tried out on about this many flags.
 const REPORTED_FLAGS: usize = 2_000;
 
-/// The commands that store a model's examples since a time and, for the stale-flag model, the weekly reports.
+/// Builds the log commands that store a model's new training examples since a time.
+/// For the stale-flag model, they also store the weekly reports.
 pub fn collect(core: &Core, kind: Kind, since_ms: i64) -> Result<Vec<Command>, Status> {
     let (environments, now_ms) = core
         .replica
@@ -68,11 +69,11 @@ struct Collector<'a> {
     commands: &'a mut Vec<Command>,
 }
 
-/// A finished change of what a flag serves.
+/// A change of what a flag serves, whose success or failure is known.
 struct Finished {
     id: String,
     flags: [Flag; 2],
-    /// Empty for everybody at once.
+    /// The shares that the change went through. It is empty if everybody got it at once.
     stages: Vec<f64>,
     start_ms: i64,
     end_ms: i64,
@@ -256,7 +257,7 @@ impl Collector<'_> {
         (!users.is_empty()).then(|| changed as f64 / users.len() as f64)
     }
 
-    /// The worst arm's revenue per user against control's.
+    /// How much less revenue per user the experiment's worst variant had than control.
     fn revenue_loss(&self, experiment: &Experiment) -> Option<f64> {
         let id = id_of(&experiment.name, Collection::Experiments);
         let view = self
@@ -277,8 +278,9 @@ impl Collector<'_> {
     }
 }
 
-/// A flag's edits. One fails if it is tripped, reverted, disabled or undone while it is watched; the last may end in
-/// the future. Each step of a manual ramp is its own example, because the number of steps would reveal the outcome.
+/// Turns a flag's edits into training examples.
+/// An edit counts as a failure if the flag is killed, reverted or disabled within a day.
+/// Each step of a manual ramp is an example of its own.
 fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
     let mut edits = Vec::<Finished>::new();
     let mut current = None::<&Flag>;
@@ -319,7 +321,8 @@ fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
     edits
 }
 
-/// An experiment fails at its first trip. A ramp also fails if it is stopped without serving its treatment.
+/// Turns an experiment into a training example.
+/// It counts as a failure if its kill switch was used, or if a ramp was stopped without shipping its variant.
 fn experiment_result(experiment: &Experiment, versions: &[FlagVersionRecord]) -> Option<Finished> {
     let trip = versions.iter().find(|version| {
         version.change == "trip" && impact::runs_at(experiment, millis(version.time))
@@ -384,7 +387,7 @@ pub fn decisions(state: &State) -> Vec<Decision> {
     decisions.collect()
 }
 
-/// Today's flags, or an even sample of them.
+/// Today's flags, or an even sample of them, on which a new stale-flag model is tried out.
 pub fn report(replica: &Replica) -> Report {
     let environments = replica.read(State::environments);
     let mut report = Report::default();
@@ -413,7 +416,8 @@ pub fn report(replica: &Replica) -> Report {
     report
 }
 
-/// Imported flags are left out: they are the survivors of a population whose removed flags nobody exported.
+/// How long each flag has lived.
+/// Imported flags are left out, because the vendor's export lacks the flags that were removed.
 pub fn lifetimes(replica: &Replica) -> Vec<Lifetime> {
     let environments = replica.read(State::environments);
     let lifetimes = environments

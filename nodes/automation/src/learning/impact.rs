@@ -13,13 +13,13 @@ use featureops_learning::Kind;
 use featureops_learning::impact::{
     self, Change, Knowledge, MIN_SAMPLED_USERS, Metric, Reach, Replayed,
 };
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{
     AssessImpactRequest, Experiment, FinishedRollout, Flag, ImpactAssessment, ListedUsers, Rule,
 };
 use featureops_proto::{Collection, id_of};
 use featureops_state::State;
 use featureops_state::guards::serves_alike;
-use featureops_state::learning::DAY_MS;
 use featureops_text::format::{count_text, value_text};
 use prost_types::Struct;
 use prost_types::value::Kind as ValueKind;
@@ -558,7 +558,9 @@ pub fn assess(
     assess_with(core, &History::default(), environment, current, request)
 }
 
-/// `current` may come from [`draft::before_creation`]. It blocks.
+/// Predicts what a draft of a flag would do: whom it reaches, its risk, and the stages to roll it out in.
+///
+/// `current` may come from [`draft::before_creation`]. The call blocks, so run it beside the async runtime.
 ///
 /// # Errors
 /// The draft, the stages or a guardrail is invalid, or the named revenue has no recorded values.
@@ -571,16 +573,7 @@ pub fn assess_with(
 ) -> Result<ImpactAssessment, Status> {
     check(core, environment, &request)?;
     let key = key_of(current);
-    let (
-        models::Serving {
-            model,
-            version,
-            mut notes,
-        },
-        shared,
-        now_ms,
-        new_flag,
-    ) = core.replica.read(|state| {
+    let (serving, shared, now_ms, new_flag) = core.replica.read(|state| {
         let is_new = state.flag(environment, key).is_none();
         (
             models::serving(state, Kind::Impact),
@@ -590,6 +583,8 @@ pub fn assess_with(
         )
     });
 
+    let mut notes = serving.notes;
+
     let next = draft::apply(current, request.draft.clone())?;
     if request.draft.is_none() {
         notes.push(format!(
@@ -598,14 +593,7 @@ pub fn assess_with(
         ));
     }
 
-    let creation = new_flag.then(|| match &current.default_variant {
-        Some(variant) => {
-            format!("`{key}` does not exist yet. The default in callers' code is taken to be `{variant}`.")
-        }
-        None => format!(
-            "`{key}` does not exist yet. Every variant is taken to differ from the default in callers' code."
-        ),
-    });
+    let creation = new_flag.then(|| creation_note(current));
 
     let is_hidden = current.trip.is_some()
         || current.allocation.is_some()
@@ -650,8 +638,179 @@ pub fn assess_with(
     let baselines = baselines(core, environment, &experiments);
     replay.inputs.revenue_per_user = request.revenue_per_user;
     if request.revenue_per_user.is_none() && no_change.is_none() {
+        let sources = RevenueSources {
+            core,
+            history,
+            environment,
+            baselines: &baselines,
+        };
+        sources.estimate(&request.revenue_metric, &mut replay, &mut known, &mut notes)?;
+    }
+
+    replay.inputs.stages = planned_stages(request.stages, current, &next, &replay);
+    let inputs = &mut replay.inputs;
+
+    let baseline = |key: &String| baseline_of(&baselines, key);
+
+    inputs.metrics = request.guardrails.iter().map(baseline).collect();
+    core.replica.read(|state| {
+        let start_ms = request
+            .start_time
+            .map_or(now_ms, |start| millis(Some(start)));
+        inputs.change = change(state, environment, [current, &next], &experiments, start_ms);
+        let guarded = state
+            .guard_plan(environment, key)
+            .map_or(0, |plan| plan.rules.len());
+        inputs.change.guardrails = request.guardrails.len().max(guarded) as u32;
+        inputs.hourly_traffic = read::hourly_traffic(state, environment);
+    });
+
+    // Also for a draft that affects nobody, so that an invalid plan is rejected.
+    let mut forecast = impact::forecast(&serving.model, inputs, &known)
+        .map_err(|error| refusal::invalid("request", key, error))?;
+    let subject = subject_of(key, new_flag, &replay, request.listed_users);
+
+    let no_change = no_change.map(str::to_owned).or_else(|| match forecast.reach {
+        Reach::Nobody { at_most }
+            if replay.unseen.is_none() && !is_hidden && replay.sampled.ignored.is_empty() =>
+        {
+            Some(format!(
+                "None of {} replayed users gets another value. Up to {:.2}% of all users could.",
+                count_text(subject.sampled_users),
+                at_most * 100.0
+            ))
+        }
+        _ => None,
+    });
+
+    if let Some(note) = no_change {
+        let notes = [note].into_iter().chain(creation).collect();
+        return Ok(ImpactAssessment {
+            risk_level: "none".to_owned(),
+            notes,
+            ..subject
+        });
+    }
+
+    notes.append(&mut forecast.assessment.notes);
+    let mut assessment = message(
+        forecast,
+        &replay,
+        ImpactAssessment {
+            model_version: serving.version,
+            notes,
+            ..subject
+        },
+    );
+
+    if draft::is_withdrawal(current, &next) {
+        suggest_no_rollout(&mut assessment);
+    }
+
+    Ok(assessment)
+}
+
+/// A metric's known baseline, or one that has only its key.
+fn baseline_of(baselines: &BTreeMap<String, (Metric, f64)>, key: &str) -> Metric {
+    baselines.get(key).map_or_else(
+        || Metric {
+            key: key.to_owned(),
+            ..Metric::default()
+        },
+        |known| known.0.clone(),
+    )
+}
+
+fn creation_note(current: &Flag) -> String {
+    let key = key_of(current);
+    match &current.default_variant {
+        Some(variant) => {
+            format!(
+                "`{key}` does not exist yet. The default in callers' code is taken to be `{variant}`."
+            )
+        }
+        None => format!(
+            "`{key}` does not exist yet. Every variant is taken to differ from the default in callers' code."
+        ),
+    }
+}
+
+/// The shares of all users that the rollout goes through: those asked for, or else those of the draft's ramp.
+fn planned_stages(asked: Vec<f64>, current: &Flag, next: &Flag, replay: &Replay) -> Vec<f64> {
+    let stages = if asked.is_empty() {
+        ramp_stages(current, next)
+    } else {
+        asked
+    };
+    match &replay.percentage {
+        None => stages,
+        Some(percentage) if stages.is_empty() => vec![percentage.share()],
+        Some(percentage) => stages
+            .iter()
+            .map(|stage| stage * percentage.share())
+            .collect(),
+    }
+}
+
+/// The part of an assessment that says which flag and which users it is about.
+fn subject_of(
+    key: &str,
+    new_flag: bool,
+    replay: &Replay,
+    listed: Option<ListedUsers>,
+) -> ImpactAssessment {
+    let inputs = &replay.inputs;
+    let listed = listed.filter(|_| replay.from_listed_users);
+    ImpactAssessment {
+        flag: key.to_owned(),
+        sampled_users: listed.map_or(inputs.sample.len() as u64, |listed| listed.tested),
+        daily_users: inputs.population,
+        from_listed_users: replay.from_listed_users,
+        assumes_all_users: !replay.from_listed_users
+            && replay.sampled.users.audience.whole_environment,
+        new_flag,
+        unknown_attributes: if replay.from_listed_users {
+            Vec::new()
+        } else {
+            replay.sampled.missing.clone()
+        },
+        ..ImpactAssessment::default()
+    }
+}
+
+fn suggest_no_rollout(assessment: &mut ImpactAssessment) {
+    assessment.recommended_stages = Vec::new();
+    assessment.recommended_start_share = 0.0;
+    assessment.notes.insert(
+        0,
+        "The draft only takes the flag away from users, so no rollout is suggested.".to_owned(),
+    );
+}
+
+/// Where the revenue per user can come from: recorded events, or else past experiments.
+struct RevenueSources<'a> {
+    core: &'a Core,
+    history: &'a History,
+    environment: &'a str,
+    baselines: &'a BTreeMap<String, (Metric, f64)>,
+}
+
+impl RevenueSources<'_> {
+    /// Adds the revenue per user to the replay, and notes its source. `named` is the metric that the request names, if any.
+    fn estimate(
+        &self,
+        named: &str,
+        replay: &mut Replay,
+        known: &mut Knowledge,
+        notes: &mut Vec<String>,
+    ) -> Result<(), Status> {
+        let Self {
+            core,
+            history,
+            environment,
+            baselines,
+        } = *self;
         let state = core.replica.copy();
-        let named = &request.revenue_metric;
         let metric = if named.is_empty() { REVENUE } else { named };
         let recorded = Recorded::read(history, &state, environment, named);
         let failure = recorded
@@ -687,112 +846,7 @@ pub fn assess_with(
             let message = "has no recorded values in the last 14 days; see 'featureops event list'";
             return Err(refusal::invalid("revenue_metric", named, message));
         }
+
+        Ok(())
     }
-
-    let inputs = &mut replay.inputs;
-    inputs.stages = if request.stages.is_empty() {
-        ramp_stages(current, &next)
-    } else {
-        request.stages
-    };
-
-    if let Some(percentage) = &replay.percentage {
-        let stages = if inputs.stages.is_empty() {
-            &[1.0]
-        } else {
-            inputs.stages.as_slice()
-        };
-
-        inputs.stages = stages
-            .iter()
-            .map(|stage| stage * percentage.share())
-            .collect();
-    }
-
-    let baseline = |key: &String| {
-        baselines.get(key).map_or_else(
-            || Metric {
-                key: key.clone(),
-                ..Metric::default()
-            },
-            |known| known.0.clone(),
-        )
-    };
-
-    inputs.metrics = request.guardrails.iter().map(baseline).collect();
-    core.replica.read(|state| {
-        let start_ms = request
-            .start_time
-            .map_or(now_ms, |start| millis(Some(start)));
-        inputs.change = change(state, environment, [current, &next], &experiments, start_ms);
-        let guarded = state
-            .guard_plan(environment, key)
-            .map_or(0, |plan| plan.rules.len());
-        inputs.change.guardrails = request.guardrails.len().max(guarded) as u32;
-        inputs.hourly_traffic = read::hourly_traffic(state, environment);
-    });
-
-    // Also for a draft that affects nobody, so that an invalid plan is rejected.
-    let mut forecast = impact::forecast(&model, inputs, &known)
-        .map_err(|error| refusal::invalid("request", key, error))?;
-    let listed = request.listed_users.filter(|_| replay.from_listed_users);
-    let subject = ImpactAssessment {
-        flag: key.to_owned(),
-        sampled_users: listed.map_or(inputs.sample.len() as u64, |listed| listed.tested),
-        daily_users: inputs.population,
-        from_listed_users: replay.from_listed_users,
-        assumes_all_users: !replay.from_listed_users
-            && replay.sampled.users.audience.whole_environment,
-        new_flag,
-        unknown_attributes: if replay.from_listed_users {
-            Vec::new()
-        } else {
-            replay.sampled.missing.clone()
-        },
-        ..ImpactAssessment::default()
-    };
-
-    let no_change = no_change.map(str::to_owned).or_else(|| match forecast.reach {
-        Reach::Nobody { at_most }
-            if replay.unseen.is_none() && !is_hidden && replay.sampled.ignored.is_empty() =>
-        {
-            Some(format!(
-                "None of {} replayed users gets another value. Up to {:.2}% of all users could.",
-                count_text(subject.sampled_users),
-                at_most * 100.0
-            ))
-        }
-        _ => None,
-    });
-
-    if let Some(note) = no_change {
-        let notes = [note].into_iter().chain(creation).collect();
-        return Ok(ImpactAssessment {
-            risk_level: "none".to_owned(),
-            notes,
-            ..subject
-        });
-    }
-
-    notes.append(&mut forecast.assessment.notes);
-    let mut assessment = message(
-        forecast,
-        &replay,
-        ImpactAssessment {
-            model_version: version,
-            notes,
-            ..subject
-        },
-    );
-
-    if draft::is_withdrawal(current, &next) {
-        assessment.recommended_stages = Vec::new();
-        assessment.recommended_start_share = 0.0;
-        assessment.notes.insert(
-            0,
-            "The draft only takes the flag away from users, so no rollout is suggested.".to_owned(),
-        );
-    }
-
-    Ok(assessment)
 }

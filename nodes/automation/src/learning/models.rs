@@ -12,7 +12,7 @@ use featureops_state::store::{ABSENT, CLUSTER, record_name};
 /// The model that answers requests.
 pub struct Serving {
     pub model: Model,
-    /// 0 for the prior.
+    /// The model's version. It is 0 for the built-in model that answers before any training.
     pub version: u32,
     pub notes: Vec<String>,
 }
@@ -34,7 +34,7 @@ pub fn record(state: &State, kind: Kind) -> (v1::Model, String) {
     }
 }
 
-/// Loads the serving version. If it cannot be read, the version that it replaced serves, and finally the prior.
+/// Loads the serving version. If it cannot be read, the version before it serves, and finally the built-in model.
 pub fn serving(state: &State, kind: Kind) -> Serving {
     let (record, _) = record(state, kind);
     let mut serving = Serving {
@@ -93,7 +93,8 @@ pub fn is_unfinished(run: &v1::TrainingRun) -> bool {
     )
 }
 
-/// Spreads the learners over the live followers; the leader trains only when there is none.
+/// The node that trains this model.
+/// Learners are spread over the live followers, and the leader trains only when there is none.
 /// Nodes can briefly disagree, which is safe because every write to a model checks its etag.
 pub fn learner_node(replica: &Replica, kind: Kind) -> Option<u64> {
     let leader = replica.health().leader?;
@@ -111,7 +112,7 @@ pub fn learner_node(replica: &Replica, kind: Kind) -> Option<u64> {
     })
 }
 
-/// The record with its computed fields, except for the learner's node.
+/// A model's record as the API shows it, with all computed fields except the learner's node.
 pub fn describe(state: &State, kind: Kind) -> v1::Model {
     let Serving {
         model,

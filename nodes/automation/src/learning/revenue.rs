@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 
 use crate::history::{History, gaps};
 

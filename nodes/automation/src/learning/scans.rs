@@ -6,9 +6,9 @@ use featureops_core::refusal::clip;
 use featureops_core::replication::replica::Replica;
 use featureops_core::usage::day_of;
 use featureops_learning::stale::{CodeReferences, Scan};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{self, CodeScan};
-use featureops_state::learning::DAY_MS;
 use featureops_state::store::{Resource as _, Stored};
 use prost::Message as _;
 

@@ -10,6 +10,7 @@ use featureops_learning::Kind;
 use featureops_learning::stale::{
     self, Action, DailyUsage, FlagFacts, FlagHistory, FlagType, Import,
 };
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::stale_assessment::Category;
@@ -18,7 +19,7 @@ use featureops_proto::v1::{
     StaleReport, cleanup_decision,
 };
 use featureops_state::State;
-use featureops_state::learning::{DAY_MS, USAGE};
+use featureops_state::learning::USAGE;
 use featureops_state::store::Resource as _;
 use prost::Message as _;
 use tonic::Status;

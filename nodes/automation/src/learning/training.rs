@@ -16,11 +16,11 @@ use featureops_learning::stale::ranking::{Comparison, Ranking};
 use featureops_learning::{
     Algorithm, BASE_RATE, Error, Kind, MIN_EXAMPLES, Model, Scores, Training, impact, stale,
 };
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{self, TrainingRun};
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use featureops_state::store::{CLUSTER, Resource as _, put_record};
 use tonic::Status;
 
@@ -31,7 +31,8 @@ const MAX_VERSIONS: usize = 10;
 pub(super) const MAX_ATTEMPTS: u32 = 3;
 /// How often examples are collected, and the least time between scheduled runs.
 const INTERVAL_MS: i64 = 300_000;
-/// How far back a new learner looks for events that nobody recorded.
+/// When a learner starts, it searches this far back in the flags' history for training examples that have not been
+/// stored yet.
 const LOOKBACK_MS: i64 = 7 * DAY_MS;
 
 type Trained = Result<Training, Error>;
@@ -65,7 +66,7 @@ impl Compute for Pool {
     }
 }
 
-/// One learner per model. They idle unless their model is placed on this node.
+/// Creates one learner task for each model. A learner idles unless its model is placed on this node.
 pub fn tasks(core: &Arc<Core>, history: &Arc<crate::history::History>) -> [Task; 3] {
     let classifier = |name: &'static str, kind: Kind| {
         // Wait a little before the first collection, so that it does not compete with the node's start.
@@ -94,9 +95,9 @@ pub fn tasks(core: &Arc<Core>, history: &Arc<crate::history::History>) -> [Task;
 struct Trainer {
     core: Arc<Core>,
     kind: Kind,
-    /// Monotonic time of the next collection.
+    /// When examples are next collected, on the monotonic clock.
     due_ms: AtomicI64,
-    /// Log time before which all events are recorded.
+    /// The log time up to which examples have been collected.
     collected_ms: AtomicI64,
 }
 
@@ -109,7 +110,7 @@ struct Claim {
     champion: u32,
 }
 
-/// Scheduled training runs daily, and sooner when there are new examples.
+/// Whether a scheduled training run is due. One runs daily, and sooner when there are new examples.
 fn is_scheduled(record: &v1::Model, examples: u64, now_ms: i64) -> bool {
     let needed_examples = if record.name.ends_with(Kind::Stale.as_str()) {
         featureops_learning::MIN_CLEANUP_EXAMPLES
@@ -344,7 +345,7 @@ impl Subject for Trainer {
     }
 }
 
-/// The serving version, and the training that challenges it.
+/// Returns the number of the serving version, and the training work that may replace it.
 fn prepare(core: &Core, kind: Kind) -> (u32, Fit<Finished>) {
     let state = core.replica.copy();
     let models::Serving { model, version, .. } = models::serving(&state, kind);

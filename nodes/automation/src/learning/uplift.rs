@@ -119,7 +119,7 @@ impl Plan {
             refusal::invalid(
                 "options.variant",
                 &options.variant,
-                "is not a treatment arm of the experiment",
+                "is not a variant of the experiment",
             )
         })?;
 
@@ -186,7 +186,8 @@ struct User<'a> {
 
 /// Copies the inputs, because the low-priority training thread must not hold the state.
 fn prepare(
-    (core, history): (&Core, &History),
+    core: &Core,
+    history: &History,
     state: &State,
     record: &Stored<Uplift>,
 ) -> Result<Fit<Trained>, Status> {
@@ -201,14 +202,7 @@ fn prepare(
 
     let named = [asked.features.clone(), asked.groups.clone()].concat();
     let sample = from_history
-        .then(|| {
-            history.sample(
-                (state, core.unit_key()?),
-                &experiment,
-                &metric.metric,
-                &named,
-            )
-        })
+        .then(|| history.sample(state, core.unit_key()?, &experiment, &metric.metric, &named))
         .transpose()?;
 
     let (dimensions, mut users): (_, Vec<User<'_>>) = match &sample {
@@ -416,7 +410,7 @@ impl Subject for Trainer {
         let claimed = record.clone();
         let history = Arc::clone(&self.history);
         match offload(&self.core, move |core| {
-            prepare((core, &history), &core.replica.copy(), &claimed)
+            prepare(core, &history, &core.replica.copy(), &claimed)
         })
         .await
         {

@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_core::{Core, offload, store};
+use featureops_proto::internal::audit::{AuditAction, detail};
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::{DAY_MS, WEEK_MS};
+use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AuditRecord, Campaign, Decision, Guard, GuardHealth, GuardTurn, Incident, Webhook,
-    WebhookCursor, WebhookEvent, incident, schedule,
+    WebhookCursor, WebhookEvent, change_request, incident, schedule,
 };
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use featureops_state::store::{CLUSTER, Stored, put_record, record_name};
 use tonic::Status;
 
@@ -83,7 +86,6 @@ pub const STALE_WEEKLY: &str = "stale.weekly";
 pub const EXPERIMENT_STOP: &str = "experiment.stop";
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
-const WEEK_MS: i64 = 7 * DAY_MS;
 /// 1970-01-05.
 const FIRST_MONDAY_MS: i64 = 4 * DAY_MS;
 
@@ -166,158 +168,204 @@ fn of_decision(decision: &Decision) -> Option<WebhookEvent> {
     ))
 }
 
+/// What a webhook says about an audit record.
+struct Notice {
+    event_type: &'static str,
+    flag: String,
+    summary: String,
+}
+
+/// An audit record, with the parts that every notice needs.
+struct Audited<'a> {
+    action: AuditAction,
+    environment: &'a str,
+    /// The id of the record's resource.
+    id: &'a str,
+    author: &'a str,
+    detail: &'a str,
+}
+
+/// Adds the events of an audit record. Most actions have none.
 fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>) -> Option<()> {
-    let environment = record.resource.split('/').nth(1)?;
-    let id = record.resource.rsplit('/').next()?;
-    let by = &record.principal.as_ref()?.id;
-    let detail = &record.detail;
-    let (event_type, flag, summary) = match record.action.as_str() {
-        "flag.trip" => (
-            "flag.trip",
-            id.to_owned(),
-            format!("{by} tripped {id}. {detail}"),
-        ),
-        "flag.resume" => (
-            "flag.resume",
-            id.to_owned(),
-            format!("{by} resumed {id}. {detail}"),
-        ),
-        "rollout.start" => (
-            "rollout.started",
-            id.to_owned(),
-            format!("{by} started a rollout of {id}: {detail}."),
-        ),
-        "rollout.advance" => {
-            // The detail starts with the stage that this entry led to.
-            let event_type = if detail.starts_with("complete:") {
-                "rollout.completed"
-            } else {
-                "rollout.stage"
-            };
-
-            (
-                event_type,
-                id.to_owned(),
-                format!("The rollout of {id} is now {detail}."),
-            )
-        }
-        "rollout.pause" => (
-            "rollout.paused",
-            id.to_owned(),
-            format!("The rollout of {id} is paused: {detail}."),
-        ),
-        "rollout.resume" => (
-            "rollout.resumed",
-            id.to_owned(),
-            format!("The rollout of {id} goes on: {detail}."),
-        ),
-        "rollout.cancel" => (
-            "rollout.cancelled",
-            id.to_owned(),
-            format!("The rollout of {id} has ended: {detail}."),
-        ),
-        EXPERIMENT_STOP => {
-            let ended = state
-                .experiment(environment, id)
-                .filter(|experiment| experiment.start_time.is_some())?;
-            let shipped = match ended.shipped_variant.as_str() {
-                "" => "without shipping".to_owned(),
-                variant => format!("and shipped {variant}"),
-            };
-
-            (
-                EXPERIMENT_STOP,
-                ended.flag,
-                format!("{by} ended experiment {id} {shipped}."),
-            )
-        }
-        "decision.resolve" => {
-            let decision = state.decision(environment, id.parse().ok()?)?;
-            if decision.status() == DecisionStatus::Applied {
-                events.extend(of_decision(&decision));
-            }
-            let flag = Name::parse(&decision.flag, Collection::Flags).ok()?.id;
-            let status = decision.status().as_str_name();
-            (
-                "decision.resolved",
-                flag.to_owned(),
-                format!("{by} {} decision {id} on {flag}.", status.to_lowercase()),
-            )
-        }
-        "schedule.execute" => {
-            let schedule = state.schedule(environment, id)?;
-            let (event_type, result) = match schedule.state() {
-                _ if featureops_state::changes::missed_users(&schedule) => {
-                    ("rollout.failed", "did not take full effect")
-                }
-                schedule::State::Done => ("rollout.stage", "was applied"),
-                _ => ("rollout.failed", "failed"),
-            };
-
-            let summary = format!(
-                "Scheduled change {id} of {} {result}. {}",
-                schedule.flag, schedule.description
-            );
-
-            (event_type, schedule.flag, summary)
-        }
-        "change.comment" => {
-            let change = state
-                .stored::<featureops_proto::log::ChangeRecord>(environment, id)?
-                .value
-                .request?;
-
-            let flag = change.flags.into_iter().next().unwrap_or_default();
-            (
-                "change.commented",
-                flag,
-                format!("{by} commented on change {id}: {detail}"),
-            )
-        }
-        action if action.starts_with("change.") => {
-            // The detail starts with the state that this entry led to, which may have changed since.
-            let (outcome, text) = detail.split_once(": ")?;
-            let outcome = if outcome == "pending" {
-                "requested"
-            } else {
-                outcome
-            };
-
-            let change = state
-                .stored::<featureops_proto::log::ChangeRecord>(environment, id)?
-                .value
-                .request?;
-
-            let verb = match (action, outcome) {
-                ("change.approve", _) => "approved",
-                (_, "requested") => "requests approval of",
-                _ => outcome,
-            };
-
-            let event_type = CHANGE_TYPES.iter().find(|known| known.ends_with(outcome))?;
-            (
-                *event_type,
-                change.flags.into_iter().next().unwrap_or_default(),
-                format!("{by} {verb} change {id}: {text}"),
-            )
-        }
-        action if action.starts_with("campaign.") => (
-            action,
-            state.stored::<Campaign>(environment, id)?.value.flag,
-            format!("Campaign {id}: {detail}"),
-        ),
-        _ => return None,
+    let audited = Audited {
+        action: AuditAction::of(record)?,
+        environment: record.resource.split('/').nth(1)?,
+        id: record.resource.rsplit('/').next()?,
+        author: &record.principal.as_ref()?.id,
+        detail: &record.detail,
     };
+
+    let notice = match audited.action {
+        AuditAction::ExperimentStop => audited.experiment_stop(state),
+        AuditAction::DecisionResolve => audited.resolved_decision(state, events),
+        AuditAction::ScheduleExecute => audited.executed_schedule(state),
+        action if action == AuditAction::ChangeComment || action.moves_change_request() => {
+            audited.change_request(state)
+        }
+        action if action.is_campaign_step() => audited.campaign_step(state),
+        _ => audited.flag_action(),
+    }?;
 
     events.push(event(
         format!("audit-{}", record.number),
-        event_type,
-        &flag,
+        notice.event_type,
+        &notice.flag,
         &record.resource,
-        summary,
+        notice.summary,
     ));
 
     Some(())
+}
+
+impl Audited<'_> {
+    /// The notice of a kill switch, or of a person's action on a rollout.
+    fn flag_action(&self) -> Option<Notice> {
+        let Self {
+            id, author, detail, ..
+        } = *self;
+        let (event_type, summary) = match self.action {
+            AuditAction::FlagTrip => ("flag.trip", format!("{author} tripped {id}. {detail}")),
+            AuditAction::FlagResume => ("flag.resume", format!("{author} resumed {id}. {detail}")),
+            AuditAction::RolloutStart => (
+                "rollout.started",
+                format!("{author} started a rollout of {id}: {detail}."),
+            ),
+            AuditAction::RolloutAdvance => {
+                let event_type = if detail::completes_rollout(detail) {
+                    "rollout.completed"
+                } else {
+                    "rollout.stage"
+                };
+                (event_type, format!("The rollout of {id} is now {detail}."))
+            }
+            AuditAction::RolloutPause => (
+                "rollout.paused",
+                format!("The rollout of {id} is paused: {detail}."),
+            ),
+            AuditAction::RolloutResume => (
+                "rollout.resumed",
+                format!("The rollout of {id} goes on: {detail}."),
+            ),
+            AuditAction::RolloutCancel => (
+                "rollout.cancelled",
+                format!("The rollout of {id} has ended: {detail}."),
+            ),
+            _ => return None,
+        };
+
+        Some(Notice {
+            event_type,
+            flag: id.to_owned(),
+            summary,
+        })
+    }
+
+    /// An experiment that never started has no notice.
+    fn experiment_stop(&self, state: &State) -> Option<Notice> {
+        let ended = state
+            .experiment(self.environment, self.id)
+            .filter(|experiment| experiment.start_time.is_some())?;
+        let shipped = match ended.shipped_variant.as_str() {
+            "" => "without shipping".to_owned(),
+            variant => format!("and shipped {variant}"),
+        };
+
+        Some(Notice {
+            event_type: EXPERIMENT_STOP,
+            flag: ended.flag,
+            summary: format!("{} ended experiment {} {shipped}.", self.author, self.id),
+        })
+    }
+
+    /// An approval also applies the decision, so it adds that decision's own event.
+    fn resolved_decision(&self, state: &State, events: &mut Vec<WebhookEvent>) -> Option<Notice> {
+        let decision = state.decision(self.environment, self.id.parse().ok()?)?;
+        if decision.status() == DecisionStatus::Applied {
+            events.extend(of_decision(&decision));
+        }
+
+        let flag = Name::parse(&decision.flag, Collection::Flags).ok()?.id;
+        let status = decision.status().as_str_name().to_lowercase();
+        Some(Notice {
+            event_type: "decision.resolved",
+            flag: flag.to_owned(),
+            summary: format!("{} {status} decision {} on {flag}.", self.author, self.id),
+        })
+    }
+
+    fn executed_schedule(&self, state: &State) -> Option<Notice> {
+        let schedule = state.schedule(self.environment, self.id)?;
+        let (event_type, result) = match schedule.state() {
+            _ if featureops_state::changes::missed_users(&schedule) => {
+                ("rollout.failed", "did not take full effect")
+            }
+            schedule::State::Done => ("rollout.stage", "was applied"),
+            _ => ("rollout.failed", "failed"),
+        };
+
+        let summary = format!(
+            "Scheduled change {} of {} {result}. {}",
+            self.id, schedule.flag, schedule.description
+        );
+        Some(Notice {
+            event_type,
+            flag: schedule.flag,
+            summary,
+        })
+    }
+
+    fn change_request(&self, state: &State) -> Option<Notice> {
+        let Self {
+            id, author, detail, ..
+        } = *self;
+        let change = state
+            .stored::<ChangeRecord>(self.environment, id)?
+            .value
+            .request?;
+        let flag = change.flags.into_iter().next().unwrap_or_default();
+        if self.action == AuditAction::ChangeComment {
+            let summary = format!("{author} commented on change {id}: {detail}");
+            return Some(Notice {
+                event_type: "change.commented",
+                flag,
+                summary,
+            });
+        }
+
+        // The request's state may have changed since, so the notice uses the one in the record.
+        let (reached, text) = detail::read_change_request(detail)?;
+        let (event_type, verb) = match reached {
+            change_request::State::Pending => ("change.requested", "requests approval of"),
+            change_request::State::Applied => ("change.applied", "applied"),
+            change_request::State::Scheduled => ("change.scheduled", "scheduled"),
+            change_request::State::Rejected => ("change.rejected", "rejected"),
+            change_request::State::Cancelled => ("change.cancelled", "cancelled"),
+            _ => return None,
+        };
+
+        let verb = if self.action == AuditAction::ChangeApprove {
+            "approved"
+        } else {
+            verb
+        };
+        let summary = format!("{author} {verb} change {id}: {text}");
+        Some(Notice {
+            event_type,
+            flag,
+            summary,
+        })
+    }
+
+    fn campaign_step(&self, state: &State) -> Option<Notice> {
+        Some(Notice {
+            event_type: self.action.as_str(),
+            flag: state
+                .stored::<Campaign>(self.environment, self.id)?
+                .value
+                .flag,
+            summary: format!("Campaign {}: {}", self.id, self.detail),
+        })
+    }
 }
 
 fn of_incident(stored: &Stored<Incident>, since_ms: i64, events: &mut Vec<WebhookEvent>) {
@@ -482,7 +530,7 @@ pub(super) async fn announce(
             .collect();
 
         for environment in environments {
-            let resource = format!("environments/{environment}");
+            let resource = names::environment(&environment);
             let digest = offload(core, move |core| {
                 Ok(campaigns::digest(
                     &core.replica.copy(),

@@ -94,7 +94,7 @@ impl<'a> Drift<'a> {
         }
     }
 
-    fn report(&mut self, (section, key): (&'static str, &str), changed: Changed, what: &str) {
+    fn report(&mut self, section: &'static str, key: &str, changed: Changed, what: &str) {
         let place = self.source.place(section, key);
         let environment = self.environment;
         match changed {
@@ -236,7 +236,7 @@ impl<'a> Drift<'a> {
         let is_held = hold(live).is_some();
         let is_seen = self
             .source
-            .has_seen(("flags", key), self.environment, live.update_time);
+            .has_seen("flags", key, self.environment, live.update_time);
         let mut base = base
             .or_else(|| is_seen.then(|| ours.clone()))
             .unwrap_or_default();
@@ -254,7 +254,7 @@ impl<'a> Drift<'a> {
         {
             let before = of(&base, part);
             let here = was_settled.filter(|_| part == TARGETING).unwrap_or(before);
-            let changed = match merge::changed((before, here), *file, of(&ours, part)) {
+            let changed = match merge::changed(before, here, *file, of(&ours, part)) {
                 // There are two ways to be off, and a switch-off here may have chosen the other.
                 Changed::Both if part == STATE && live.disabled && flag.disabled => Changed::Here,
                 Changed::Both if part == STATE && live.disabled && was_off && before != UNKNOWN => {
@@ -276,7 +276,8 @@ impl<'a> Drift<'a> {
 
             if !(part == STATE && live.disabled && flag.disabled) {
                 self.report(
-                    ("flags", key),
+                    "flags",
+                    key,
                     changed,
                     &format!("its {}", part.replace('_', " ")),
                 );
@@ -302,7 +303,8 @@ impl<'a> Drift<'a> {
         let merged = digests(flag);
         if live.disabled && !was_off && flag.disabled && merge::keep_safe_value(flag, live) {
             self.report(
-                ("flags", key),
+                "flags",
+                key,
                 Changed::Here,
                 "what it serves while it is off",
             );
@@ -335,7 +337,8 @@ impl<'a> Drift<'a> {
     /// Whether an entry that is no flag is written. `live` is `None` if it equals the file, and else tells whether and when it was set.
     pub fn admits(
         &mut self,
-        (section, key): (&'static str, &str),
+        section: &'static str,
+        key: &str,
         definition: &[u8],
         live: Option<(bool, Option<Timestamp>)>,
     ) -> bool {
@@ -351,23 +354,21 @@ impl<'a> Drift<'a> {
             let changed = match self.base.get(&path) {
                 Some(base) => {
                     let before = base.parts.get(WHOLE).copied().unwrap_or(UNKNOWN);
-                    merge::changed((before, 0), said, base.differs.into())
+                    merge::changed(before, 0, said, base.differs.into())
                 }
                 None if exists => Changed::Both,
                 None => Changed::File,
             };
 
-            let is_seen = section != "lists"
-                && self
-                    .source
-                    .has_seen((shown, key), self.environment, updated);
+            let is_seen =
+                section != "lists" && self.source.has_seen(shown, key, self.environment, updated);
 
             self.chosen(key, changed, is_seen)
         });
 
         changed
             .into_iter()
-            .for_each(|changed| self.report((shown, key), changed, what));
+            .for_each(|changed| self.report(shown, key, changed, what));
         if changed == Some(Changed::Here) {
             self.drifted.insert((section, key.to_owned()));
         }
@@ -388,7 +389,7 @@ impl<'a> Drift<'a> {
     }
 
     /// Whether the file has changed an entry that is no flag since it was last applied.
-    pub fn is_edited(&self, (section, key): (&'static str, &str), definition: &[u8]) -> bool {
+    pub fn is_edited(&self, section: &'static str, key: &str, definition: &[u8]) -> bool {
         let applied = self
             .base
             .get(&format!("{section}.{key}"))
@@ -412,7 +413,7 @@ impl<'a> Drift<'a> {
     }
 
     /// Whether a flag or segment that has left the file is removed. `flag` is the live one.
-    pub fn removes(&mut self, (section, key): (&'static str, &str), flag: Option<&Flag>) -> bool {
+    pub fn removes(&mut self, section: &'static str, key: &str, flag: Option<&Flag>) -> bool {
         let path = format!("{section}.{key}");
         let Some(base) = self.base.get(&path) else {
             return false;
@@ -432,7 +433,7 @@ impl<'a> Drift<'a> {
         };
 
         let changed = self.chosen(key, changed, false);
-        self.report((section, key), changed, "it");
+        self.report(section, key, changed, "it");
         self.record.entries.insert(path, Entry::default());
         changed == Changed::File
     }

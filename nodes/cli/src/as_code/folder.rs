@@ -229,7 +229,7 @@ impl Comparison {
         self.wanted = entries(&merged)?;
 
         merged.flags.clear();
-        let plan = Plan::new(session, merged, live, (false, Some(drift))).await?;
+        let plan = Plan::new(session, merged, live, false, Some(drift)).await?;
         for place in plan
             .drift
             .into_iter()

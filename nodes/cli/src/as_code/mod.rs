@@ -82,7 +82,7 @@ struct FileArgs {
     /// With `drift: keep`: where the file and the environment have both changed, keep the environment's.
     #[arg(long)]
     keep: bool,
-    /// With `drift: keep`: take the file's side in every conflict, or all that it says of these entries.
+    /// With `drift: keep`: let the file win every conflict, or overwrite only these entries completely.
     #[arg(long, value_name = "KEY,...", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
     overwrite: Option<Vec<String>>,
     /// Also write the rules of tripped flags, so that a fix is in place before the resume. They stay tripped.

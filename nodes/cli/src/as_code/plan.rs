@@ -130,7 +130,8 @@ impl<'a> Plan<'a> {
         session: &Session,
         mut file: Definitions,
         live: &Definitions,
-        (prune, mut drift): (bool, Option<Drift<'a>>),
+        prune: bool,
+        mut drift: Option<Drift<'a>>,
     ) -> Result<Self, Failure> {
         drift
             .iter_mut()
@@ -154,7 +155,8 @@ impl<'a> Plan<'a> {
 
             let live = differs.then_some((present.environment_version > 0, None));
             plan.offer(
-                ("environment", "settings"),
+                "environment",
+                "settings",
                 &wanted.encode_to_vec(),
                 live,
                 Operation::SetEnvironment(request),
@@ -169,22 +171,23 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    fn push(&mut self, (section, key): (&'static str, &str), operation: Operation) {
+    fn push(&mut self, section: &'static str, key: &str, operation: Operation) {
         self.operations.push(((section, key.to_owned()), operation));
     }
 
     /// Adds the write of an entry, unless it equals the `live` one or that stays. See [`Drift::admits`].
     fn offer(
         &mut self,
-        place: (&'static str, &str),
+        section: &'static str,
+        key: &str,
         definition: &[u8],
         live: Option<(bool, Option<Timestamp>)>,
         operation: Operation,
     ) {
         if self.drift.as_mut().map_or(live.is_some(), |drift| {
-            drift.admits(place, definition, live)
+            drift.admits(section, key, definition, live)
         }) {
-            self.push(place, operation);
+            self.push(section, key, operation);
         }
     }
 
@@ -280,7 +283,7 @@ impl<'a> Plan<'a> {
                     .then_some((present.unit_count > 0, None));
                 let sorted = Vec::from_iter(BTreeSet::from_iter(users.iter().map(String::as_str)))
                     .join("\n");
-                self.offer(("lists", key), sorted.as_bytes(), live, operation);
+                self.offer("lists", key, sorted.as_bytes(), live, operation);
             } else if wanted.unit_count > 0 && present.unit_count == 0 {
                 self.notes.push(format!("segment {key} has no list here, and the file cannot hold one; name its file with 'list:', or add its users with 'featureops segment add'"));
             } else if lacks_list {
@@ -303,7 +306,8 @@ impl<'a> Plan<'a> {
             };
 
             self.offer(
-                ("segments", key),
+                "segments",
+                key,
                 &segment.encode_to_vec(),
                 live,
                 Operation::SetSegment(request),
@@ -345,7 +349,8 @@ impl<'a> Plan<'a> {
             };
 
             self.offer(
-                ("metrics", key),
+                "metrics",
+                key,
                 &wanted.encode_to_vec(),
                 differs.then_some((present.is_some(), None)),
                 operation,
@@ -379,7 +384,7 @@ impl<'a> Plan<'a> {
                             end_time: None,
                         };
 
-                        self.push(("flags", key), Operation::EditFlag(request));
+                        self.push("flags", key, Operation::EditFlag(request));
                         continue;
                     }
 
@@ -414,7 +419,8 @@ impl<'a> Plan<'a> {
                 |rule| matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if !split.runs.is_empty()),
             );
             self.push(
-                ("flags", key),
+                "flags",
+                key,
                 match flag.imported || (has_buckets && present.is_none()) {
                     // Only an import takes a split's buckets, and what flagd accepts and `flag set` does not.
                     true => Operation::ImportFlags(v1::ImportFlagsRequest {
@@ -469,7 +475,7 @@ impl<'a> Plan<'a> {
                         "flag {key} {reason}, so its guardrails stay as they are"
                     ));
                     let is_edited = |drift: &Drift<'_>| {
-                        drift.is_edited(("guardrails", key), &wanted.encode_to_vec())
+                        drift.is_edited("guardrails", key, &wanted.encode_to_vec())
                     };
                     if self.drift.as_ref().is_some_and(is_edited) {
                         self.held
@@ -479,12 +485,7 @@ impl<'a> Plan<'a> {
                 }
                 None => {
                     let live = differs.then_some((present.is_some(), None));
-                    self.offer(
-                        ("guardrails", key),
-                        &wanted.encode_to_vec(),
-                        live,
-                        operation,
-                    );
+                    self.offer("guardrails", key, &wanted.encode_to_vec(), live, operation);
                 }
             }
         }
@@ -493,10 +494,10 @@ impl<'a> Plan<'a> {
     }
 
     /// With `drift: keep`, only what has left the file is removed.
-    fn removes(&mut self, place: (&'static str, &str), flag: Option<&Flag>) -> bool {
+    fn removes(&mut self, section: &'static str, key: &str, flag: Option<&Flag>) -> bool {
         self.drift
             .as_mut()
-            .is_none_or(|drift| drift.removes(place, flag))
+            .is_none_or(|drift| drift.removes(section, key, flag))
     }
 
     fn add_removals(&mut self, file: &Definitions, live: &Definitions, prune: bool) {
@@ -526,8 +527,8 @@ impl<'a> Plan<'a> {
                         ..Default::default()
                     };
 
-                    if self.removes(("flags", key), Some(flag)) {
-                        self.push(("flags", key), Operation::ArchiveFlag(request));
+                    if self.removes("flags", key, Some(flag)) {
+                        self.push("flags", key, Operation::ArchiveFlag(request));
                     }
                 }
                 None => others.push(key.as_str()),
@@ -557,9 +558,9 @@ impl<'a> Plan<'a> {
                 .iter()
                 .filter_map(|key| live.flags.get(key))
                 .all(|flag| hold(flag).is_none())
-                && self.removes(("segments", key), None)
+                && self.removes("segments", key, None)
             {
-                self.push(("segments", key), Operation::DeleteSegment(request));
+                self.push("segments", key, Operation::DeleteSegment(request));
             }
         }
 

@@ -134,7 +134,7 @@ async fn make_plan<'a>(
         }
     }
 
-    let mut plan = Plan::new(session, file, &live, (args.prune, drift)).await?;
+    let mut plan = Plan::new(session, file, &live, args.prune, drift).await?;
     if let Some(drift) = plan
         .drift
         .as_mut()
@@ -364,20 +364,12 @@ pub async fn submit(
     session.show_value(&report, |page| {
         match &change {
             Some(change) => describe(page, change, count, state),
-            None if conflicts.is_empty() && !plan.held.is_empty() => page.line(
-                Tone::Warn,
-                format!(
-                    "nothing to apply to {} yet; an edit waits",
-                    session.settings.environment
-                ),
+            None => describe_no_change(
+                page,
+                &session.settings.environment,
+                &conflicts,
+                !plan.held.is_empty(),
             ),
-            None if conflicts.is_empty() => page.line(
-                Tone::Good,
-                format!("nothing to apply to {}", session.settings.environment),
-            ),
-            None => conflicts
-                .iter()
-                .for_each(|line| page.line(Tone::Warn, format!("conflict: {line}"))),
         }
 
         let verb = session::verb(write.dry_run, "withdrew", "would withdraw");
@@ -417,6 +409,28 @@ pub async fn submit(
         drift_count: kept.len(),
         held_flags: plan.held.into_keys().collect(),
     })
+}
+
+/// Says why nothing is applied: the files conflict with the environment, an edit waits, or they agree.
+fn describe_no_change(
+    page: &mut Page,
+    environment: &str,
+    conflicts: &[String],
+    has_held_edits: bool,
+) {
+    if !conflicts.is_empty() {
+        page.lines(
+            Tone::Warn,
+            conflicts.iter().map(|line| format!("conflict: {line}")),
+        );
+    } else if has_held_edits {
+        page.line(
+            Tone::Warn,
+            format!("nothing to apply to {environment} yet; an edit waits"),
+        );
+    } else {
+        page.line(Tone::Good, format!("nothing to apply to {environment}"));
+    }
 }
 
 fn describe(page: &mut Page, change: &ChangeRequest, count: usize, state: &str) {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use featureops_flagfile::internal::line_of;
 use featureops_proto::Collection::{Flags, Metrics, Segments};
 use featureops_proto::Name;
+use featureops_proto::internal::names;
 use featureops_proto::v1::{Environment, Guard, Metric};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::{render, session};
@@ -263,7 +264,8 @@ impl Source {
     /// Whether the entry's file was exported from this environment when the resource had its present definition.
     pub fn has_seen(
         &self,
-        (section, key): (&'static str, &str),
+        section: &'static str,
+        key: &str,
         environment: &str,
         updated: Option<Timestamp>,
     ) -> bool {
@@ -288,7 +290,8 @@ impl Source {
     /// The entries of a section with their differences for this environment. `read` may name the field of its error.
     fn section<T>(
         &self,
-        (section, id): (&'static str, &str),
+        section: &'static str,
+        id: &str,
         mut read: impl FnMut(&File, &str, Json) -> Result<T, (String, String)>,
     ) -> Result<BTreeMap<String, T>, Failure> {
         let mut all = BTreeMap::new();
@@ -384,12 +387,12 @@ impl Source {
         });
 
         let environment = settings.transpose()?.map(|environment| Environment {
-            name: format!("environments/{id}"),
+            name: names::environment(id),
             ..environment
         });
 
         let mut lists = BTreeMap::new();
-        let segments = self.section(("segments", id), |file, key, mut entry| {
+        let segments = self.section("segments", id, |file, key, mut entry| {
             if let Some(list) = entry.as_object_mut().and_then(|fields| fields.remove(LIST)) {
                 let of_list = |message: String| (LIST.to_owned(), message);
                 let name = list.as_str().ok_or_else(|| {
@@ -409,7 +412,7 @@ impl Source {
             Ok(segment)
         })?;
 
-        let flags = self.section(("flags", id), |_, key, entry| {
+        let flags = self.section("flags", id, |_, key, entry| {
             for (field, command) in SET_ELSEWHERE
                 .into_iter()
                 .filter(|(field, _)| entry.get(field).is_some())
@@ -435,16 +438,16 @@ impl Source {
             Ok(flag)
         })?;
 
-        let metrics = self.section(("metrics", id), |_, key, entry| {
+        let metrics = self.section("metrics", id, |_, key, entry| {
             Ok(Metric {
                 name: Name::format(id, Metrics, key),
                 ..render::message_of(entry).map_err(whole)?
             })
         })?;
 
-        let guardrails = self.section(("guardrails", id), |_, key, entry| {
+        let guardrails = self.section("guardrails", id, |_, key, entry| {
             Ok(Guard {
-                name: format!("environments/{id}/guards/{key}"),
+                name: names::resource(id, "guards", key),
                 ..render::message_of(entry).map_err(whole)?
             })
         })?;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use featureops_datafile::reading::{open, shown};
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::v1::{self, AuditRecord, Principal, principal};
 use featureops_server::backup::hex;
 use featureops_state::audit_hash;
@@ -92,7 +93,7 @@ impl Chain {
             ));
         }
 
-        if record.action == super::tail::RESTORE && number <= self.last {
+        if AuditAction::ClusterRestore.is_in(record) && number <= self.last {
             self.go_back_before(number);
         }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::v1::{self, AuditRecord};
 use featureops_terminal::client::Client;
 use featureops_terminal::failure::{Exit, Failure};
@@ -19,7 +20,6 @@ use super::{caller_text, records_from, told};
 use crate::listing::{MAX_LISTED, read_pages};
 use crate::replace_file::replace_file;
 
-pub(super) const RESTORE: &str = "cluster.restore";
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -173,7 +173,9 @@ impl Tail {
         let mut records = read_pages(&self.session, MAX_LISTED, 500, filters)
             .await?
             .records;
-        records.retain(|record| record.action == RESTORE && record.refused.is_empty());
+        records.retain(|record| {
+            AuditAction::ClusterRestore.is_in(record) && record.refused.is_empty()
+        });
         Ok(records)
     }
 

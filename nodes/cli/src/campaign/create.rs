@@ -35,7 +35,7 @@ pub struct CreateArgs {
     /// Show generated text to users without approval.
     #[arg(long)]
     no_approval: bool,
-    /// A5, or A4 to approve every round and promotion.
+    /// A5 runs by itself. With A4, a person approves every round and every winner.
     #[arg(
         long,
         value_enum,
@@ -53,7 +53,7 @@ pub struct CreateArgs {
     /// Users who keep the original variant, up to 20%.
     #[arg(long, value_name = "SHARE", default_value = "5%", value_parser = parse_share)]
     holdout: u32,
-    /// The earliest promotion in a round. Under 7d, users also count for a verdict after this time instead of the
+    /// The earliest time at which a round ships its winner. Under 7d, users also count for the result after this time instead of the
     /// metric's window.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_seconds)]
     min_duration: u32,

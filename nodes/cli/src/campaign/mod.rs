@@ -5,6 +5,7 @@ mod show;
 
 use clap::{Args, Subcommand};
 use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::{Session, WriteArgs};
@@ -45,7 +46,7 @@ pub enum CampaignCommand {
     Pause(Target),
     /// Continue a paused campaign at the same step.
     Resume(Target),
-    /// End a campaign and its running round. What it shipped stays.
+    /// End a campaign and its running round. The variants that it has shipped stay.
     Stop(Target),
 }
 
@@ -60,7 +61,7 @@ fn name(session: &Session, key: &str) -> String {
     if key.contains('/') {
         key.to_owned()
     } else {
-        format!("{}/campaigns/{key}", session.parent())
+        names::child(&session.parent(), "campaigns", key)
     }
 }
 

@@ -154,7 +154,7 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
     if last.results.as_ref().is_some_and(|results| results.early) {
         page.line(
             Tone::Warn,
-            "These lifts are an early reading: too few users had had time to convert.",
+            "These lifts are an early result: too few users had had time to convert.",
         );
     }
 
@@ -214,7 +214,7 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
     page.line(
         Tone::Faint,
         format!(
-            "Regret against each round's best arm in hindsight: {}.",
+            "Regret against each round's best variant in hindsight: {}.",
             part_text(regret)
         ),
     );

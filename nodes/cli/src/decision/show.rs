@@ -92,7 +92,7 @@ fn arm_names(decision: &v1::Decision) -> Vec<String> {
             inputs.arms.iter().map(|arm| arm.variant.clone()).collect()
         }
         _ => (0..decision.weights_after.len())
-            .map(|place| format!("arm {place}"))
+            .map(|place| format!("variant {place}"))
             .collect(),
     }
 }
@@ -206,7 +206,7 @@ fn allocation(page: &mut Page, decision: &v1::Decision) {
         "",
         |(place, arm)| {
             [
-                ("ARM", Cell::new(arm)),
+                ("VARIANT", Cell::new(arm)),
                 ("BEFORE", at(&decision.weights_before, place)),
                 ("DECIDED", at(&decision.weights_after, place)),
                 ("APPLIED", at(&decision.weights_applied, place)),
@@ -393,9 +393,9 @@ pub(super) fn explain(page: &mut Page, decision: &v1::Decision) {
         ("digest", format!("{:016x}", inputs.digest)),
         ("generation", inputs.generation.to_string()),
         ("tuned for", plural(tuned, "user")),
-        ("flagged units", count_text(inputs.marked_units)),
-        ("crossed units", count_text(inputs.crossed_units)),
-        ("lost units", count_text(inputs.lost_units)),
+        ("flagged users", count_text(inputs.marked_units)),
+        ("crossed users", count_text(inputs.crossed_units)),
+        ("lost users", count_text(inputs.lost_units)),
         (
             "control floor",
             share_text(inputs.control_floor_basis_points),
@@ -412,9 +412,9 @@ pub(super) fn explain(page: &mut Page, decision: &v1::Decision) {
         ));
 
         page.table(
-            &["ARM", "UNITS", "TOTAL", "MEAN"],
+            &["VARIANT", "USERS", "TOTAL", "MEAN"],
             metric_rows(inputs, metric),
-            "no arms",
+            "no variants",
         );
     }
 }

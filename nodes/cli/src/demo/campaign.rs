@@ -1,11 +1,14 @@
 //! A campaign has finished its first round.
 
 use featureops_decision::traffic::Behavior;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_terminal::failure::Failure;
+use featureops_text::format::value_text;
 
 use super::experiment::{STEP_HOURS, decisions_request};
+use super::screen::percent;
 use super::shop::WINDOW_DAYS;
 use super::tally::{Tally, is_near};
 use super::traffic::Traffic;
@@ -101,7 +104,7 @@ impl Campaign {
 
         self.traffic.report(self.tally.take_unreported()).await?;
         let request = v1::GetExperimentStatusRequest {
-            name: format!("{PARENT}/experiments/{FLAG}-round-1"),
+            name: names::child(PARENT, "experiments", format!("{FLAG}-round-1")),
         };
         let is_counted = |status: &v1::ExperimentStatus| status.exposed_units == self.tally.users();
         let status = tour
@@ -122,7 +125,12 @@ impl Campaign {
     }
 
     pub async fn present(self, tour: &mut Tour) -> Result<(), Failure> {
-        tour.screen.heading("A campaign keeps testing");
+        tour.screen.scene(
+"A campaign keeps testing",
+"The shop wants its checkout button to keep improving. It has one idea, \"Pay securely\", and has started a campaign: a series of experiments that featureops plans and runs.",
+);
+
+        tour.announce(&format!("campaign status {FLAG}")).await?;
         let has_ended = |campaign: &v1::Campaign| {
             campaign
                 .rounds
@@ -137,7 +145,7 @@ impl Campaign {
             .next()
             .unwrap_or_default();
 
-        let results = round.results.unwrap_or_default();
+        let results = round.results.clone().unwrap_or_default();
         let has_true_lift = results
             .lifts
             .get(IDEA)
@@ -169,7 +177,46 @@ impl Campaign {
             "the round has the shop's regret",
         );
 
-        tour.show(&format!("campaign status {FLAG}")).await
+        let text_of = |variant: &v1::CampaignVariant| {
+            variant.value.as_ref().map(value_text).unwrap_or_default()
+        };
+        let line = |text: String, variant: &str| {
+            format!(
+                "{text:<20}{} of its users checked out",
+                percent(rate(variant))
+            )
+        };
+        let tested = round
+            .variants
+            .iter()
+            .map(|variant| line(text_of(variant), &variant.variant));
+        tour.screen.tell("featureops wrote two more texts, and tested all three against the old one after a person approved them:");
+        tour.screen.list(
+            [line("\"Buy\" (old)".to_owned(), "control")]
+                .into_iter()
+                .chain(tested),
+        );
+
+        let campaign = wait_until(tour, |campaign| campaign.proposal.is_some()).await?;
+        let proposed = Vec::from_iter(
+            campaign
+                .proposal
+                .iter()
+                .flat_map(|round| &round.variants)
+                .map(text_of),
+        );
+        tour.check(
+            round.variants.len() == 3 && !proposed.is_empty(),
+            "the campaign tests three texts, and proposes more",
+        );
+        if round.winner == IDEA {
+            tour.screen.result(&format!(
+                "\"Pay securely\" won, and featureops shipped it. For the next round, it asks a person to approve {}.",
+                proposed.join(", ")
+            ));
+        }
+
+        Ok(())
     }
 }
 

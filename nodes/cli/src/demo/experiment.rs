@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1::{self, ExperimentStatus};
-use featureops_state::learning::{DAY_MS, HOUR_MS};
 use featureops_terminal::failure::Failure;
-use featureops_text::stored::display;
 
 use super::campaign::Campaign;
 use super::offer::Offer;
+use super::screen::percent;
 use super::shop::{self, BEST, BUTTONS, WINDOW_DAYS};
 use super::tally::Tally;
 use super::traffic::Traffic;
@@ -78,7 +79,7 @@ impl ProductPage {
 
 fn status_request() -> v1::GetExperimentStatusRequest {
     v1::GetExperimentStatusRequest {
-        name: format!("{PARENT}/experiments/{FLAG}-test"),
+        name: names::child(PARENT, "experiments", format!("{FLAG}-test")),
     }
 }
 
@@ -104,17 +105,16 @@ async fn start(tour: &mut Tour) -> Result<(), Failure> {
     let rates = BUTTONS
         .map(|button| format!("{} {:.0}%", button.variant, 100.0 * button.buys))
         .join(", ");
-    tour.screen
-        .heading("The autopilot finds a winner and ships it");
-    tour.screen.say(&format!(
-        "It does not know the four buttons' purchase rates per visit: {rates}."
-    ));
+    tour.screen.scene(
+        "The autopilot finds the best button",
+        &format!("The shop wants to know which of four buy buttons sells most. featureops does not know their true chances of a purchase per visit: {rates}."),
+    );
+
     tour.run("history set --on").await?;
     let variants = BUTTONS
         .map(|button| format!("--variant {}", button.variant))
         .join(" ");
-    tour.announce(&format!("flag create {FLAG} {variants}"))
-        .await?;
+    tour.run(&format!("flag create {FLAG} {variants}")).await?;
     tour.run(&format!(
         "flag set {FLAG} --update --owner growth --display-name 'Buy button' --description 'Style of the button on product pages'"
     ))
@@ -127,6 +127,9 @@ async fn start(tour: &mut Tour) -> Result<(), Failure> {
     tour.run("metric set purchase --display-name 'Purchase rate'")
         .await?;
 
+    tour.screen.tell(
+        "featureops sends more new users to the leading button, and drops the hopeless ones:",
+    );
     tour.screen.say("");
     Ok(())
 }
@@ -183,15 +186,14 @@ pub async fn run(tour: &mut Tour) -> Result<Records, Failure> {
     }
 
     ends_within(tour, TIMEOUT).await?;
-    for decision in tour.call(decisions_request(FLAG, 1)).await?.decisions {
-        tour.screen
-            .say(&format!("\nLast decision: {}", display(&decision.reason)));
-    }
-
-    let shipped = page
-        .traffic
-        .all_get(BUTTONS.get(BEST).map_or("", |button| button.variant))
-        .await?;
+    let best = BUTTONS.get(BEST).map_or("", |button| button.variant);
+    let shipped = page.traffic.all_get(best).await?;
+    tour.screen.result(&if shipped {
+        let [of_best, of_control] = [best, "control"].map(|variant| percent(page.tally.mean(variant, "purchase", page.tally.last_complete_step())));
+        format!("{of_best} of the users who saw '{best}' bought something, against {of_control} of those who saw the old button. featureops confirmed that lead on new users, and gave '{best}' to everyone.")
+    } else {
+        "featureops has not shipped a winner yet.".to_owned()
+    });
 
     tour.check(has_led, "the best button and control get most new users");
     tour.check(shipped, "the best button ships to everyone");

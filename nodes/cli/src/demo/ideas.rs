@@ -2,7 +2,9 @@
 
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
+use featureops_text::format::count_text;
 
+use super::screen::percent;
 use super::tally::{Tally, is_near};
 use super::{PARENT, Tour};
 
@@ -45,7 +47,11 @@ const PAST: [(&str, &str, f64, f64); 8] = [
 ];
 
 pub async fn present(tour: &mut Tour, buttons: &Tally) -> Result<(), Failure> {
-    tour.screen.heading("Past results suggest what to try next");
+    tour.screen.scene(
+"Past results suggest what to try next",
+&format!("The shop wants more purchases, and has imported the results of {} experiments from before it used featureops.", PAST.len()),
+);
+
     let entries = PAST.map(|(id, description, lift, standard_error)| {
         let metric = "purchase".to_owned();
         let variant = "new".to_owned();
@@ -73,7 +79,7 @@ pub async fn present(tour: &mut Tour, buttons: &Tally) -> Result<(), Failure> {
     };
 
     tour.call(request).await?;
-    tour.show(&format!("design goal '{GOAL}' --limit 2"))
+    tour.announce(&format!("design goal '{GOAL}' --limit 2"))
         .await?;
 
     let request = v1::DesignExperimentRequest {
@@ -84,6 +90,18 @@ pub async fn present(tour: &mut Tour, buttons: &Tally) -> Result<(), Failure> {
     };
 
     let ideas = tour.call(request).await?.hypotheses;
+    tour.screen.tell(
+        "featureops looks for the kinds of change that have won before, and plans a test for each:",
+    );
+    for (number, idea) in (1..).zip(&ideas) {
+        tour.screen.list([
+            format!("{number}. {}", idea.hypothesis),
+            format!("   {}", outlook(idea)),
+        ]);
+    }
+
+    tour.screen.result("The shop has two experiments to choose from. Adding --start 1 to the command would create the first one's flag, and start its test.");
+
     let rate = buttons.mean("control", "purchase", buttons.last_complete_step());
     let has_rate = |idea: &v1::GoalHypothesis| {
         idea.baseline
@@ -96,4 +114,15 @@ pub async fn present(tour: &mut Tour, buttons: &Tally) -> Result<(), Failure> {
     );
 
     Ok(())
+}
+
+/// What testing an idea takes, and how likely it is to win.
+fn outlook(idea: &v1::GoalHypothesis) -> String {
+    let users = idea
+        .sample_size
+        .map(|users| format!("The test needs {} users.", count_text(users.ceil() as u64)));
+    let chance = idea
+        .probability_of_success
+        .map(|chance| format!("Its chance of a win is {}.", percent(chance)));
+    Vec::from_iter(users.into_iter().chain(chance)).join(" ")
 }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1;
-use featureops_state::learning::{DAY_MS, HOUR_MS};
 use featureops_terminal::failure::Failure;
 
 use super::{ENVIRONMENT, Tour};
@@ -126,28 +126,15 @@ pub async fn play_day(tour: &mut Tour, days_ago: i64) -> Result<(), Failure> {
     Ok(())
 }
 
-pub async fn present(tour: &mut Tour) -> Result<(), Failure> {
-    let failed = releases().filter(|release| release.failed).count();
+/// Trains both models from their built-in weights. Returns how the stale-flag model orders the team's past decisions.
+pub async fn train(tour: &mut Tour) -> Result<Option<v1::ReviewOrders>, Failure> {
     let kept = releases().filter(|release| release.is_kept).count();
-    for (model, history) in [
-        (
-            "impact",
-            format!("Of {RELEASES} earlier releases, {failed} were turned off again."),
-        ),
-        (
-            "stale",
-            format!("The team later kept {kept} of those flags, and archived the others."),
-        ),
-    ] {
-        tour.screen
-            .heading(&format!("The {model} model learns from the shop's history"));
-        tour.screen.say(&history);
-        tour.screen
-            .say("A learner trains it daily. Here it starts again, so 'serving' means the built-in priors.");
+    let mut review_orders = None;
+    for model in ["impact", "stale"] {
         if tour.call(model_request(model)).await?.serving_version > 0 {
             tour.run(&format!("model rollback {model} --to 0")).await?;
         }
-        tour.show(&format!("model train {model}")).await?;
+        tour.run(&format!("model train {model}")).await?;
         let run = tour
             .call(model_request(model))
             .await?
@@ -160,6 +147,7 @@ pub async fn present(tour: &mut Tour) -> Result<(), Failure> {
         );
 
         if let Some(orders) = run.review_orders {
+            review_orders = Some(orders);
             let is_counted =
                 orders.decisions as usize == RELEASES && orders.first as usize == RELEASES - kept;
             tour.check(
@@ -189,5 +177,5 @@ pub async fn present(tour: &mut Tour) -> Result<(), Failure> {
         "the impact learner has each release's outcome",
     );
 
-    Ok(())
+    Ok(review_orders)
 }

@@ -13,8 +13,10 @@ mod older_flags;
 mod release;
 mod rollout;
 mod screen;
+mod sentence;
 mod service;
 mod shop;
+mod slowdown;
 mod tally;
 mod tour;
 mod traffic;
@@ -26,14 +28,16 @@ use std::time::Duration;
 use clap::Args;
 use clock::PastClock;
 use featureops_cluster::Environment;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1;
 use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
-use featureops_state::learning::DAY_MS;
 use featureops_terminal::failure::Failure;
 use service::Service;
 use tokio::time::Instant;
 use tour::Tour;
+#[cfg(test)]
+pub(crate) use tour::words;
 
 use crate::signals::Signals;
 
@@ -118,8 +122,8 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     let url = tour.url.clone();
     tour.screen.say(&format!(
         "Console: {url}/console/\n\n\
-         A small shop on a temporary node. Its visitors and history are simulated, and time is fast-forwarded.\n\
-         The node computes every decision and estimate."
+         This demo plays six months of a small online shop, on a temporary featureops server.\n\
+         The visitors and the clock are simulated. The commands are real, and the server makes every decision."
     ));
 
     Box::pin(older_flags::create_history(
@@ -138,10 +142,11 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     ))
     .await?;
 
-    Box::pin(learners::present(&mut tour)).await?;
-    Box::pin(older_flags::find_stale(&mut tour)).await?;
+    let review_orders = Box::pin(learners::train(&mut tour)).await?;
+    Box::pin(older_flags::find_stale(&mut tour, review_orders)).await?;
     let daily_revenue = records.buttons.revenue() / experiment::START_DAYS_AGO as f64;
     Box::pin(older_flags::assess_impact(&mut tour, daily_revenue)).await?;
+    Box::pin(sentence::present(&mut tour)).await?;
     Box::pin(records.campaign.present(&mut tour)).await?;
     Box::pin(ideas::present(&mut tour, &records.buttons)).await?;
 

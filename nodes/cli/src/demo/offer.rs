@@ -1,9 +1,11 @@
 //! An A/B test brings more orders, but less revenue and more refunds.
 
 use featureops_decision::traffic::Behavior;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_terminal::failure::Failure;
+use featureops_text::internal::result::{metric_key, reading_text};
 
 use super::experiment::STEP_HOURS;
 use super::shop::WINDOW_DAYS;
@@ -21,8 +23,31 @@ pub struct Offer {
 
 fn status_request() -> v1::GetExperimentStatusRequest {
     v1::GetExperimentStatusRequest {
-        name: format!("{PARENT}/experiments/{FLAG}-test"),
+        name: names::child(PARENT, "experiments", format!("{FLAG}-test")),
     }
+}
+
+/// A metric's value without and with free shipping, and whether that is better or worse.
+fn row(metric: &v1::MetricResult) -> Option<String> {
+    let [control, variant] = metric.cells.as_slice() else {
+        return None;
+    };
+    let means = [control, variant].map(|cell| cell.total / cell.users as f64);
+    let rates = means.map(|rate| format!("{:.1}%", 100.0 * rate));
+    let (label, [before, after]) = match metric_key(metric) {
+        "order" => ("Users who order", rates),
+        "order-value" => (
+            "Revenue per user",
+            means.map(|amount| format!("{amount:.2} EUR")),
+        ),
+        "refund" => ("Users with a refund", rates),
+        _ => return None,
+    };
+
+    Some(format!(
+        "{label:<22}{before:>14}{after:>15}   {}",
+        reading_text(variant.reading())
+    ))
 }
 
 impl Offer {
@@ -110,16 +135,31 @@ impl Offer {
     }
 
     pub async fn present(self, tour: &mut Tour) -> Result<(), Failure> {
-        tour.screen.heading("A mixed result is left to a person");
-        tour.screen
-            .say("During the same days, an A/B test offered free shipping.");
-        tour.show_excerpt(&format!("experiment status {FLAG}-test"), 3, 0)
+        tour.screen.scene(
+            "A mixed result is left to a person",
+            "The shop hopes that free shipping brings more orders. It runs an A/B test during the same days, and also measures revenue and refunds.",
+        );
+
+        tour.announce(&format!("experiment status {FLAG}-test"))
             .await?;
         let result = tour
             .call(status_request())
             .await?
             .result
             .unwrap_or_default();
+
+        tour.screen.tell(
+            "featureops compares the two halves of the users on every metric. In short, it finds:",
+        );
+        let heading = format!("{:<22}{:>14}{:>15}", "", "paid shipping", "free shipping");
+        tour.screen.list(
+            [heading]
+                .into_iter()
+                .chain(result.metrics.iter().filter_map(row)),
+        );
+        if result.reading() == Reading::Mixed {
+            tour.screen.result("Orders rose, but revenue fell and refunds rose. featureops calls that a mixed result. It ships nothing, and asks a person whether the gain is worth the harm.");
+        }
 
         tour.check(
             self.tally.equals_result(&result),

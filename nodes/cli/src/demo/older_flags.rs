@@ -3,13 +3,17 @@
 use std::ops::Range;
 
 use featureops_core::store::AggregateWriter;
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1;
 use featureops_proto::v1::stale_assessment::Category;
-use featureops_state::learning::{DAY_MS, USAGE};
+use featureops_state::learning::USAGE;
 use featureops_terminal::failure::Failure;
+use featureops_text::format::count_text;
 
+use super::screen::percent;
 use super::tally::is_near;
-use super::{ENVIRONMENT, PARENT, Tour, learners};
+use super::{ENVIRONMENT, PARENT, Tour, learners, slowdown};
 
 pub const HISTORY_DAYS: i64 = 180;
 
@@ -186,6 +190,7 @@ pub async fn add_recent_use(tour: &Tour, days: i64) -> Result<(), Failure> {
         ("wallet-pay", "api/payments.py:112"),
         ("free-shipping", "web/cart.tsx:71"),
         ("quick-reorder", "web/orders.tsx:20"),
+        (slowdown::FLAG, "web/search.tsx:34"),
     ]) {
         let references = scan.references.entry(key.to_owned()).or_default();
         references.count += 1;
@@ -201,10 +206,17 @@ pub async fn add_recent_use(tour: &Tour, days: i64) -> Result<(), Failure> {
     tour.call(request).await.map(drop)
 }
 
-pub async fn find_stale(tour: &mut Tour) -> Result<(), Failure> {
-    tour.screen
-        .heading("Six months of usage reveal stale flags");
-    tour.show("stale report").await?;
+/// `review_orders` says how well the model would have ordered the flags that the team has already decided about.
+pub async fn find_stale(
+    tour: &mut Tour,
+    review_orders: Option<v1::ReviewOrders>,
+) -> Result<(), Failure> {
+    tour.screen.scene(
+        "Flags that have done their job are found",
+        "After six months, the shop wants to know which flags it can remove from its code.",
+    );
+
+    tour.announce("stale report").await?;
     let request = v1::GetStaleReportRequest {
         parent: PARENT.to_owned(),
         ..Default::default()
@@ -228,6 +240,32 @@ pub async fn find_stale(tour: &mut Tour) -> Result<(), Failure> {
         .iter()
         .filter(|flag| flag.category() <= Category::Review);
 
+    let line = |flag: &v1::StaleAssessment| {
+        let advice = if flag.category() == Category::SafeToRemove {
+            "safe to remove"
+        } else {
+            "review it"
+        };
+        let reason = flag.reasons.first().map_or("", String::as_str);
+        format!("{:<16}{advice:<17}{reason}", flag.flag)
+    };
+
+    tour.screen
+        .tell("featureops combines each flag's usage with a scan of the code:");
+    tour.screen.list(listed.clone().map(line));
+    if let Some(orders) = review_orders {
+        tour.screen.tell(&format!(
+            "It has learned from {} earlier decisions of the team. Of the {} flags that it would have listed first, the team wanted to keep {}. Listing the oldest first would have made that {}.",
+            orders.decisions, orders.first, orders.kept_by_model, orders.kept_by_plain_rule
+        ));
+    }
+
+    tour.screen.result(&format!(
+        "{} of the shop's {} flags are worth a look. For each, 'featureops stale remove' writes the patch.",
+        listed.clone().count(),
+        report.flags.len()
+    ));
+
     let stale =
         listed
             .map(|flag| flag.flag.as_str())
@@ -247,14 +285,14 @@ pub async fn find_stale(tour: &mut Tour) -> Result<(), Failure> {
 }
 
 pub async fn assess_impact(tour: &mut Tour, daily_revenue: f64) -> Result<(), Failure> {
-    tour.screen
-        .heading("The impact of the next rollout is estimated first");
-    tour.screen
-        .say("new-checkout is on in Germany. What if everyone got it?");
-    tour.show_excerpt("impact assess new-checkout", 2, 4)
-        .await?;
+    tour.screen.scene(
+        "The next release is assessed before it starts",
+        "The new checkout is on in Germany. Before everyone gets it, the shop wants to know what is at stake.",
+    );
+
+    tour.announce("impact assess new-checkout").await?;
     let request = v1::AssessImpactRequest {
-        name: format!("{PARENT}/flags/new-checkout"),
+        name: names::child(PARENT, "flags", "new-checkout"),
         ..Default::default()
     };
 
@@ -275,6 +313,27 @@ pub async fn assess_impact(tour: &mut Tour, daily_revenue: f64) -> Result<(), Fa
         .stages
         .last()
         .and_then(|stage| stage.exposed_revenue.as_ref());
+
+    if let Some((share, revenue)) = share.zip(revenue) {
+        let failed = learners::releases()
+            .filter(|release| release.failed)
+            .count();
+        tour.screen.tell("featureops tries the change on a sample of recent users, and looks at how earlier releases went:");
+        tour.screen.list([
+            format!("Users who would see a change   {}", percent(share.estimate)),
+            format!("Their revenue                  about {} a day", count_text((revenue.estimate / 100.0).round() as u64 * 100)),
+            format!("Chance of a rollback           {}; {failed} of the shop's {} earlier releases failed", percent(impact.risk), learners::releases().count()),
+        ]);
+
+        let stages = impact
+            .recommended_stages
+            .iter()
+            .map(|stage| percent(stage.share));
+        tour.screen.result(&format!(
+            "Nothing has changed yet. featureops recommends these stages: {}.",
+            Vec::from_iter(stages).join(", ")
+        ));
+    }
 
     let is_counted =
         revenue.is_some_and(|revenue| is_near(revenue.estimate, 0.7 * daily_revenue, 0.2));

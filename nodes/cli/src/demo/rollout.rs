@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::v1;
 use featureops_proto::v1::incident::Recovery;
 use featureops_serving::telemetry;
 use featureops_terminal::failure::Failure;
 use featureops_text::format::key_of;
 
+use super::screen::percent;
 use super::service::{EXPORT_SECONDS, FAULT_LOG, Profile, Request, Service};
-use super::{PARENT, TIMEOUT, Tour, release};
+use super::{PARENT, TIMEOUT, Tour, release, slowdown};
 
 const FLAG: &str = "wallet-pay";
 const PAYMENTS: Profile = Profile {
@@ -18,58 +21,80 @@ const PAYMENTS: Profile = Profile {
     population: 0,
     requests_per_second: 10,
 };
-const MINUTE_MS: i64 = 60_000;
-/// The scene's minutes, the last of which is the present.
-const MINUTES: i64 = 45;
-const BASELINE_MINUTES: i64 = 3;
+/// The minutes of traffic, the last of which is the present. The slowdown's scene has the last ones.
+const MINUTES: i64 = 45 + slowdown::MINUTES;
+/// A service sends traces for this long before its rollout starts.
+pub const BASELINE_MINUTES: i64 = 3;
 /// The default stages that the scene reaches, in basis points, and the minutes that it spends at each.
-const STAGES: [(u32, i64); 3] = [(100, 15), (500, 15), (release::REACHED, 4)];
+const STAGES: [(u32, i64); 3] = [(100, 15), (500, 15), (2_500, 4)];
+const DEPLOY: &str = "payments 2.4.1";
 const MAX_FAULT_SECONDS: u64 = 90;
 
-struct Services {
-    payments: Service,
+/// Passes the last minutes before the present, during which the healthy rollout runs in the background.
+pub struct Minutes {
     orders: Service,
-    minutes_ago: i64,
+    pub left: i64,
 }
 
-impl Services {
-    /// Fast-forwards, and returns the payments of those minutes.
-    async fn serve(&mut self, tour: &Tour, minutes: i64) -> Result<Vec<Request>, Failure> {
-        let mut payments = Vec::new();
+impl Minutes {
+    /// Fast-forwards, and returns the requests that `service` has served in those minutes.
+    pub async fn pass(
+        &mut self,
+        tour: &mut Tour,
+        service: &mut Service,
+        minutes: i64,
+    ) -> Result<Vec<Request>, Failure> {
+        let mut requests = Vec::new();
         for _ in 0..minutes {
-            let (served, _) = tokio::try_join!(self.payments.serve(60), self.orders.serve(60))?;
-            payments.extend(served);
+            requests.extend(service.serve(60).await?);
+            if self.left <= release::START_MINUTES_AGO + BASELINE_MINUTES {
+                self.orders.serve(60).await?;
+            }
+
             telemetry::flush(&tour.host).await;
-            self.minutes_ago -= 1;
-            tour.skip_to(self.minutes_ago * MINUTE_MS).await?;
+            self.left -= 1;
+            tour.skip_to(self.left * MINUTE_MS).await?;
+            release::follow(tour, self.left).await?;
         }
-        Ok(payments)
+        Ok(requests)
     }
 }
 
-fn flag_request(key: &str) -> v1::GetFlagRequest {
+pub fn flag_request(key: &str) -> v1::GetFlagRequest {
     v1::GetFlagRequest {
-        name: format!("{PARENT}/flags/{key}"),
+        name: names::child(PARENT, "flags", key),
     }
+}
+
+/// Waits until a rollout has advanced to this share, in basis points.
+pub async fn await_share(tour: &mut Tour, key: &str, share: u32) -> Result<(), Failure> {
+    let has_share = |flag: &v1::Flag| flag.rollout_basis_points() == share;
+    let flag = tour
+        .read_until(flag_request(key), TIMEOUT, has_share)
+        .await?;
+    tour.check(has_share(&flag), "a rollout without harm grows by itself");
+    Ok(())
 }
 
 fn describe(time: &str, requests: &[Request]) -> String {
-    let percent = |counts: fn(&&Request) -> bool| {
+    let percent_of = |counts: fn(&&Request) -> bool| {
         100.0 * requests.iter().filter(counts).count() as f64 / requests.len() as f64
     };
-    let on = percent(|request| request.is_on);
-    let failed = percent(|request| request.failed);
+    let on = percent_of(|request| request.is_on);
+    let failed = percent_of(|request| request.failed);
     format!(
         "  {time:<18} on for {on:2.0}% of payments   {failed:4.1}% fail {}",
         "█".repeat(failed.round() as usize)
     )
 }
 
-/// Serves the fault in real time, until the flag is rolled back.
-async fn deploy_fault(tour: &mut Tour, payments: &mut Service) -> Result<(), Failure> {
+/// Serves the fault in real time. Returns after how many seconds the flag was rolled back.
+async fn deploy_fault(tour: &mut Tour, payments: &mut Service) -> Result<Option<u64>, Failure> {
     tour.screen
-        .say("\nA deploy breaks it on iOS. From here on, the seconds are real.\n");
-    tour.run("incident event deploy 'payments 2.4.1'").await?;
+        .tell("Then a deploy breaks wallet payments on iOS. These seconds pass in real time:");
+    tour.screen.say("");
+    tour.run(&format!("incident event deploy '{DEPLOY}'"))
+        .await?;
     payments.is_broken = true;
     for second in (EXPORT_SECONDS..=MAX_FAULT_SECONDS).step_by(EXPORT_SECONDS as usize) {
         let flag = tour
@@ -81,9 +106,7 @@ async fn deploy_fault(tour: &mut Tour, payments: &mut Service) -> Result<(), Fai
             .await?;
 
         if flag.trip.is_some() {
-            tour.screen
-                .say(&format!("\nIt was rolled back within {second} seconds.\n"));
-            return Ok(());
+            return Ok(Some(second));
         }
 
         let requests = payments.serve(EXPORT_SECONDS).await?;
@@ -91,15 +114,16 @@ async fn deploy_fault(tour: &mut Tour, payments: &mut Service) -> Result<(), Fai
             .say(&describe(&format!("second {second}"), &requests));
     }
 
-    tour.check(false, "the faulty rollout is rolled back within 90 seconds");
-    Ok(())
+    Ok(None)
 }
 
-/// A healthy rollout runs during the same minutes. Its service is returned.
+/// Plays the faulty rollout, its incident and the slowdown. Returns the service of the healthy rollout.
 pub async fn run(tour: &mut Tour) -> Result<Service, Failure> {
-    tour.screen.heading("A faulty rollout is rolled back");
-    tour.screen
-        .say("The shop sends traces, so the default guardrails watch its errors and latency.");
+    tour.screen.scene(
+        "A broken release is rolled back",
+        "The shop wants to release wallet payments without watching a dashboard. Its services send traces, so featureops sees their errors and latency, and raises the share in stages.",
+    );
+
     tour.skip_to(MINUTES * MINUTE_MS).await?;
     tour.run(&format!(
         "flag create {FLAG} --owner payments --display-name 'Wallet payments' --description 'Pay with a digital wallet'"
@@ -112,54 +136,55 @@ pub async fn run(tour: &mut Tour) -> Result<Service, Failure> {
     ))
     .await?;
 
-    let mut services = Services {
-        payments: Service::new(tour, PAYMENTS)?,
+    let mut payments = Service::new(tour, PAYMENTS)?;
+    let mut minutes = Minutes {
         orders: Service::new(tour, release::ORDERS)?,
-        minutes_ago: MINUTES,
+        left: MINUTES,
     };
 
-    services.serve(tour, BASELINE_MINUTES).await?;
+    minutes.pass(tour, &mut payments, BASELINE_MINUTES).await?;
     tour.announce(&format!("rollout start {FLAG}")).await?;
-    tour.run(&format!("rollout start {}", release::FLAG))
-        .await?;
     tour.screen.say("");
-    for (share, minutes) in STAGES {
-        for key in [FLAG, release::FLAG] {
-            let flag = tour
-                .read_until(flag_request(key), TIMEOUT, |flag| {
-                    flag.rollout_basis_points() == share
-                })
-                .await?;
-
-            tour.check(
-                flag.rollout_basis_points() == share,
-                "a rollout without harm grows by itself",
-            );
-        }
-
-        let requests = services.serve(tour, minutes).await?;
+    for (share, length) in STAGES {
+        await_share(tour, FLAG, share).await?;
+        let requests = minutes.pass(tour, &mut payments, length).await?;
         tour.screen.say(&describe(
-            &format!("{minutes} minutes at {}%", share / 100),
+            &format!("{length} minutes at {}%", share / 100),
             &requests,
         ));
     }
 
-    deploy_fault(tour, &mut services.payments).await?;
-    let minutes = services.minutes_ago;
-    let requests = services.serve(tour, minutes).await?;
+    let seconds = deploy_fault(tour, &mut payments).await?;
+    tour.check(
+        seconds.is_some(),
+        "the faulty rollout is rolled back within 90 seconds",
+    );
+
+    let length = minutes.left - slowdown::MINUTES;
+    let requests = minutes.pass(tour, &mut payments, length).await?;
     tour.screen
-        .say(&describe(&format!("{minutes} minutes after"), &requests));
+        .say(&describe(&format!("next {length} minutes"), &requests));
     tour.check(
         requests.iter().all(|request| !request.is_on),
         "nobody gets the variant after its rollback",
     );
+    if let Some(seconds) = seconds {
+        tour.screen.result(&format!(
+            "featureops turned wallet payments off within {seconds} seconds, without anyone's help."
+        ));
+    }
 
-    present_incident(tour, &services.payments).await?;
-    Ok(services.orders)
+    present_incident(tour, &payments).await?;
+    Box::pin(slowdown::present(tour, &mut minutes)).await?;
+    Ok(minutes.orders)
 }
 
 async fn present_incident(tour: &mut Tour, payments: &Service) -> Result<(), Failure> {
-    tour.screen.heading("The incident names the cause");
+    tour.screen.scene(
+        "The incident names the cause",
+        "The engineer on call wants to know what went wrong, and where to look.",
+    );
+
     let request = v1::ListIncidentsRequest {
         parent: PARENT.to_owned(),
         ..Default::default()
@@ -180,13 +205,25 @@ async fn present_incident(tour: &mut Tour, payments: &Service) -> Result<(), Fai
     let Some(incident) = list.incidents.first() else {
         return Ok(());
     };
-    tour.show_excerpt(&format!("incident show {}", key_of(&incident.name)), 2, 1)
+    tour.announce(&format!("incident show {}", key_of(&incident.name)))
         .await?;
     let platform = incident
         .segments
         .first()
         .and_then(|segment| segment.attributes.get("platform"));
 
+    tour.screen.tell("featureops opened an incident with the rollback, and searched the traces and logs. In short:");
+    tour.screen.list(clues(incident));
+    tour.screen.result("The engineer knows the flag, the deploy and the platform before opening a dashboard. The flag stays off until a person resumes it.");
+
+    tour.check(incident.flag == FLAG, "the incident names the flag");
+    tour.check(
+        incident
+            .related
+            .iter()
+            .any(|event| event.description == DEPLOY),
+        "the incident names the deploy",
+    );
     tour.check(
         platform.is_some_and(|platform| platform == "ios"),
         "the incident names iOS",
@@ -207,4 +244,40 @@ async fn present_incident(tour: &mut Tour, payments: &Service) -> Result<(), Fai
     );
 
     Ok(())
+}
+
+/// What an incident says about its cause, one clue to a line.
+fn clues(incident: &v1::Incident) -> Vec<String> {
+    let harm = incident
+        .findings
+        .first()
+        .map(|finding| format!("{} of its payments failed", percent(finding.value)));
+    let users = incident.segments.first().map(|segment| {
+        let attributes = segment
+            .attributes
+            .iter()
+            .map(|(name, value)| format!("{name} is {value}"));
+        Vec::from_iter(attributes).join(", ")
+    });
+
+    let deploy = incident
+        .related
+        .iter()
+        .find(|event| event.description == DEPLOY);
+    let clues = [
+        ("Flag", Some(incident.flag.clone())),
+        ("Harm", harm),
+        ("Who suffered", users),
+        (
+            "Deploy just before",
+            deploy.map(|event| event.description.clone()),
+        ),
+        (
+            "New log line",
+            incident.logs.first().map(|log| log.template.clone()),
+        ),
+    ];
+
+    let line = |(label, clue): (&str, Option<String>)| Some(format!("{label:<20}{}", clue?));
+    clues.into_iter().filter_map(line).collect()
 }

@@ -1,14 +1,19 @@
-//! The demo's output: the allocation as bars, redrawn in place on a terminal, or one line per day elsewhere.
+//! The demo's output. Each scene says what the shop wanted, what featureops did, and what came of it.
+//!
+//! An experiment's traffic split is drawn as bars on a terminal, and as one line per day elsewhere.
 
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 
 use featureops_proto::v1::ExperimentStatus;
 use featureops_terminal::session;
+use featureops_text::format::count_text;
 
 use super::shop::{regret, regret_of_equal_split};
 
 const BAR: usize = 30;
+/// Paragraphs are wrapped to this many characters.
+const WIDTH: usize = 100;
 
 pub struct Screen {
     live: bool,
@@ -31,10 +36,35 @@ impl Screen {
         put(&format!("{text}\n"));
     }
 
-    pub fn heading(&mut self, text: &str) {
+    /// Begins a scene with its title, and with what the shop wanted.
+    pub fn scene(&mut self, title: &str, goal: &str) {
         self.scenes += 1;
-        let text = format!("{}. {text}", self.scenes);
-        self.say(&format!("\n{text}\n{}", "=".repeat(text.len())));
+        let title = format!("{}. {title}", self.scenes);
+        self.say(&format!("\n{title}\n{}", "=".repeat(title.len())));
+        self.paragraph(goal);
+    }
+
+    /// Continues a scene with a paragraph.
+    pub fn tell(&mut self, text: &str) {
+        self.say("");
+        self.paragraph(text);
+    }
+
+    /// Prints indented lines, such as a small table.
+    pub fn list(&mut self, lines: impl IntoIterator<Item = String>) {
+        self.say("");
+        for line in lines {
+            self.say(&format!("  {line}"));
+        }
+    }
+
+    /// Ends a scene with what came of it.
+    pub fn result(&mut self, text: &str) {
+        self.tell(&format!("Result: {text}"));
+    }
+
+    fn paragraph(&mut self, text: &str) {
+        self.say(&wrapped(text));
     }
 
     /// Shows the experiment `hours` after its start.
@@ -55,9 +85,26 @@ impl Screen {
     }
 }
 
+/// Breaks a paragraph into lines between its words.
+fn wrapped(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < WIDTH => *line += &format!(" {word}"),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n")
+}
+
+/// A fraction as a whole percentage, such as `25%`.
+pub fn percent(fraction: f64) -> String {
+    format!("{:.0}%", 100.0 * fraction)
+}
+
 fn bars(status: &ExperimentStatus, day: u32) -> String {
     let mut text =
-        format!("  day {day:<4} share of new users                     P(best)   users\n");
+        format!("  day {day:<4} share of new users               chance of best   users\n");
     for arm in &status.arms {
         let filled = arm.weight_basis_points as usize * BAR / 10_000;
         let bar: String = "█".repeat(filled) + &"·".repeat(BAR - filled);
@@ -97,7 +144,7 @@ fn line(status: &ExperimentStatus, day: u32) -> String {
         .collect();
     format!(
         "  day {day:>2} {:>7} users   {}\n",
-        status.exposed_units,
+        count_text(status.exposed_units),
         weights.join("   ")
     )
 }

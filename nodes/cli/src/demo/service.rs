@@ -32,6 +32,7 @@ pub struct Request {
     pub user: u64,
     pub is_on: bool,
     pub failed: bool,
+    pub duration_ms: f64,
 }
 
 pub struct Service {
@@ -42,6 +43,8 @@ pub struct Service {
     client: reqwest::Client,
     /// The flag's variant fails on iOS.
     pub is_broken: bool,
+    /// How much slower the flag's variant is, as a fraction of the usual duration.
+    pub slowdown: f64,
     /// The shop's own record.
     pub requests: Vec<Request>,
 }
@@ -51,6 +54,12 @@ fn attributes<const N: usize>(pairs: [(&str, &str); N]) -> Value {
         .map(|(key, value)| json!({"key": key, "value": {"stringValue": value}}))
         .into_iter()
         .collect()
+}
+
+/// From 60 to 139 milliseconds, scattered evenly over the requests.
+fn usual_duration_ms(request_number: usize) -> f64 {
+    let scattered = (request_number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    (60 + scattered % 80) as f64
 }
 
 fn nanoseconds(time_ms: i64) -> String {
@@ -67,6 +76,7 @@ impl Service {
             url: tour.url.clone(),
             client: client.map_err(|error| Failure::internal(error.to_string()))?,
             is_broken: false,
+            slowdown: 0.0,
             requests: Vec::new(),
         })
     }
@@ -93,7 +103,7 @@ impl Service {
             "spanId": format!("{id:016x}"),
             "name": "POST",
             "kind": SERVER_SPAN,
-            "startTimeUnixNano": nanoseconds(request.time_ms - 60 - (id % 80) as i64),
+            "startTimeUnixNano": nanoseconds(request.time_ms - request.duration_ms.round() as i64),
             "endTimeUnixNano": nanoseconds(request.time_ms),
             "attributes": tags,
             "events": [{"name": "feature_flag.evaluation", "attributes": evaluation}],
@@ -122,7 +132,10 @@ impl Service {
                     })
                     .failed;
 
+            let slowdown = if is_on { self.slowdown } else { 0.0 };
             let request = Request {
+                duration_ms: usual_duration_ms(self.requests.len() + served.len())
+                    * (1.0 + slowdown),
                 time_ms,
                 user: visit.user,
                 is_on,

@@ -53,14 +53,17 @@ pub const fn platform(user: u64) -> &'static str {
     }
 }
 
-pub fn attributes(user: u64) -> BTreeMap<String, Value> {
-    let country = match user / 10 % 10 {
+pub const fn country(user: u64) -> &'static str {
+    match user / 10 % 10 {
         0..5 => "US",
         5..8 => "DE",
         _ => "FR",
-    };
+    }
+}
+
+pub fn attributes(user: u64) -> BTreeMap<String, Value> {
     BTreeMap::from([
-        ("country".to_owned(), Value::from(country)),
+        ("country".to_owned(), Value::from(country(user))),
         ("platform".to_owned(), Value::from(platform(user))),
     ])
 }

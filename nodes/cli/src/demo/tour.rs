@@ -38,7 +38,7 @@ pub struct Tour {
 }
 
 /// Splits a command at its spaces, except between single quotes.
-fn words(command: &str) -> Vec<String> {
+pub fn words(command: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (index, part) in command.split('\'').enumerate() {
         if index % 2 == 1 {
@@ -144,29 +144,6 @@ impl Tour {
     pub async fn announce(&mut self, command: &str) -> Result<String, Failure> {
         self.screen.say(&format!("\n$ featureops {command}"));
         self.run(command).await
-    }
-
-    /// Prints a command and its output.
-    pub async fn show(&mut self, command: &str) -> Result<(), Failure> {
-        let output = self.announce(command).await?;
-        self.screen.say(output.trim_end());
-        Ok(())
-    }
-
-    /// Prints a command and the first and last paragraphs of its output, so that it fits on a screen.
-    pub async fn show_excerpt(
-        &mut self,
-        command: &str,
-        first: usize,
-        last: usize,
-    ) -> Result<(), Failure> {
-        let output = self.announce(command).await?;
-        let mut paragraphs: Vec<&str> = output.trim_end().split("\n\n").collect();
-        if paragraphs.len() > first + last {
-            paragraphs.splice(first..paragraphs.len() - last, ["[…]"]);
-        }
-        self.screen.say(&paragraphs.join("\n\n"));
-        Ok(())
     }
 }
 

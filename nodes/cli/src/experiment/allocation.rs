@@ -68,7 +68,7 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
     for text in shares {
         let wrong = || {
             Failure::usage(format!("'{text}' is not ARM=SHARE, e.g. on=2500 or on=25%"))
-                .note(format!("arms: {}", arms.join(", ")))
+                .note(format!("variants: {}", arms.join(", ")))
         };
 
         let (arm, share) = text.rsplit_once('=').ok_or_else(wrong)?;
@@ -93,7 +93,7 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
 
         if !arms.contains(&arm) {
             return Err(Failure::usage(format!(
-                "'{arm}' is not an arm; {}",
+                "'{arm}' is not in the experiment; {}",
                 featureops_text::nearest::suggestion(arm, arms)
             )));
         }
@@ -106,7 +106,7 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
 
     if let Some(missing) = arms.iter().find(|arm| !given.contains_key(**arm)) {
         return Err(Failure::usage(format!(
-            "{missing} is missing: name every arm, with 0 for none"
+            "{missing} is missing: name every variant, with 0 for none"
         )));
     }
 

@@ -48,7 +48,7 @@ Readings:
   mixed result   the primary metric is better, and another metric is worse
   worse          the primary metric or a guardrail is significantly worse
   inconclusive   the data show no effect so far
-  early reading  too few users have had time to convert
+  early result   too few users have had time to convert
   blocked        a data-quality check failed, such as a sample ratio mismatch
 
 Any statistical option shows that test's own report instead, with a verdict: ship, kill, iterate or blocked.")]
@@ -63,11 +63,11 @@ pub struct AnalyzeArgs {
     /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
     #[arg(long, value_name = "LIFT", default_value_t = MINIMUM_EFFECT, value_parser = parse_fraction)]
     mde: f64,
-    /// Planned sample size of control and one treatment together [default: from the experiment].
-    #[arg(long, value_name = "UNITS")]
+    /// Planned sample size of control and one other variant together [default: from the experiment].
+    #[arg(long, value_name = "USERS")]
     horizon: Option<u64>,
     /// Sample size at an earlier interim analysis, for --method obf. Repeatable.
-    #[arg(long, value_name = "UNITS")]
+    #[arg(long, value_name = "USERS")]
     look: Vec<u64>,
     /// Normal prior on the relative lift, for --method bayes [default: flat].
     #[arg(long, value_name = "MEAN,SD", value_parser = parse_prior)]
@@ -213,7 +213,7 @@ fn report(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
         decision.narrative = narrative(decision, follow_up);
     }
     let early = if follow_up.is_some_and(|follow_up| follow_up.early) {
-        "These effects are an early reading. "
+        "These effects are an early result. "
     } else {
         ""
     };

@@ -128,7 +128,7 @@ fn describe(page: &mut Page, check: &v1::ExperimentCheck) {
         page.line(
             Tone::Plain,
             format!(
-                "sample size: {} units{days}, based on {by}",
+                "sample size: {} users{days}, based on {by}",
                 count_text(check.units)
             ),
         );

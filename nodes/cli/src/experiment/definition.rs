@@ -25,14 +25,14 @@ pub struct DefinitionArgs {
     /// A variant of the flag; the first is control. Repeatable.
     #[arg(long, value_name = "VARIANT")]
     arm: Vec<String>,
-    /// An arm known to be safe: it does not count against the cap on new variants. Repeatable.
+    /// A variant known to be safe: it does not count against the cap on new variants. Repeatable.
     #[arg(long, value_name = "VARIANT")]
     established: Vec<String>,
     /// The metric that determines the winner.
     #[arg(long, value_name = "METRIC")]
     primary_metric: Option<String>,
-    /// A metric that stops an arm when it regresses, e.g. latency:limit=5%,minimum=1000 (tolerated
-    /// regression, minimum units). Repeatable. The option mean, rate or a quantile such as p99 compares
+    /// A metric that stops a variant when it regresses, e.g. latency:limit=5%,minimum=1000 (tolerated
+    /// regression, minimum users). Repeatable. The option mean, rate or a quantile such as p99 compares
     /// recent events; per-user compares users' totals. Harm that shows only in events from browser tokens
     /// needs approval, unless the option trust-browsers is given.
     #[arg(long, value_name = "METRIC[:OPTIONS]")]
@@ -44,27 +44,26 @@ pub struct DefinitionArgs {
     #[arg(long, value_enum)]
     policy: Option<Policy>,
     /// A step of --policy ramp: SHARE:HOLD[:UNITS][:approve], e.g. 5%:1h:1000. Repeat in increasing order.
-    /// UNITS is the number of treatment units required before the next step; `approve` makes the step wait
+    /// UNITS is the number of users in the new variant that are required before the next step; `approve` makes the step wait
     /// for human approval.
     #[arg(long, value_name = "STEP")]
     step: Vec<String>,
     /// Minimum traffic to control, e.g. 10% or 1000 basis points [default: 5% for the bandit].
     #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
     control_floor: Option<u32>,
-    /// The earliest automatic promotion at A5, counted from the start of the phase. Under 7d, users also count for a
-    /// verdict after this time instead of the metric's window, and at once with 0s [default: 7d].
+    /// The earliest time at which the autopilot ships a winner, counted from the start of the phase. Under 7d, users also count for the result after this time instead of the metric's window, and at once with 0s [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     min_duration: Option<Duration>,
     /// Let the bandit move returning users too: more reward, weaker evidence.
     #[arg(long)]
     no_sticky: bool,
-    /// Maximum total traffic to arms not marked --established, in percent or basis points [default: 20%].
+    /// Maximum total traffic to variants not marked --established, in percent or basis points [default: 20%].
     #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
     new_arm_cap: Option<u32>,
     #[arg(long)]
     hypothesis: Option<String>,
     /// Planned total sample size, at which confidence intervals are tightest [default: set from the traffic].
-    #[arg(long, value_name = "UNITS")]
+    #[arg(long, value_name = "USERS")]
     planned_units: Option<u64>,
     /// How long automatic traffic increases pause after a manual change [default: 5m].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]

@@ -77,13 +77,13 @@ pub async fn run(
             );
         }
 
-        let default = default.as_deref().unwrap_or("the code default");
+        let default = default.as_deref().unwrap_or("the fallback value");
         let served = match &flag.safe_variant {
             Some(safe) if flag.trip.is_some() => {
                 format!("{safe} while it is tripped, and {default} once resumed")
             }
             _ if flag.disabled => {
-                format!("the code default while it is disabled, and {default} once enabled")
+                format!("the fallback value while it is disabled, and {default} once enabled")
             }
             _ => format!("{default} by default"),
         };

@@ -98,7 +98,7 @@ pub fn table(page: &mut Page, phases: &[v1::PhaseResult]) {
         "VARIANT",
         "LIFT",
         "95% INTERVAL",
-        "READING",
+        "RESULT",
     ];
 
     page.table(&headings, rows, "");

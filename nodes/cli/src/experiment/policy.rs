@@ -23,7 +23,7 @@ pub struct BanditArgs {
     /// Start from the lifts of similar past experiments.
     #[arg(long)]
     warm_start: bool,
-    /// A treatment's expected relative improvement and its standard deviation, as new=0.05:0.1. Repeatable.
+    /// A new variant's expected relative improvement and its standard deviation, as new=0.05:0.1. Repeatable.
     #[arg(long, value_name = "VARIANT=LIFT:SD", value_parser = parse_prior)]
     prior: Vec<v1::BanditPrior>,
     /// For linucb and tree: a context attribute to learn from. Repeatable, at most 64.
@@ -200,7 +200,7 @@ pub fn status(page: &mut Page, status: &v1::ExperimentStatus) {
                         .as_ref()
                         .is_some_and(|follow_up| follow_up.early) =>
                     {
-                        Cell::new("early reading")
+                        Cell::new("early result")
                     }
                     true => Cell::new("yes").tone(Tone::Good),
                     false => Cell::new("no"),

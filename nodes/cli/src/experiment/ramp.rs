@@ -65,7 +65,7 @@ pub fn steps(page: &mut Page, steps: &[v1::RampStep]) {
             ("STEP", Cell::number((at + 1).to_string())),
             ("TREATMENT", Cell::number(share_text(step.basis_points))),
             ("HELD", Cell::number(span_text(step.hold_seconds))),
-            ("UNITS", Cell::number(count_text(step.minimum_units.max(1)))),
+            ("USERS", Cell::number(count_text(step.minimum_units.max(1)))),
             (
                 "REQUIRES",
                 Cell::new(if step.approval { "approval" } else { "" }),

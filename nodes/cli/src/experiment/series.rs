@@ -89,7 +89,7 @@ fn describe(page: &mut Page, series: &v1::ExperimentSeries) {
     page.table(
         &[
             "START",
-            "ARM",
+            "VARIANT",
             "NEW UNITS",
             "EVENTS",
             "SUM",
@@ -135,12 +135,12 @@ fn describe_sample(page: &mut Page, sample: &v1::ExperimentSample) {
 
     page.line(
         Tone::Faint,
-        "sizes and means are from a sample; for confidence intervals over all units, see experiment status",
+        "sizes and means are from a sample; for confidence intervals over all users, see experiment status",
     );
 
     page.blank();
     let mut headings: Vec<&str> = sample.dimensions.iter().map(String::as_str).collect();
-    headings.extend(["ARM", "UNITS"]);
+    headings.extend(["VARIANT", "USERS"]);
     headings.extend(sample.metrics.iter().map(String::as_str));
     let mut rows = Vec::new();
     for group in &sample.groups {
@@ -174,14 +174,14 @@ fn describe_sample(page: &mut Page, sample: &v1::ExperimentSample) {
         }
     }
 
-    page.table(&headings, rows, "no units yet");
+    page.table(&headings, rows, "no users yet");
 }
 
 /// `1,204 units, 1 in 1 of all; 12 of 4,096 tuples`.
 #[must_use]
 pub fn size_text(status: &v1::SampleStatus) -> String {
     let mut text = format!(
-        "{} units, sampled 1 in {}; {} of 4,096 value combinations",
+        "{} users, sampled 1 in {}; {} of 4,096 value combinations",
         count_text(status.units),
         count_text(1u64.checked_shl(status.level).unwrap_or(u64::MAX)),
         count_text(status.dictionary)
@@ -268,7 +268,7 @@ mod tests {
             ..Default::default()
         };
         let expected =
-            "40,000 units, sampled 1 in 4; 4,096 of 4,096 value combinations, 12 over that limit";
+            "40,000 users, sampled 1 in 4; 4,096 of 4,096 value combinations, 12 over that limit";
         assert_eq!(size_text(&status), expected);
     }
 }

@@ -57,7 +57,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     page.line(
         tone,
         format!(
-            "{} is {word}: {} exposed units as of {}",
+            "{} is {word}: {} exposed users as of {}",
             key_of(&experiment.name),
             count_text(status.exposed_units),
             moment_text(status.log_time.as_ref())
@@ -199,7 +199,7 @@ fn details(
                 .unwrap_or_default(),
         ),
         ("marked", of_exposed(status.marked_units)),
-        ("crossed arms", of_exposed(status.crossed_units)),
+        ("crossed over", of_exposed(status.crossed_units)),
         ("lost", some(status.lost_units)),
         ("cohorts", some(status.strata)),
         (
@@ -251,7 +251,7 @@ fn details(
 /// What of the experiment is counted, once a budget was full.
 fn kept(status: &v1::ExperimentStatus) -> String {
     format!(
-        "{} of all units are counted; {} were dropped at the budget limit",
+        "{} of all users are counted; {} were dropped at the budget limit",
         share_text((status.kept * 10_000.0).round() as u32),
         count_text(status.thinned_units)
     )
@@ -265,7 +265,7 @@ fn ledger_text(status: &v1::ExperimentStatus) -> String {
     let rows = count_text(status.rows);
     let sums = count_text(status.entries);
     format!(
-        "{rows} units, {sums} sums, {} KiB",
+        "{rows} users, {sums} sums, {} KiB",
         count_text(status.bytes.div_ceil(1_024))
     )
 }
@@ -275,7 +275,7 @@ fn covariate_text(covariate: &v1::CovariateStatus) -> String {
     match covariate.missing_units {
         0 => covariate.attribute.clone(),
         missing => format!(
-            "{}, missing for {} units",
+            "{}, missing for {} users",
             covariate.attribute,
             count_text(missing)
         ),
@@ -331,7 +331,7 @@ mod tests {
         let mut page = Page::new(false);
         describe(&mut page, &status);
         let expected = "\
-gate is running: 90,189 exposed units as of -
+gate is running: 90,189 exposed users as of -
 
 Result: blocked
 Headline.
@@ -349,7 +349,7 @@ Details
 flag            gate
 primary metric  kept
 tuned for       120,000 users
-crossed arms    902 (1.00%)
+crossed over    902 (1.00%)
 ";
 
         assert_eq!(page.into_text(), expected);

@@ -16,7 +16,7 @@ pub fn warnings(before: &v1::Flag, after: &v1::Flag) -> Vec<String> {
 
     for arm in arms.filter(|arm| before.variants.get(*arm) != after.variants.get(*arm)) {
         warnings.push(format!(
-            "This changes the value of '{arm}' during an experiment, which blocks its verdict. Stop it and start a new one."
+            "This changes the value of '{arm}' during an experiment, which blocks its recommendation. Stop it and start a new one."
         ));
     }
 

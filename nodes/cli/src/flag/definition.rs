@@ -64,9 +64,9 @@ impl Purpose {
 
 Rules: conditions joined by 'and', an arrow, and a variant, a split in percent (or basis points), or a ramp:
   --rule 'country = \"DE\" -> ramp on from 1% at \"2026-12-01T08:00:00Z\" to 100% at \"2026-12-08T08:00:00Z\" else off'
-A ramp increases continuously, and a unit keeps the variant once it has it.
+A ramp increases continuously, and a user keeps the variant once it has it.
 Use 'sticky' instead of 'split' to preserve assignments: 'beta: always -> sticky new=10%,old=90%'. Changing the weights
-under the same rule id then moves as few units as possible, and a variant that grows loses none.
+under the same rule id then moves as few users as possible, and a variant that grows loses none.
 Operators: = != < <= > >= in, not in, starts_with, ends_with, contains, exists, not exists, matches, in-network;
 and in-segment(NAME,...), not in-segment(NAME,...).
 'not' also negates an order, a text operator or a network, and ignore-case may follow the value.
@@ -106,10 +106,10 @@ pub struct Fields {
     /// A variant and its value, e.g. on=true; objects as JSON. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     variant: Vec<String>,
-    /// Served when no rule matches; without one the caller's code default is used.
+    /// Served when no rule matches; without one the caller's fallback value is used.
     #[arg(long, value_name = "VARIANT")]
     default: Option<String>,
-    /// Served to all users when the flag is tripped.
+    /// The safe variant, which all users get while the kill switch is on.
     #[arg(long, value_name = "VARIANT")]
     safe: Option<String>,
     /// A targeting rule. Repeatable; the first match wins.

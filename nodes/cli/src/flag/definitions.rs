@@ -10,6 +10,7 @@ use clap::Args;
 use featureops_evaluation::flagd::asked;
 use featureops_evaluation::{Snapshot, UnitKey, UnitList, compile, compile_segment, flagd};
 use featureops_flagfile::internal::{Target, is_flags_file, prepare};
+use featureops_proto::internal::names;
 use featureops_proto::{Collection, Name, v1};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::render;
@@ -141,7 +142,7 @@ fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
             .map(|segment| key_of(&segment.name).to_owned())
             .collect(),
         environment: file.environment.unwrap_or_else(|| v1::Environment {
-            name: format!("environments/{id}"),
+            name: names::environment(id),
             ..Default::default()
         }),
         flags: file.flags.into_values().collect(),
@@ -164,7 +165,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
     let document: Json =
         serde_json::from_str(&file.request.document).map_err(|error| error.to_string())?;
     let environment = v1::Environment {
-        name: format!("environments/{id}"),
+        name: names::environment(id),
         ..v1::Environment::default()
     };
 
@@ -411,7 +412,7 @@ impl Definitions {
                 let id = self
                     .environment
                     .name
-                    .strip_prefix("environments/")
+                    .strip_prefix(names::ENVIRONMENTS)
                     .unwrap_or_default()
                     .to_owned();
 

@@ -7,9 +7,11 @@ use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
 use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 use featureops_flagfile::internal::{Import, StoredSegments, Target, prepare};
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::import_flags_request::Conflicts;
 use featureops_terminal::failure::{Exit, Failure};
+use featureops_terminal::page::Page;
 use featureops_terminal::page::Tone;
 use featureops_terminal::render;
 use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
@@ -54,7 +56,7 @@ pub struct ImportArgs {
     /// Archive flags that are not in the file, unless they are tripped or used by an experiment. A named project prunes only its own.
     #[arg(long)]
     prune: bool,
-    /// Turn JsonLogic into rules where they can say the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets.
+    /// Convert JsonLogic targeting to native rules wherever they behave the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets.
     #[arg(long)]
     convert: bool,
     /// Where the file and this environment both changed a flag or segment, keep it as it is here.
@@ -232,43 +234,48 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
             );
         }
 
-        let verb = verb(args.write.dry_run, "imported", "would import");
-        let into = done
-            .environment
-            .as_ref()
-            .map_or_else(String::new, |environment| {
-                key_of(&environment.name).to_owned()
-            });
-
-        let changed = done.changed_count;
-        let archived = done.archived_count;
-        let summary = format!(
-            "{verb} into {into}: {changed} changed, {archived} archived, {} unchanged, {} warnings",
-            done.unchanged,
-            done.warnings.len()
-        );
-
-        page.line(
-            if done.warnings.is_empty() {
-                Tone::Good
-            } else {
-                Tone::Warn
-            },
-            summary,
-        );
-
-        page.facts([
-            ("changed", shortened(&done.changed)),
-            ("archived", shortened(&done.archived)),
-        ]);
-
-        grouped(&done.warnings, skipped)
-            .into_iter()
-            .for_each(|line| page.line(Tone::Warn, line));
+        describe_import(page, &done, skipped, args.write.dry_run);
         if let Some(hint) = hint {
             page.line(Tone::Warn, hint);
         }
     })
+}
+
+/// The counts of an import, the flags that it changed, and its warnings.
+fn describe_import(page: &mut Page, done: &v1::ImportFlagsResponse, skipped: usize, dry_run: bool) {
+    let verb = verb(dry_run, "imported", "would import");
+    let into = done
+        .environment
+        .as_ref()
+        .map_or_else(String::new, |environment| {
+            key_of(&environment.name).to_owned()
+        });
+
+    let changed = done.changed_count;
+    let archived = done.archived_count;
+    let summary = format!(
+        "{verb} into {into}: {changed} changed, {archived} archived, {} unchanged, {} warnings",
+        done.unchanged,
+        done.warnings.len()
+    );
+
+    page.line(
+        if done.warnings.is_empty() {
+            Tone::Good
+        } else {
+            Tone::Warn
+        },
+        summary,
+    );
+
+    page.facts([
+        ("changed", shortened(&done.changed)),
+        ("archived", shortened(&done.archived)),
+    ]);
+
+    grouped(&done.warnings, skipped)
+        .into_iter()
+        .for_each(|line| page.line(Tone::Warn, line));
 }
 
 fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
@@ -284,10 +291,10 @@ fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
         .iter_mut()
         .flat_map(|imported| &mut imported.segment)
     {
-        segment.name = format!(
-            "{}/segments/{prefix}{}",
-            request.parent,
-            key_of(&segment.name)
+        segment.name = names::child(
+            &request.parent,
+            "segments",
+            format!("{prefix}{}", key_of(&segment.name)),
         );
 
         conditions.extend(

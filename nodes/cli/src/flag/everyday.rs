@@ -63,10 +63,10 @@ pub struct OnArgs {
     /// Only for users who meet these conditions, as 'country = "DE" and plan = "pro"' [default: everyone].
     #[arg(long = "for", value_name = "CONDITIONS")]
     audience: Option<String>,
-    /// Only for this share of them, as 10%. A growing share loses no user [default: 100%].
+    /// Only for this share of those users, such as 10%. Raising the share keeps the users who have the variant [default: 100%].
     #[arg(long, value_parser = share)]
     share: Option<u32>,
-    /// Choose the share by this attribute, so that all users of an account get the same [default: the targeting key].
+    /// Choose the share by this attribute, so that all users of an account get the same variant [default: the targeting key].
     #[arg(long, value_name = "ATTRIBUTE", requires = "share")]
     by: Option<String>,
     /// The variant to serve [default: the one that means on].
@@ -97,7 +97,7 @@ struct WhenArgs {
     /// When to apply it: RFC 3339, Unix seconds, or an offset such as +2h [default: at once].
     #[arg(long, value_name = "TIME", value_parser = crate::schedule::moment)]
     at: Option<Timestamp>,
-    /// When to take it back.
+    /// When to undo the change.
     #[arg(long, value_name = "TIME", value_parser = crate::schedule::moment)]
     until: Option<Timestamp>,
     #[command(flatten)]
@@ -373,7 +373,7 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
         let mut write = args.write.clone();
         write.request.request_id = Some(format!("{id:.120}.team"));
         let assigned =
-            crate::team::assign(session, team, (vec![key.to_owned()], String::new()), &write).await;
+            crate::team::assign(session, team, vec![key.to_owned()], String::new(), &write).await;
         assigned.map_err(|failure| {
             failure.note("the flag was created; give it a team with 'featureops team assign'")
         })?;

@@ -18,9 +18,9 @@ use super::{ramps, segments};
   allocation-never-reached  a rule or targeting matches all users before the running experiment
   weight                entries of a split or fractional that get no traffic
   never-buckets         a fractional whose key is not text, or is the same for all users
-  variant-never-served  no rule, split, arm, default or safe variant serves it
+  variant-never-served  no rule, split, experiment, default or safe variant serves it
   variants-unused       a static flag with two or more unused variants
-  no-default, no-safe   the code default is used; the flag cannot be tripped or used in an experiment
+  no-default, no-safe   the fallback value is used; the flag cannot be tripped or used in an experiment
   ramp-over             a ramp that has reached its end
   reference             an unused shared rule, or a reference to a missing shared rule or segment
   clause-never-holds    a segment's clause whose conditions contradict each other, or that requires an empty segment

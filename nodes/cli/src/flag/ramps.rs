@@ -29,7 +29,7 @@ pub fn over(flags: &[v1::Flag], now_ms: i64) -> Vec<Finding> {
             format!("serve {variant} instead")
         } else {
             format!(
-                "write a split with {variant}={share} instead (units are reassigned), or a ramp that \
+                "write a split with {variant}={share} instead (users are reassigned), or a ramp that \
                  continues from there"
             )
         };

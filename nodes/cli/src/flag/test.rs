@@ -155,7 +155,7 @@ fn faults(case: &Case, answer: &v1::EvaluateResponse) -> Vec<String> {
         faults.push(format!("{what}: expected {expected}, got {got}"));
     };
     let named = |variant: Option<&String>| {
-        variant.map_or_else(|| "the code default".to_owned(), Clone::clone)
+        variant.map_or_else(|| "the fallback value".to_owned(), Clone::clone)
     };
     if let Some(expected) = &case.variant
         && *expected != answer.variant

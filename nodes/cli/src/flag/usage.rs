@@ -190,7 +190,7 @@ fn variants_text(variants: &BTreeMap<String, u64>) -> String {
         format!(
             "{} {}",
             if variant.is_empty() {
-                "(code default)"
+                "(fallback value)"
             } else {
                 variant
             },

@@ -284,7 +284,7 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
             let range = format!("{} to {}", percent(lowest), percent(*risk));
             page.line(
                 Tone::Warn,
-                format!("{flag}: unknown risk, {range} chance of a trip or rollback"),
+                format!("{flag}: unknown risk, {range} chance of a rollback"),
             );
 
             page.line(Tone::Plain, &assessed.unknown_reason);
@@ -292,7 +292,7 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
         None => page.line(
             Tone::Plain,
             format!(
-                "{flag}: {risk_level} risk, {} chance of a trip or rollback",
+                "{flag}: {risk_level} risk, {} chance of a rollback",
                 percent(*risk)
             ),
         ),
@@ -372,7 +372,7 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
 
         let variant = |name: &str| {
             Cell::new(if name.is_empty() {
-                "(code default)"
+                "(fallback value)"
             } else {
                 name
             })

@@ -21,7 +21,7 @@ use featureops_text::format;
 Its result is one of:
   effect (the relative lift; 0.05 or 5%), with se, with ci_lower and ci_upper (95%), with p_value (two-sided), or with confidence (1 minus that)
   control_visitors, control_conversions, variant_visitors and variant_conversions
-  visitors and conversions, with one row per arm, control first
+  visitors and conversions, with one row per variant, control first
 Optional columns: experiment, description, metric, learned, conclusion, variant, pattern, flag, tags, date, lower_is_better, value, control_value.
 Under a heading with a percent sign, such as 'Lift (%)', 6.5 means 6.5%.
 Usual other headings work too, such as 'Test name', 'Hypothesis', 'Primary metric', 'KPI' and 'Learnings'. The import names each column that it did not use.

@@ -2,11 +2,10 @@
 
 use clap::Args;
 use featureops_datafile::values::{Zone, event_time};
+use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::v1::QueryPeriod;
 use featureops_terminal::failure::Failure;
 use prost_types::Timestamp;
-
-const DAY_SECONDS: i64 = 86_400;
 
 #[derive(Debug, Args)]
 pub struct DateArgs {

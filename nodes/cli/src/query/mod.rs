@@ -60,13 +60,13 @@ pub struct QueryArgs {
     /// Cap each user's total of a mean or count metric: at a value, or at a percentile such as p99.
     #[arg(long, value_name = "VALUE", value_parser = Cap::parse)]
     cap: Option<Cap>,
-    /// Follow enrolled users beyond the stop, to the end of each metric's window. The verdict stays as it was.
+    /// Follow enrolled users beyond the stop, to the end of each metric's window. The recommendation stays as it was.
     #[arg(long)]
     after_stop: bool,
-    /// An earlier phase of the experiment, from 1 [default: the latest]. For a holdout, 1 also counts the time before the ships.
+    /// An earlier phase of the experiment, from 1 [default: the latest]. For a holdout, 1 also counts the time before the winners were shipped.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     phase: Option<u32>,
-    /// With --randomize-by: report means per user instead of per randomized unit.
+    /// With --randomize-by: report means per user instead of per account, or whatever else was randomized.
     #[arg(long)]
     per_user: bool,
     /// Only users whose attribution window has ended.

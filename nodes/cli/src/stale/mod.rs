@@ -72,7 +72,7 @@ pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure
         }
         StaleCommand::Code(CodeCommand::Scan(args)) => code::scan(session, &args, &[]).map(drop),
         StaleCommand::Code(CodeCommand::Remove(args)) if args.check => {
-            let report = task::check((&args.path, &args.source), &args.flag)?;
+            let report = task::check(&args.path, &args.source, &args.flag)?;
             session.show_value(&report, |page| task::describe(page, &report))?;
             warn_if_unknown(session, &args.flag).await;
             task::outcome(&report, &args.flag)
@@ -91,7 +91,8 @@ pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure
                     .transpose()?;
 
                 let report = task::task(
-                    (&args.path, &args.source),
+                    &args.path,
+                    &args.source,
                     &args.flag,
                     flag.as_ref(),
                     typed.as_deref(),

@@ -25,7 +25,8 @@ fn notes(all: &[Note]) -> Vec<String> {
 
 /// `typed` is a value that a person chose. Without it there is no patch, unless the flag always serves one value.
 pub fn task(
-    (path, source): (&Path, &SourceArgs),
+    path: &Path,
+    source: &SourceArgs,
     key: &str,
     flag: Option<&StaleAssessment>,
     typed: Option<&str>,
@@ -85,7 +86,7 @@ pub fn task(
 }
 
 /// Its `verdict` is gone, not gone or cannot tell.
-pub fn check((path, source): (&Path, &SourceArgs), key: &str) -> Result<Value, Failure> {
+pub fn check(path: &Path, source: &SourceArgs, key: &str) -> Result<Value, Failure> {
     let found = source.analyze(path, None, |code, wrappers, progress| {
         leftovers(code, wrappers, key, progress)
     })?;
@@ -158,13 +159,13 @@ pub fn describe(page: &mut Page, report: &Value) {
 
 /// Runs one of the MCP tools that read code. `assessment` is the node's, and absent for a check.
 pub fn for_agent(path: &Path, key: &str, assessment: Option<Value>) -> Result<Value, String> {
-    let place = (path, &SourceArgs::default());
+    let source = &SourceArgs::default();
     match assessment
         .map(render::message_of::<StaleAssessment>)
         .transpose()?
     {
-        Some(flag) => task(place, key, Some(&flag), None),
-        None => check(place, key),
+        Some(flag) => task(path, source, key, Some(&flag), None),
+        None => check(path, source, key),
     }
     .map_err(|failure| failure.message)
 }

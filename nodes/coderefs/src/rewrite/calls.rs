@@ -10,9 +10,11 @@ use crate::evaluations::{Evaluation, SERVER_SDKS};
 use crate::names::Role;
 use crate::scan::excerpt;
 use crate::sdk::{Method, Type, Wrapper};
+use crate::syntax::Call;
 use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any, listed, words};
 use crate::wrappers::{Shape, unwrapping};
 
+/// The edit that replaces an evaluation with the flag's value. The error says why a person must do it.
 pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<Edit, String> {
     let Evaluation {
         node,
@@ -21,43 +23,7 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
         ..
     } = *evaluation;
 
-    match evaluation.obstacle {
-        Some((name, Shape::Other)) => {
-            return Err(format!(
-                "`{name}` may not simply give the flag's value; rewrite this use by hand"
-            ));
-        }
-        Some((name, _)) => {
-            let advice = wrapper_advice(name, method.position);
-            return Err(format!(
-                "`{name}` may do more than return the flag's value; if its calls can be dropped, {advice}"
-            ));
-        }
-        None if method.guessed && rewriter.index.confirmed.contains(rewriter.key) => {
-            let call = node.call().filter(|call| {
-                call.arguments
-                    .iter()
-                    .any(|argument| argument.contains(key_node))
-            });
-
-            let hint = call.map_or("rewrite it by hand".to_owned(), |call| {
-                wrapper_advice(original_name(call.name), method.position)
-            });
-
-            return Err(format!(
-                "only its name suggests that this reads the flag, which other code reads from the SDK; if it does, {hint}"
-            ));
-        }
-        None if needs_statement(node) => {
-            return Err(
-                "the call's result may be discarded here, where a literal would not compile".into(),
-            );
-        }
-        None if node.parent_in("decorator").is_some() => {
-            return Err("the call is a decorator".into());
-        }
-        None => {}
-    }
+    refuse_unsure_evaluation(rewriter, evaluation)?;
 
     let value = match Value::parse(rewriter.value, result_type(evaluation))? {
         Value::Boolean(value) => Value::Boolean(value != method.negated),
@@ -75,33 +41,9 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
             .ok_or_else(|| "the flag's variable is assigned or exported".into());
     };
 
+    refuse_unsafe_call(rewriter, evaluation, &call, &value)?;
+
     let language = node.language();
-    if method.value == Type::Any
-        && value.number().is_some()
-        && !matches!(language, Language::Script | Language::Python)
-    {
-        return Err("the wrapper's number type is unknown".into());
-    }
-
-    if method.promise_on_server
-        && call.arguments.iter().enumerate().any(|(at, argument)| {
-            argument.is(FUNCTIONS) || at > 2 && call.name.text().starts_with("variation")
-        })
-    {
-        return Err("the call takes a callback".into());
-    }
-
-    if call
-        .arguments
-        .iter()
-        .any(|argument| !argument.contains(key_node) && has_hooks(*argument))
-    {
-        return Err("the call has hooks, which can have side effects or reject the value".into());
-    }
-
-    if method.field == Some("name") && Value::parse(rewriter.value, Type::Boolean).is_ok() {
-        return Err("the call returns a variant, which true or false does not determine".into());
-    }
     let mut whole = node.or_parent(AWAITS);
     let callback = then_parameter(node)
         .filter(|_| method.field.is_none() && matches!(value, Value::Boolean(_)));
@@ -191,6 +133,104 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     };
 
     Ok(hoisted.and(edit))
+}
+
+/// Refuses an evaluation that may do more than give the flag's value, or that stands where a literal cannot.
+fn refuse_unsure_evaluation(
+    rewriter: &Rewriter<'_>,
+    evaluation: &Evaluation<'_>,
+) -> Result<(), String> {
+    let Evaluation {
+        node,
+        method,
+        key_node,
+        ..
+    } = *evaluation;
+
+    match evaluation.obstacle {
+        Some((name, Shape::Other)) => {
+            return Err(format!(
+                "`{name}` may not simply give the flag's value; rewrite this use by hand"
+            ));
+        }
+        Some((name, _)) => {
+            let advice = wrapper_advice(name, method.position);
+            return Err(format!(
+                "`{name}` may do more than return the flag's value; if its calls can be dropped, {advice}"
+            ));
+        }
+        None if method.guessed && rewriter.index.confirmed.contains(rewriter.key) => {
+            let call = node.call().filter(|call| {
+                call.arguments
+                    .iter()
+                    .any(|argument| argument.contains(key_node))
+            });
+
+            let hint = call.map_or("rewrite it by hand".to_owned(), |call| {
+                wrapper_advice(original_name(call.name), method.position)
+            });
+
+            return Err(format!(
+                "only its name suggests that this reads the flag, which other code reads from the SDK; if it does, {hint}"
+            ));
+        }
+        None if needs_statement(node) => {
+            return Err(
+                "the call's result may be discarded here, where a literal would not compile".into(),
+            );
+        }
+        None if node.parent_in("decorator").is_some() => {
+            return Err("the call is a decorator".into());
+        }
+        None => {}
+    }
+
+    Ok(())
+}
+
+/// Refuses a call whose type, callback or hooks a literal would not preserve.
+fn refuse_unsafe_call(
+    rewriter: &Rewriter<'_>,
+    evaluation: &Evaluation<'_>,
+    call: &Call<'_>,
+    value: &Value,
+) -> Result<(), String> {
+    let Evaluation {
+        node,
+        method,
+        key_node,
+        ..
+    } = *evaluation;
+
+    let language = node.language();
+    if method.value == Type::Any
+        && value.number().is_some()
+        && !matches!(language, Language::Script | Language::Python)
+    {
+        return Err("the wrapper's number type is unknown".into());
+    }
+
+    if method.promise_on_server
+        && call.arguments.iter().enumerate().any(|(at, argument)| {
+            argument.is(FUNCTIONS) || at > 2 && call.name.text().starts_with("variation")
+        })
+    {
+        return Err("the call takes a callback".into());
+    }
+
+    if call
+        .arguments
+        .iter()
+        .any(|argument| !argument.contains(key_node) && has_hooks(*argument))
+    {
+        return Err("the call has hooks, which can have side effects or reject the value".into());
+    }
+
+    if method.field == Some("name") && Value::parse(rewriter.value, Type::Boolean).is_ok() {
+        return Err("the call returns a variant, which true or false does not determine".into());
+    }
+
+    Ok(())
 }
 
 /// Names the option that declares a function as a wrapper, if the option can express its name.

@@ -13,7 +13,8 @@ use crate::syntax::{CLASSES, Language, Node, contains_any, has_word, listed};
 /// Whether any name or string with this text passes the test. Where there is no tree, `in_text` judges an offset.
 fn occurs(
     sources: &[Source],
-    (language, word): (Language, &str),
+    language: Language,
+    word: &str,
     in_text: impl Fn(&Source, usize) -> bool,
     test: impl Fn(Node<'_>) -> bool,
 ) -> bool {
@@ -68,7 +69,7 @@ fn is_used(sources: &[Source], name: Node<'_>, key: &str) -> bool {
                 .is_none_or(|before| alias.is_meant(&source.path, &source.text, before))
     };
 
-    occurs(sources, (name.language(), text), is_meant, |other| {
+    occurs(sources, name.language(), text, is_meant, |other| {
         // The definition itself, in which the key may be spelled like the name.
         let declarator = other.ancestors().take(4).find_map(|outer| {
             outer
@@ -161,7 +162,7 @@ fn is_enumerated(sources: &[Source], name: Node<'_>, is_unread_flag: bool) -> bo
                 .is_some_and(|rest| !rest.starts_with('.'))
     };
 
-    occurs(sources, (language, &owner), is_whole, |other| {
+    occurs(sources, language, &owner, is_whole, |other| {
         let other = other
             .parent()
             .filter(|parent| parent.member().is_some_and(|(_, last)| last == other))

@@ -201,7 +201,7 @@ fn round(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Ma
         html! {
             p { (ui::state(round.outcome().as_str_name())) " Against " (text_of(campaign, &round.control)) ", with " (text::plural(results.users, "user")) ". " a href=(cx.url_of("experiments", &round.experiment)) { "See the experiment" } }
             (table(&["Variant", "#Improvement", "95% interval"], rows, ""))
-            @if results.early { small { "These lifts are an early reading: too few users had had time to convert." } }
+            @if results.early { small { "These lifts are an early result: too few users had had time to convert." } }
         },
     )
 }

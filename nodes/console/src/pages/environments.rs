@@ -1,5 +1,7 @@
 //! Environments side by side, and copying a flag from one to another.
 
+use featureops_proto::internal::names as resource_names;
+
 use super::changes::submit::{self as change, Change};
 use super::flags;
 use crate::pages::prelude::*;
@@ -32,7 +34,7 @@ pub async fn tabs(cx: &Context) -> Result<Markup> {
         html! { nav.environments aria-label="Environments" { @for id in &shown {
             a href=(url_in(id, &cx.path, &[])) aria-current=[(*id == cx.environment).then_some("page")] {
                 (ui::environment(id))
-                @match cx.optional(v1::GetFlagRequest { name: format!("environments/{id}/flags/{}", cx.key()) }).await? { Some(flag) => (flags::status(cx, &flag)), None => span.muted { "Not there" } }
+                @match cx.optional(v1::GetFlagRequest { name: resource_names::resource(id, "flags", cx.key()) }).await? { Some(flag) => (flags::status(cx, &flag)), None => span.muted { "Not there" } }
             }
         } } },
     )
@@ -49,7 +51,7 @@ fn others(cx: &Context) -> impl Iterator<Item = &str> {
 async fn flag_in(cx: &Context, environment: &str, key: &str) -> Result<Option<v1::Flag>> {
     let flag = cx
         .optional(v1::GetFlagRequest {
-            name: format!("environments/{environment}/flags/{key}"),
+            name: resource_names::resource(environment, "flags", key),
         })
         .await?;
     Ok(flag.filter(|flag| !flag.archived))
@@ -160,7 +162,7 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
     }
 
     let environment = Some(v1::Environment {
-        name: format!("environments/{key}"),
+        name: resource_names::environment(&key),
         ..Default::default()
     });
 
@@ -273,7 +275,7 @@ fn copying(cx: &Context) -> Result<Change> {
 
 fn promotion(cx: &Context, from: &str, flag: String, replace_segments: bool) -> Result<Change> {
     let request = v1::PromoteFlagsRequest {
-        from: format!("environments/{from}"),
+        from: resource_names::environment(from),
         to: cx.parent(),
         flags: vec![flag],
         replace_segments,

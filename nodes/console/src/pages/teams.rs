@@ -13,12 +13,7 @@ pub async fn all(cx: &Context) -> Result<Vec<v1::Team>> {
 }
 
 /// Chooses one of these teams, or none. Nothing if there are no teams.
-pub fn field(
-    cx: &Context,
-    teams: &[v1::Team],
-    (label, none): (&str, &str),
-    initial: &str,
-) -> Markup {
+pub fn field(cx: &Context, teams: &[v1::Team], label: &str, none: &str, initial: &str) -> Markup {
     let ids = teams
         .iter()
         .map(|team| (key_of(&team.name), key_of(&team.name)));
@@ -42,7 +37,7 @@ pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let teams = all(cx).await?;
     Ok(
         html! { @if !teams.is_empty() { (card("Team", cx.post(html! { fieldset.stack disabled[!cx.may_change(&flag.team)] {
-            (field(cx, &teams, ("Owned by", "No team"), &flag.team))
+            (field(cx, &teams, "Owned by", "No team", &flag.team))
             small { "In all environments. An admin or a reviewer of the present team can change it." }
             (submit("team", "Save team", ""))
         } }))) } },
@@ -90,7 +85,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (editor(cx, &v1::Team::default()))
             @if !teams.is_empty() { (cx.confirm("assign", "Assign flags by owner", "", html! {
                 (cx.field("owner", "Flags without a team whose owner is").required())
-                (field(cx, &teams, ("Go to", "Choose…"), ""))
+                (field(cx, &teams, "Go to", "Choose…", ""))
             })) }
         } }
         (card("", table(&["Team", "Members", "Reviewers", "Owns", "#Actions"], rows, empty)))

@@ -1,6 +1,7 @@
 //! Access tokens, for people and for programs.
 
 use featureops_proto::internal::roles::{self, ScopedRole, Teams};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_text::internal::dependents;
 
 use crate::pages::prelude::*;
@@ -40,7 +41,6 @@ const ROLES: [(Role, &str); 10] = [
 ];
 /// The first of [`ROLES`].
 const PEOPLES_ROLES: usize = 6;
-const DAY_MS: f64 = 86_400_000.0;
 
 fn is_for_people(cx: &Context) -> bool {
     cx.key() == "people"
@@ -278,7 +278,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         flag_prefix: cx.form.text("prefix"),
 
         expire_time: cx.form.number("days")?.map(|days| {
-            featureops_proto::timestamp(cx.now_ms.saturating_add((days * DAY_MS) as i64))
+            featureops_proto::timestamp(cx.now_ms.saturating_add((days * (DAY_MS as f64)) as i64))
         }),
         description: if is_for_people(cx) { PERSON } else { "" }.to_owned(),
         ..rights

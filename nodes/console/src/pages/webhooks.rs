@@ -67,7 +67,7 @@ fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Markup {
         (cx.field("url", "Address").kind("url").hint("For Slack, the URL of an incoming webhook.").required())
         fieldset.choices { legend { "Events (none: everything)" } @for (prefix, label) in EVENTS { (cx.checkbox("event", prefix, label, false)) } }
         (cx.field("flags", "Only these flags").example("All"))
-        (super::teams::field(cx, teams, ("Only the flags of", "Any team"), ""))
+        (super::teams::field(cx, teams, "Only the flags of", "Any team", ""))
         @if cx.caller.feature_level >= 6 { (cx.field("console_url", "Link to this console at").example("https://flags.example.com")) }
         div.stack data-when="format" data-is=(Format::Generic as i32) {
             (cx.field("headers", "Headers").example("Name: value").hint("One per line.").area())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use axum::http::Extensions;
+use featureops_proto::internal::names;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::token::Role;
@@ -262,7 +263,7 @@ impl Grant {
     #[must_use]
     pub fn covers(&self, environment: &str) -> bool {
         let id = environment
-            .strip_prefix("environments/")
+            .strip_prefix(names::ENVIRONMENTS)
             .unwrap_or(environment);
         self.environments
             .as_ref()

@@ -449,7 +449,7 @@ impl<'a> Builder<'a> {
         let mut object = Object::new(&mut log.properties);
         intake
             .keep(self.environment)
-            .write(&mut object, properties, ("", 0), seen);
+            .write(&mut object, properties, "", 0, seen);
         groups
             .iter()
             .for_each(|(name, hash)| object.add_hash(name, *hash));

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::idle;
 use featureops_cluster::environment::BoxFuture;
+use featureops_proto::internal::units::WEEK_MINUTES;
 use featureops_proto::log::{
     Batch, BatchReply, CovariateFact, ExposureFact, HeldOutFact, HoldoutSlotFact, LinkFact,
     LostExposures,
@@ -39,29 +40,28 @@ use crate::refusal::Failure;
 
 /// How long an exposure waits for others to share its batch, unless the node is busy.
 pub const BATCH_WAIT: Duration = Duration::from_millis(5);
-/// A batch that has reached this size waits longer, because a log entry costs far more than an evaluation.
+/// A batch with this many exposures shows that the node is busy.
+/// It then waits longer for more, so that the log gets fewer entries.
 const BUSY_BATCH: usize = 64;
 const BUSY_BATCH_WAIT: Duration = Duration::from_millis(20);
 const GATHER_INTERVAL: Duration = Duration::from_millis(1);
-/// Pause before a batch is sent again; doubles up to the second.
+/// The first pause before a batch is sent again. It doubles with each attempt, up to `RETRY_MAX`.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// Locks over the cache.
+/// The cache of known exposures is split into this many parts, each with its own lock.
 const SHARDS: usize = 16;
 const REPEATS_PER_SHARD: usize = 2_048;
-/// The cache drops what was not used for one or two of these spans, such as the users of ended experiments.
-const WEEK_MINUTES: u32 = 7 * 24 * 60;
 
-/// A unit in an arm of an experiment's generation: what is recorded once.
+/// What makes an exposure distinct: a user, a variant and an experiment's generation. Each is recorded once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Exposed {
-    /// Number of the experiment.
+    /// The experiment's number in the cluster.
     pub experiment: u32,
-    /// Its living generation, 1 to 32.
+    /// The experiment's current generation, from 1 to 32.
     pub generation: u32,
-    /// The arm.
+    /// The variant's position in the experiment.
     pub arm: u16,
-    /// The unit's keyed hash.
+    /// The keyed hash of the user's id.
     pub unit_hash: u64,
 }
 
@@ -74,7 +74,8 @@ impl Exposed {
     }
 }
 
-/// The unit's hash is keyed and uniform already: mixing it again would only cost time.
+/// A hasher that passes its input through.
+/// User hashes are uniform already, so hashing them again would only cost time.
 #[derive(Default)]
 struct Uniform(u64);
 
@@ -98,7 +99,8 @@ const fn fingerprint(packed: u128) -> u64 {
 
 type Set = HashSet<u128, BuildHasherDefault<Uniform>>;
 
-/// The younger half, the older half, and what waits. Two halves bound the memory and keep what is used.
+/// The cache of recorded exposures, in a younger and an older half, and the exposures that are on their way.
+/// Dropping the older half bounds the memory, and keeps active users.
 #[derive(Default)]
 struct Sets {
     young: Set,
@@ -107,8 +109,8 @@ struct Sets {
 }
 
 struct Shard {
-    /// Fingerprints of repeated entries of `young`, so that further repeats take no lock. Written only under the lock.
-    /// Two fingerprints are as unlikely to collide as two units' hashes.
+    /// A lock-free set of the exposures that were seen again recently, so that a user's further evaluations skip the
+    /// lock.
     repeated: RecentHashes,
     sets: Mutex<Sets>,
 }
@@ -154,30 +156,30 @@ impl Shard {
 struct Waiting {
     environment: Arc<str>,
     exposed: Exposed,
-    /// Its entry in the cache.
+    /// The key under which the cache holds this exposure.
     key: u128,
     implied: Implied,
 }
 
-/// What an evaluation tells the log.
+/// A record that an evaluation adds to the Raft log.
 pub(crate) enum Implied {
-    /// With the link between the user and their anonymous id, if the context has both.
+    /// An exposure, with the link from the user's anonymous id if the context has one.
     Exposure(ExposureFact, Option<LinkFact>),
     Link(LinkFact),
     HeldOut(HeldOutFact),
     HoldoutSlot(HoldoutSlotFact),
 }
 
-/// What an exposure tells of its unit.
+/// The facts about a user that an exposure carries.
 #[derive(Debug, Clone, Default)]
 pub struct Told {
     /// Values of the experiment's dimensions.
     pub dimensions: Vec<String>,
-    /// Values of its covariates.
+    /// Values of the experiment's covariates.
     pub covariates: Vec<CovariateFact>,
     /// The probability of the variant served.
     pub propensity_basis_points: u32,
-    /// For a contextual bandit.
+    /// The attributes that a contextual bandit learns from.
     pub context: Option<ContextExposure>,
 }
 
@@ -198,9 +200,9 @@ impl Told {
     }
 }
 
-/// The way of a batch into the log.
+/// Writes batches of exposures to the Raft log.
 pub trait FactLog: Send + Sync + 'static {
-    /// Proposes the batch and waits for apply's reply.
+    /// Proposes the batch, and waits until the state machine has applied it.
     fn record(&self, batch: Batch) -> BoxFuture<'static, Result<BatchReply, Failure>>;
 }
 
@@ -208,37 +210,36 @@ pub trait FactLog: Send + Sync + 'static {
 pub struct Exposures {
     shards: Vec<Shard>,
     half: usize,
-    /// Of the newest exposure.
+    /// The number of the week in which the newest exposure was queued.
     week: AtomicU32,
     queue: mpsc::Sender<Waiting>,
     waiting: AtomicUsize,
     idle: watch::Sender<bool>,
-    /// Exposures that never reached the log, by experiment, and that no batch has told yet. As many entries as
-    /// experiments have run meanwhile.
+    /// For each experiment, the number of exposures that were dropped and that no batch has reported as lost yet.
     untold: Mutex<BTreeMap<u32, u64>>,
-    /// Code of the refusal that the newest batch met; empty when it was taken.
+    /// The error code with which the log refused the newest batch. It is empty if the batch was accepted.
     refused: Mutex<String>,
-    /// Units forgotten: what was on its way meanwhile may be known to nobody any more.
+    /// Counts the erasures of users. A batch that was in flight during one must not mark its users as recorded.
     forgotten: AtomicU64,
-    /// Of the key by which the units were hashed.
+    /// The id of the key with which the user ids were hashed.
     unit_key_id: AtomicU64,
     observation: Arc<Observation>,
 }
 
-/// How an exposure ended.
+/// What became of a queued exposure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// The log holds the unit in this arm.
+    /// The log has recorded the user in this variant.
     Held,
-    /// The log gave another verdict, and counted that itself.
+    /// The log did not count the exposure, and has recorded why.
     Judged,
-    /// The generation it was served in is over, by a trip, a stop or a resume: nothing is left to count it in.
+    /// A kill switch, a stop or a resume has ended the exposure's generation, so it can no longer count.
     Closed,
     /// It never reached the log.
     Dropped,
 }
 
-/// What sends: to be run to its end.
+/// The background task that moves queued exposures into the log. Someone must run it until it ends.
 pub struct Sender {
     exposures: Arc<Exposures>,
     queue: mpsc::Receiver<Waiting>,
@@ -291,12 +292,14 @@ impl Exposures {
         (exposures, sender)
     }
 
-    /// The unit key came after the start, before the first unit.
+    /// Sets the id of the hashing key, for a node that received the key after it started.
+    /// It must precede the first exposure.
     pub fn keyed(&self, unit_key_id: u64) {
         self.unit_key_id.store(unit_key_id, Ordering::Relaxed);
     }
 
-    /// Says that the unit was shown the arm, and its values of the experiment's dimensions and covariates. Never waits.
+    /// Queues an exposure unless it is already known. `told` supplies the user's dimensions and covariates.
+    /// It never waits.
     pub fn imply(
         &self,
         environment: &str,
@@ -309,7 +312,8 @@ impl Exposures {
         });
     }
 
-    /// Like [`Self::imply`], once for each `other`, a hash of the further ids. Generation 0 marks what is no exposure.
+    /// Queues an exposure or a link for the log, unless the cache shows that it was already recorded.
+    /// Records that differ only in `other`, a hash of any further ids, count as different.
     pub(crate) fn imply_with(
         &self,
         environment: &str,
@@ -354,7 +358,7 @@ impl Exposures {
         }
     }
 
-    /// The unit was erased: that it was recorded is no longer so, and its next exposure is one.
+    /// Forgets an erased user, so that their next exposure is recorded again.
     pub fn forget(&self, unit_hash: u64) {
         self.forgotten.fetch_add(1, Ordering::AcqRel);
         if let Some(shard) = self.shard(unit_hash) {
@@ -365,7 +369,8 @@ impl Exposures {
         }
     }
 
-    /// A snapshot took the place of entries that were not seen here; erasures may be among them. Repeats cost an event each.
+    /// Empties the cache after a snapshot was installed, because the snapshot may contain erasures.
+    /// Each active user is then sent once more.
     pub fn forget_all(&self) {
         self.forgotten.fetch_add(1, Ordering::AcqRel);
         for shard in &self.shards {
@@ -376,19 +381,19 @@ impl Exposures {
         }
     }
 
-    /// Exposures that wait for the log.
+    /// The number of exposures that wait to be written to the log.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Acquire)
     }
 
-    /// Code of the refusal that the newest batch met; empty when it was taken.
+    /// The error code with which the log refused the newest batch. It is empty if the batch was accepted.
     #[must_use]
     pub fn refused(&self) -> String {
         self.refused.lock().clone()
     }
 
-    /// Waits until nothing waits any more, or the time is over; says whether nothing does.
+    /// Waits until the queue is empty or the timeout passes. Returns whether the queue is empty.
     pub async fn flush(&self, timeout: Duration) -> bool {
         let mut idle = self.idle.subscribe();
         let drained = async { while self.waiting() > 0 && idle.changed().await.is_ok() {} };
@@ -434,7 +439,7 @@ impl Sender {
         self.resume().await;
     }
 
-    /// Continues where an interrupted call stopped.
+    /// Sends queued exposures, and continues where an interrupted call stopped.
     pub(crate) async fn resume(&mut self) {
         while !self.gathered.is_empty() || self.gather().await {
             // One environment a batch; the rest of the round follows with the next sequence.
@@ -529,7 +534,8 @@ impl Sender {
     }
 }
 
-/// What a verdict makes of an exposure. Unless the log holds the unit in this arm, the next evaluation may imply it again.
+/// Classifies the log's verdict on an exposure.
+/// Unless the log has recorded the user in this variant, the next evaluation may queue it again.
 fn end_of(verdict: Verdict) -> End {
     match verdict {
         Verdict::Counted | Verdict::Repeated | Verdict::CrossedTwice | Verdict::Thinned => {
@@ -544,7 +550,7 @@ fn end_of(verdict: Verdict) -> End {
     }
 }
 
-/// Sends one batch until it has an answer. Always the same sequence: what was counted is not counted again.
+/// Sends one batch until the log answers. Every attempt has the same sequence number, so the batch counts once.
 async fn send(
     exposures: Arc<Exposures>,
     log: Arc<dyn FactLog>,

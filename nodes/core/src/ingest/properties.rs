@@ -262,7 +262,8 @@ impl Keep<'_> {
         &self,
         object: &mut Object<'_>,
         fields: &BTreeMap<String, Value>,
-        (prefix, depth): (&str, usize),
+        prefix: &str,
+        depth: usize,
         seen: &mut Name,
     ) {
         for (key, value) in fields {
@@ -292,7 +293,7 @@ impl Keep<'_> {
                         object.out.push_str("{}");
                     }
 
-                    self.write(object, &inner.fields, (name, depth + 1), seen);
+                    self.write(object, &inner.fields, name, depth + 1, seen);
                     continue;
                 }
                 Some(Kind::NumberValue(_) | Kind::BoolValue(_)) => {
@@ -335,7 +336,7 @@ mod tests {
             unwanted: &[],
             read_by_metrics: None,
         }
-        .write(&mut object, &fields, ("", 0), &mut seen);
+        .write(&mut object, &fields, "", 0, &mut seen);
 
         object.finish();
         let kept = serde_json::json!({"category": "a\"b", "coupon": "X1", "email": null, "userId": null, "paid": true,

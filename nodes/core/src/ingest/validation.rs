@@ -38,25 +38,25 @@ use crate::publish::publisher::Published;
 use crate::publish::registry::MetricEntry;
 use crate::refusal;
 
-/// Bytes of a unit's key.
+/// The longest user id, in bytes.
 pub const UNIT_BYTES_MAX: usize = featureops_evaluation::limits::MAX_UNIT_BYTES;
-/// Bytes of any other key (metric, experiment, variant).
+/// The longest key of a metric, an experiment or a variant, in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;
 
-/// What validation knows while it looks at a batch.
+/// Validates a batch of events against the published definitions, and converts it to the form that the log stores.
 pub struct Door<'a> {
-    /// Keys, numbers, scales, receipt keys.
+    /// The known metrics and experiments, and the keys that verify receipts.
     pub published: &'a Published,
-    /// By which units are hashed.
+    /// The key with which user ids are hashed.
     pub unit_key: &'a UnitKey,
-    /// Counts values of covariates that cannot be kept.
+    /// Counts the values of covariates that are no valid numbers.
     pub unusable: &'a AtomicU64,
-    /// The node's clock, for the round of a receipt's minute only.
+    /// The node's clock. A receipt stores only the low bits of its minute, and this clock supplies the rest.
     pub now_ms: i64,
 }
 
 impl Door<'_> {
-    /// The batch as the log holds it.
+    /// Validates each event, and returns the batch in the form that the log stores.
     ///
     /// # Errors
     /// The batch as a whole is out of bounds; nothing of it was counted.
@@ -235,7 +235,7 @@ impl Door<'_> {
         }
     }
 
-    /// An outcome without its metric and value.
+    /// Validates an event's user, time and receipt. The caller adds the metric and the value.
     pub(super) fn unmeasured(
         &self,
         environment: &str,
@@ -284,8 +284,8 @@ impl Door<'_> {
     }
 }
 
-/// The client's answer to a batch of `events`: apply's reply alone, which holds what validation rejected when the batch
-/// was taken first. What validation says of a repeated batch today (a metric known since then) is no part of its answer.
+/// Builds the client's response to a batch.
+/// It uses only the state machine's reply, so a batch that is sent twice gets the same response twice.
 #[must_use]
 pub fn answer(events: usize, reply: BatchReply) -> ReportFactsResponse {
     let mut verdicts = BTreeMap::new();
@@ -323,7 +323,7 @@ pub fn answer(events: usize, reply: BatchReply) -> ReportFactsResponse {
     }
 }
 
-/// XXH3-64 over environment and events as sent.
+/// Hashes a batch's environment and events as they were sent, with XXH3-64.
 fn content_hash(environment: &str, batch: &FactBatch) -> u64 {
     let length = environment.len()
         + batch
@@ -379,7 +379,8 @@ fn check_producer(producer: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Takes out the outcomes that every node would reject, whatever its metrics are, and returns their verdicts.
+/// Removes the malformed events from a batch, and returns the reason for each.
+/// Events that only name an unknown metric stay.
 #[doc(hidden)]
 pub fn remove_invalid(outcomes: &mut Vec<Outcome>) -> Vec<EventVerdict> {
     let mut verdicts = Vec::new();
@@ -448,7 +449,7 @@ fn check_attributes(attributes: &BTreeMap<String, Value>) -> Result<(), Verdict>
     Ok(())
 }
 
-/// The whole minute of an event's time; 0, meaning log time, when it has none.
+/// An event's time as a whole unix minute. An event without a time gets 0, which stands for log time.
 fn minute_of(time: Option<&Timestamp>) -> Result<u32, Verdict> {
     let Some(time) = time else { return Ok(0) };
     // Minute 0 is taken for "log time", and nothing that old is counted anyway.
@@ -460,7 +461,7 @@ fn minute_of(time: Option<&Timestamp>) -> Result<u32, Verdict> {
     }
 }
 
-/// The unix minute of a time; 0 before 1970.
+/// Converts unix milliseconds to whole minutes. A time before 1970 gives 0.
 #[must_use]
 pub fn unix_minute(unix_ms: i64) -> u32 {
     u32::try_from(unix_ms.div_euclid(60_000)).unwrap_or(0)
@@ -473,20 +474,20 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::Unspecified => "unknown verdict",
         Verdict::Counted => "",
         Verdict::Waiting => {
-            "no exposure of the unit yet: held for 60 s, then dropped unless one arrives"
+            "no exposure of the user yet: held for 60 s, then dropped unless one arrives"
         }
         Verdict::Unused => "no running experiment uses the metric",
-        Verdict::Repeated => "the unit was already recorded in this arm",
+        Verdict::Repeated => "the user was already recorded in this variant",
         Verdict::Duplicate => "duplicate batch or event id; nothing was counted again",
         Verdict::Late => "event_time is before the metric's late limit (at most 72 hours)",
         Verdict::Early => {
             "event_time is more than 5 minutes ahead of the cluster's time: check the clock"
         }
-        Verdict::BeforeExposure => "event_time is before the unit's exposure",
+        Verdict::BeforeExposure => "event_time is before the user's exposure",
         Verdict::OutsideWindow => "event_time is after the metric's attribution window",
         Verdict::UnknownMetric => "metric is not known in this environment: create it first",
         Verdict::UnknownExperiment => "experiment is not known in this environment",
-        Verdict::UnknownVariant => "variant is not an arm of the experiment",
+        Verdict::UnknownVariant => "the experiment has no such variant",
         Verdict::NonFinite => "value is NaN or infinite: send a finite number",
         Verdict::OutOfScale => {
             "|value x 10^decimal_scale| is above 2^53: lower the metric's decimal_scale or the value"
@@ -494,10 +495,10 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::Oversized => {
             "a key has more than 1,024 bytes, or the attributes more than 64 entries or 8 KiB"
         }
-        Verdict::SumOverflow => "the unit's sum would exceed 2^57 at the metric's scale",
-        Verdict::CrossedTwice => "the unit has changed arms more than once",
+        Verdict::SumOverflow => "the user's sum would exceed 2^57 at the metric's scale",
+        Verdict::CrossedTwice => "the user has changed variants more than once",
         Verdict::BadReceipt => {
-            "the receipt does not verify for this unit; the outcome was joined by unit instead"
+            "the receipt does not verify for this user; the event was matched by its user id instead"
         }
         Verdict::ExpiredReceipt => {
             "the receipt's generation closed more than one attribution window ago"
@@ -505,19 +506,19 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::NoRoom => "the budget of the experiment or of the cluster is full",
         Verdict::Forced => "assigned by an override: excluded from analysis",
         Verdict::NotRunning => "the experiment is not running",
-        Verdict::NoExposure => "no exposure for the unit arrived within 60 s",
+        Verdict::NoExposure => "no exposure for the user arrived within 60 s",
         Verdict::MissingUnit => {
-            "unit is empty: send the targeting key of the evaluation, and any attribute that the experiment is randomized by"
+            "the field unit is empty: send the targeting key of the evaluation, and any attribute that the experiment is randomized by"
         }
-        Verdict::Thinned => "the unit was sampled out because a budget was full",
+        Verdict::Thinned => "the user was sampled out because a budget was full",
         Verdict::MissingValue => {
             "a metric needs a number that the event lacks: send a value, or check the metric's --value"
         }
         Verdict::Filtered => {
-            "the event meets the filter of none of its metrics; types must match too, so \"5\" is not 5"
+            "the event passes the filter of none of its metrics; compare its properties with each metric's --where"
         }
         Verdict::EnrollmentClosed => {
-            "the experiment's enrollment had closed, and the unit is not enrolled"
+            "the experiment's enrollment had closed, and the user is not enrolled"
         }
         Verdict::Stored => "the history has it, and results count it from there",
         Verdict::Erased => "its user was erased after the row's time",
@@ -526,7 +527,7 @@ pub fn detail(verdict: i32) -> &'static str {
         }
         Verdict::BeforeWindow => "event_time is before the retention metric's window opens",
         Verdict::WaitingFull => {
-            "no exposure of the unit, and too many newer events were waiting for theirs"
+            "no exposure of the user, and too many newer events were waiting for theirs"
         }
     }
 }

@@ -36,12 +36,12 @@ use crate::publish::{fingerprint, membership};
 
 /// Time between publications when no writer is waiting.
 pub const INTERVAL: Duration = Duration::from_millis(10);
-/// Minimum time between publications, and the share of time that publishing may take while writers wait.
+/// The shortest pause between two publications of the flags, which applies while a writer waits to see its change.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const PAUSE_PER_PUBLICATION: u32 = 3;
-/// Maximum individually dirty names. Beyond it, rereading everything is cheaper.
+/// The most changed resources that are tracked by name. Beyond this, reading everything again is cheaper.
 const DIRTY_MAX: usize = 4_096;
-/// Flags read from State in one go, so that no read holds it for long.
+/// The most flags that one read takes from the state, so that no read holds its lock for long.
 pub const READ_MAX: usize = 512;
 
 /// The immutable data that evaluation and event intake read.
@@ -49,9 +49,10 @@ pub const READ_MAX: usize = 512;
 pub struct Published {
     /// The compiled flags.
     pub snapshot: Snapshot,
-    /// What environments share; numbers, scales and arms.
+    /// What event intake needs to know of each environment: the numbers, scales and variants of metrics and
+    /// experiments.
     pub registry: Registry,
-    /// Newest first.
+    /// The keys that sign and verify receipts, newest first.
     pub receipt_keys: Arc<[Key]>,
     /// Id of the key by which the cluster hashes units; absent until the cluster has an identity.
     pub unit_key_id: Option<u64>,
@@ -66,7 +67,7 @@ struct Dirty {
     metrics: BTreeSet<(String, String)>,
     experiments: BTreeSet<u32>,
     since: Option<Instant>,
-    /// The last entry whose effects are in here, and the log time after it.
+    /// The position of the last log entry whose changes this list includes.
     position: u64,
     log_time_ms: i64,
 }
@@ -92,7 +93,7 @@ impl Dirty {
     }
 }
 
-/// The result of one read of State.
+/// What one read of the state has collected for a publication.
 #[derive(Default)]
 struct Seen {
     flags: Vec<CompiledFlag>,
@@ -105,23 +106,23 @@ struct Seen {
     log_time_ms: i64,
 }
 
-/// Reads of the committed state, as the publisher needs them.
+/// Gives the publisher read access to the committed state.
 pub trait Source: Send + Sync + 'static {
-    /// Lends the state for one read.
+    /// Calls `read` with the current state.
     fn with(&self, read: &mut dyn FnMut(&State));
 }
 
-/// The publisher of one node.
+/// Compiles changed flags, and swaps them into the snapshot that this node's evaluations read.
 pub struct Publisher {
     current: ArcSwap<Published>,
     dirty: Mutex<Dirty>,
     bell: Notify,
-    /// Writers that wait for their position.
+    /// The number of writers that wait until their change is published.
     waiting: AtomicU64,
     hurry: Notify,
     position: watch::Sender<u64>,
     revision: watch::Sender<u64>,
-    /// Milliseconds from the first waiting effect to its publication, the last time.
+    /// How many milliseconds the latest publication came after the first change in it.
     lag_ms: AtomicU64,
     publications: AtomicU64,
     not_compiled: AtomicU64,
@@ -148,13 +149,13 @@ impl Default for Publisher {
 }
 
 impl Publisher {
-    /// What is published now. One atomic load; held no longer than a request.
+    /// The current snapshot, at the cost of one atomic load. Do not hold it for longer than a request.
     pub fn load(&self) -> Guard<Arc<Published>> {
         self.current.load()
     }
 
-    /// Marks these effects' resources dirty and signals the publisher. Apply calls it for every entry in
-    /// order; it never waits.
+    /// Notes which resources a log entry has changed, and wakes the publisher.
+    /// The state machine calls it for every entry in order, and it never waits.
     pub fn note(&self, position: u64, log_time_ms: i64, effects: &[Effect]) {
         {
             let mut dirty = self.dirty.lock();
@@ -205,7 +206,8 @@ impl Publisher {
         self.bell.notify_one();
     }
 
-    /// Marks everything dirty, after startup or an installed snapshot.
+    /// Makes the next publication read every resource again.
+    /// It is called at startup, and after a snapshot was installed.
     pub fn republish(&self) {
         self.dirty.lock().everything = true;
         self.bell.notify_one();
@@ -225,12 +227,13 @@ impl Publisher {
             .is_ok_and(|outcome| outcome.is_ok())
     }
 
-    /// The published position, to be watched.
+    /// Subscribes to the log position that has been published.
     pub fn positions(&self) -> watch::Receiver<u64> {
         self.position.subscribe()
     }
 
-    /// [`Registry::revision`], to be watched. Unlike the position, it does not move with ticks and events.
+    /// Subscribes to a counter that rises when a definition changes.
+    /// Unlike the log position, it stays the same for clock ticks and events.
     #[doc(hidden)]
     pub fn revisions(&self) -> watch::Receiver<u64> {
         self.revision.subscribe()
@@ -241,7 +244,7 @@ impl Publisher {
             .send_if_modified(|told| std::mem::replace(told, revision) != revision);
     }
 
-    /// Publishes until it is dropped.
+    /// Publishes changes as they come, until the future is dropped.
     pub async fn run(self: Arc<Self>, source: Arc<dyn Source>) {
         loop {
             idle(self.bell.notified()).await;
@@ -263,7 +266,7 @@ impl Publisher {
         }
     }
 
-    /// Publishes once, whatever is dirty now.
+    /// Compiles everything that has changed since the last publication, and publishes it.
     pub fn publish(&self, source: &dyn Source) {
         let dirty = std::mem::take(&mut *self.dirty.lock());
         let before = self.current.load();
@@ -338,19 +341,19 @@ impl Publisher {
         self.announce(revision);
     }
 
-    /// Milliseconds from effect to publication, the last time.
+    /// How many milliseconds the latest publication came after the first change in it.
     #[must_use]
     pub fn lag_ms(&self) -> u64 {
         self.lag_ms.load(Ordering::Relaxed)
     }
 
-    /// Publications since the start.
+    /// The number of publications since the node started.
     #[must_use]
     pub fn publications(&self) -> u64 {
         self.publications.load(Ordering::Relaxed)
     }
 
-    /// Compilations of committed flags that failed.
+    /// How often a committed flag has failed to compile.
     #[must_use]
     pub fn not_compiled(&self) -> u64 {
         self.not_compiled.load(Ordering::Relaxed)
@@ -374,7 +377,8 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Hands over what `read` gives, page by page of [`READ_MAX`].
+/// Passes each item that `read` returns to `take`, reading the state in pages of [`READ_MAX`] items.
+/// `id` gives the cursor for the next page.
 pub fn read_pages<T>(
     source: &dyn Source,
     read: impl Fn(&State, &str) -> Vec<T>,

@@ -7,6 +7,7 @@ use featureops_evaluation::internal::{
     met_after_ship, rollout_exposure, shipped_experiments, slots_to_remember,
 };
 use featureops_evaluation::{CompiledFlag, Context, Evaluation, Id, Receipt, held_out_by, minute};
+use featureops_proto::internal::names;
 use featureops_proto::log::{ExposureFact, HeldOutFact, HoldoutSlotFact, LinkFact};
 use prost_types::Struct;
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,7 +19,8 @@ use crate::ingest::validation::unix_minute;
 use crate::ingest::{covariates, dimensions};
 use crate::publish::publisher::Published;
 
-/// A user's side of a holdout in an experiment: the experiment's number, and the holdout if it holds them.
+/// The number of an experiment, with the key of the holdout that keeps a user out of it.
+/// The key is `None` if no holdout does.
 type Side<'f> = (u32, Option<&'f str>);
 
 fn slot_record((holdout, slot): (&str, u16), user_hash: u64) -> HoldoutSlotFact {
@@ -29,14 +31,14 @@ fn slot_record((holdout, slot): (&str, u16), user_hash: u64) -> HoldoutSlotFact 
     }
 }
 
-/// The view of one environment.
+/// One request's view of an environment: the published flags, the time, and the means to record exposures.
 pub struct View<'a> {
     core: &'a Core,
     published: &'a Published,
     environment: &'a str,
     now_ms: i64,
-    /// The time that exposures and receipts are stamped with: never ahead of the log's, by which outcomes without a time
-    /// are stamped. Else, for half a second around each minute, an outcome would seem to come before its exposure.
+    /// The time that is written on exposures and receipts.
+    /// It is never later than log time, so an event cannot seem to precede its own exposure.
     stamp_ms: i64,
 }
 
@@ -44,7 +46,7 @@ impl<'a> View<'a> {
     /// A view of an environment, named by its id or as `environments/{id}`.
     pub fn new(core: &'a Core, published: &'a Published, environment: &'a str) -> Self {
         let environment = environment
-            .strip_prefix("environments/")
+            .strip_prefix(names::ENVIRONMENTS)
             .unwrap_or(environment);
         let log_time_ms = published.snapshot.log_time_ms();
         let now_ms = core.plausible_time_ms(log_time_ms);
@@ -62,7 +64,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// This view, moved to another environment.
+    /// A view of another environment, with the same flags and the same time.
     #[must_use]
     pub const fn of(&self, environment: &'a str) -> Self {
         Self {
@@ -71,7 +73,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// What the node's services share.
+    /// The node's shared services, such as the exposure queue and the usage counters.
     #[must_use]
     pub const fn host(&self) -> &'a Core {
         self.core
@@ -89,7 +91,8 @@ impl<'a> View<'a> {
         self.now_ms
     }
 
-    /// The time that usage is recorded at, never ahead of log time.
+    /// The time at which this request's evaluations are counted in the flags' usage statistics.
+    /// It is never later than log time.
     pub(crate) const fn stamp_ms(&self) -> i64 {
         self.stamp_ms
     }
@@ -114,21 +117,22 @@ impl<'a> View<'a> {
             .is_some()
     }
 
-    /// Whether answers are at most seconds behind the cluster.
+    /// Whether this node's flags are at most a few seconds behind the cluster's.
     #[doc(hidden)]
     #[must_use]
     pub fn is_current(&self) -> bool {
         crate::replication::freshness::is_current(self.core, self.published.snapshot.log_time_ms())
     }
 
-    /// How old the state is that answers rest on.
+    /// How many milliseconds old the state is that this view answers from.
     #[must_use]
     pub fn state_age_ms(&self) -> i64 {
         self.published.snapshot.age_ms(self.now_ms)
     }
 
-    /// The caller's context, with its receipt if that verifies. One that does not is as if it had not been sent. The unit key
-    /// goes with it: lists of segments ask for it.
+    /// Builds the evaluation context from the caller's attributes.
+    /// It adds the key that hashes user ids, which segment lists need, and the caller's receipt.
+    /// A receipt whose signature is wrong is ignored.
     #[must_use]
     pub fn context<'c>(&self, attributes: &'c Struct) -> Context<'c>
     where
@@ -150,7 +154,8 @@ impl<'a> View<'a> {
         context
     }
 
-    /// The receipt of an experiment's arm.
+    /// A signed receipt for the variant that an experiment served.
+    /// A client sends it back with events, to prove which variant the user saw.
     #[must_use]
     pub fn receipt(&self, context: &Context<'_>, evaluation: &Evaluation<'_>) -> Option<String> {
         let assignment = evaluation.assignment?;
@@ -173,7 +178,7 @@ impl<'a> View<'a> {
             .map(|sealed| sealed.as_str().to_owned())
     }
 
-    /// Tells the log that the unit was shown the arm.
+    /// Queues an exposure: the record that this user saw the experiment's variant.
     pub fn expose(&self, context: &Context<'_>, evaluation: &Evaluation<'_>) {
         let (Some(assignment), Some(key)) = (evaluation.assignment, self.core.unit_key.get())
         else {
@@ -275,7 +280,8 @@ impl<'a> View<'a> {
             .imply_with(self.environment, cached, other ^ anonymous_hash, implied);
     }
 
-    /// Tells the log that a user got a variant from the split of a rollout that counts its users.
+    /// Queues the record that a rollout gave this user a variant.
+    /// Only a rollout that compares business metrics per user needs it.
     ///
     /// `read_ms` is the time of a client's own evaluation. `None` means now.
     #[doc(hidden)]
@@ -346,7 +352,8 @@ impl<'a> View<'a> {
             .unwrap_or_default()
     }
 
-    /// Tells the log all that an evaluation implies: an exposure, a link, and what holdouts did.
+    /// Queues everything that an evaluation implies: the exposure, the link from a visitor to a user, and the
+    /// holdouts that applied.
     pub fn report(&self, flag: &str, context: &Context<'_>, evaluation: &Evaluation<'_>) {
         let flag = self.flag(flag);
         if let Some(flag) = flag {
@@ -378,7 +385,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Like [`Self::report`], for a flag of a bulk evaluation, whose experiment must ask for that.
+    /// Queues what one flag implies when a client evaluates all flags at once.
+    /// It records an exposure only if the flag's experiment is set to count such bulk evaluations.
     pub fn report_in_bulk(
         &self,
         flag: &CompiledFlag,
@@ -412,14 +420,14 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The history's row for a user whom a holdout keeps out of the flag's experiment.
+    /// Builds the row for the event history that says that a holdout kept this user out of the flag's experiment.
     #[must_use]
     pub fn held_out(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<HeldOutFact> {
         let side = self.side_in_experiment(flag, context)?;
         Some(self.row_of(side, self.user_hash(context)?, context))
     }
 
-    /// Adds what holdouts did in an evaluation that a client made at `time_ms`.
+    /// Adds to `out` which holdouts applied in an evaluation that a client made by itself at `time_ms`.
     pub fn note_holdouts(
         &self,
         flag: &CompiledFlag,
@@ -505,7 +513,11 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A user is reported again after the ship, because a holdout is measured from then on.
+    /// Queues one record for each experiment, saying whether a holdout kept this user out of it.
+    ///
+    /// A user is normally recorded once.
+    /// With `is_shipped`, which says that the winner has shipped, they are recorded once more.
+    /// The holdout's result needs that, because it counts only the users who came back after the launch.
     fn report_sides<'f>(
         &self,
         sides: impl IntoIterator<Item = Side<'f>>,
@@ -550,7 +562,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// `None` unless the context has a user and another anonymous id.
+    /// The link from the context's anonymous id to its user. `None` unless the context has both, and they differ.
     fn link_of(&self, context: &Context<'_>) -> Option<LinkFact> {
         let anonymous = context.anonymous_id()?;
         let key = self.core.unit_key.get()?;
@@ -587,7 +599,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether the experiment wants exposures of bulk evaluations too.
+    /// Whether the experiment behind this evaluation also counts bulk evaluations as exposures.
     #[must_use]
     pub fn bulk_exposes(&self, evaluation: &Evaluation<'_>) -> bool {
         evaluation

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use featureops_state::learning::{HOUR_MS, UNKNOWN_KEYS, USAGE};
+use featureops_proto::internal::units::HOUR_MS;
+use featureops_state::learning::{UNKNOWN_KEYS, USAGE};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -19,11 +19,10 @@ pub use distinct::daily_users;
 use featureops_actors::supervisor;
 use featureops_cluster::environment::Entropy;
 use featureops_evaluation::{CompiledFlag, Context, Evaluation};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{EvaluationError, LocalEvaluation, Reason};
 use featureops_state::guards::series::EVALUATIONS;
-use featureops_state::learning::{
-    DAY_MS, FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS,
-};
+use featureops_state::learning::{FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
 use featureops_state::relays::WRONG_TYPES;
 use sample::Samples;
 use tokio::sync::Mutex;

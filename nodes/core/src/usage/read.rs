@@ -3,12 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1::{DailyUsage, FlagUsage, UnknownKey};
 use featureops_proto::{timestamp, timestamp_if_set, unix_ms};
 use featureops_state::State;
-use featureops_state::learning::{
-    DAY_MS, FREQUENT_KEYS, HOUR_MS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE,
-};
+use featureops_state::learning::{FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE};
 
 use super::{BULK, IN_PROCESS, SINGLE, day_of};
 

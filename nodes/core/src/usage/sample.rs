@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use arc_swap::ArcSwap;
 use featureops_evaluation::{Context, TARGETING_KEY_ATTRIBUTE};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{ContextSample, SeenAttribute};
-use featureops_state::learning::DAY_MS;
 use parking_lot::Mutex;
 use prost::Message as _;
 use prost_types::value::Kind;
@@ -541,7 +541,7 @@ impl Samples {
         flag: &str,
         limit: usize,
     ) -> Audience {
-        self.sampled(replica, (environment, flag), None, limit)
+        self.sampled(replica, environment, flag, None, limit)
             .audience
     }
 
@@ -554,14 +554,15 @@ impl Samples {
         rule_attributes: &[String],
         limit: usize,
     ) -> Replayable {
-        self.sampled(replica, (environment, flag), Some(rule_attributes), limit)
+        self.sampled(replica, environment, flag, Some(rule_attributes), limit)
     }
 
     /// Without `rule_attributes`, a context has what any service sent about its user.
     fn sampled(
         &self,
         replica: &Replica,
-        (environment, flag): (&str, &str),
+        environment: &str,
+        flag: &str,
         rule_attributes: Option<&[String]>,
         limit: usize,
     ) -> Replayable {

@@ -270,7 +270,7 @@ impl Counter {
 
 fn too_many(units_max: usize, units: &Units) -> String {
     format!(
-        "has more than {units_max} units; raise --max-units (about {} bytes each), or add up the file's rows first",
+        "has more than {units_max} users; raise --max-units (about {} bytes each), or add up the file's rows first",
         units.bytes() * 3 / 2
     )
 }

@@ -291,12 +291,12 @@ impl<'a> Tally<'a> {
 
             return Err(table
                 .row(row)
-                .error("the arm contains a line break; look for an unclosed quote"));
+                .error("the variant contains a line break; look for an unclosed quote"));
         }
 
         if self.arms.codes.len() > ARMS_MAX {
             return Err(format!(
-                "column '{}' has more than {ARMS_MAX} values; check --arm, or choose arms with --arms",
+                "column '{}' has more than {ARMS_MAX} values; check --arm, or choose variants with --arms",
                 layout.arm
             ));
         }
@@ -337,7 +337,7 @@ impl<'a> Tally<'a> {
                 };
 
                 format!(
-                    "has no arm '{name}' in column '{}' ({option}); found: {list}",
+                    "has no variant '{name}' in column '{}' ({option}); found: {list}",
                     layout.arm
                 )
             })
@@ -349,7 +349,7 @@ impl<'a> Tally<'a> {
         }
         if arms.len() < 2 {
             return Err(format!(
-                "has one arm only, '{}', in column '{}'; nothing to compare it with",
+                "has one variant only, '{}', in column '{}'; nothing to compare it with",
                 layout.control, layout.arm
             ));
         }

@@ -192,7 +192,7 @@ pub fn lift(control: Counts, treatment: Counts) -> Result<(f64, f64), String> {
         *conversions < 1.0 || conversions > users || conversions.fract() != 0.0
     }) {
         return Err(
-            "each arm needs a whole number of conversions, from 1 to its visitors".to_owned(),
+            "each variant needs a whole number of conversions, from 1 to its visitors".to_owned(),
         );
     }
     let ratio = (treatment.1 / treatment.0) / (control.1 / control.0);

@@ -9,7 +9,9 @@ use crate::flag::{Allocation, CompiledFlag};
 use crate::identity::Id;
 use crate::limits::MAX_UNIT_BYTES;
 
-/// The arm of the receipt, else of the enrolled anonymous id, else of the user's earliest identity, else of their bucket.
+/// Chooses a user's variant in an experiment.
+/// It tries these in order: the variant in their receipt, the variant that they saw before signing in, and the variant
+/// of their bucket.
 pub(super) fn allocate<'s>(
     flag: &'s CompiledFlag,
     allocation: &Allocation,
@@ -42,7 +44,7 @@ pub(super) fn allocate<'s>(
             &account
         };
 
-        if !may_enter(flag, allocation, (&account, user), trace) {
+        if !may_enter(flag, allocation, &account, user, trace) {
             return serve_default(flag, trace);
         }
         return by_bucket(flag, allocation, &account, trace);
@@ -51,14 +53,14 @@ pub(super) fn allocate<'s>(
     if let Some(evaluation) = honour_receipt(flag, allocation, context, trace) {
         return evaluation;
     }
-    if !may_enter(flag, allocation, (context, context), trace) {
+    if !may_enter(flag, allocation, context, context, trace) {
         return serve_default(flag, trace);
     }
     if let Some(device) = context.enrolled_device(allocation.experiment, allocation.generation) {
         trace.step(|| {
             step(
                 "link",
-                "the anonymousId is enrolled, so it chooses the arm",
+                "the anonymousId is enrolled, so it chooses the variant",
                 true,
             )
         });
@@ -85,7 +87,7 @@ pub(super) fn allocate<'s>(
         trace.step(|| {
             step(
                 "link",
-                "the user keeps the arm of an id that they are linked to",
+                "the user keeps the variant of an id that they are linked to",
                 true,
             )
         });
@@ -106,7 +108,8 @@ pub(super) fn find_experiment_bucket(
     bucket
 }
 
-/// Whether an event could name the unit. One that none can is in no experiment: an arm without a denominator would be shown.
+/// Whether events could be attributed to this user.
+/// Otherwise the user stays out of the experiment, because they would see a variant without being counted.
 pub(super) fn counts(context: &Context<'_>, trace: &mut impl Trace) -> bool {
     let counts = context
         .unit()
@@ -123,11 +126,13 @@ pub(super) fn counts(context: &Context<'_>, trace: &mut impl Trace) -> bool {
     counts
 }
 
-/// Whether the unit can still enroll, and a placement that follows sign-ins leaves the user to the experiment.
+/// Whether the user may enter the experiment. Once its enrollment is closed, only enrolled users may.
+/// It also refuses a signed-in user whom a holdout, or another experiment of the same layer, has taken.
 fn may_enter(
     flag: &CompiledFlag,
     allocation: &Allocation,
-    (unit, user): (&Context<'_>, &Context<'_>),
+    unit: &Context<'_>,
+    user: &Context<'_>,
     trace: &mut impl Trace,
 ) -> bool {
     if allocation.is_closed && flag.enrolled_as(unit).is_none() {
@@ -140,7 +145,7 @@ fn may_enter(
         .is_none_or(|placement| !placement.follows_sign_in || placement.admits(flag, user, trace))
 }
 
-/// The receipt's arm, when it is of this experiment and its generation lives.
+/// Serves the variant in the user's receipt, if the receipt belongs to this experiment's current generation.
 fn honour_receipt<'s>(
     flag: &'s CompiledFlag,
     allocation: &Allocation,
@@ -154,7 +159,7 @@ fn honour_receipt<'s>(
         && usize::from(arm) < allocation.arms.len();
     trace.step(|| {
         let finding = if honoured {
-            "from the current generation: its arm is kept"
+            "from the current generation: its variant is kept"
         } else {
             "from another experiment or generation: ignored"
         };
@@ -174,7 +179,7 @@ fn honour_receipt<'s>(
     })
 }
 
-/// Serves an arm. `recorded` is the propensity in the receipt that chose it.
+/// Serves one of the experiment's variants. If a receipt chose it, `recorded` is the traffic share in that receipt.
 pub(super) fn serve_arm<'s>(
     flag: &'s CompiledFlag,
     allocation: &Allocation,
@@ -191,7 +196,7 @@ pub(super) fn serve_arm<'s>(
         trace.step(|| {
             step(
                 "allocation",
-                "the user's arm harmed a guardrail, so they get control",
+                "the user's variant harmed a guardrail, so they get control",
                 false,
             )
         });
@@ -208,7 +213,7 @@ pub(super) fn serve_arm<'s>(
         .model
         .as_deref()
         .map(|model| {
-            crate::personalized::resolve(flag, (allocation, model), arm.into(), context, trace)
+            crate::personalized::resolve(flag, allocation, model, arm.into(), context, trace)
         })
         .unzip();
 
@@ -220,7 +225,7 @@ pub(super) fn serve_arm<'s>(
         .unwrap_or(served.weight_basis_points);
     trace.step(|| {
         let finding = format!(
-            "arm {arm} at {propensity_basis_points} of 10,000, experiment {}, generation {}, allocation {}",
+            "variant {arm} at {propensity_basis_points} of 10,000, experiment {}, generation {}, allocation {}",
             allocation.experiment, allocation.generation, allocation.allocation_version
         );
 

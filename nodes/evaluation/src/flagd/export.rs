@@ -26,6 +26,7 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::flag::serves_safe;
+use featureops_proto::internal::names;
 use featureops_proto::{Collection, Name, v1};
 use prost_types::Struct;
 use prost_types::value::Kind;
@@ -112,7 +113,7 @@ impl<'e> SyncForm<'e> {
     pub fn of(environment: &'e v1::Environment) -> Self {
         let id = environment
             .name
-            .strip_prefix("environments/")
+            .strip_prefix(names::ENVIRONMENTS)
             .unwrap_or(&environment.name);
         let evaluators = environment.evaluators.iter();
         Self {

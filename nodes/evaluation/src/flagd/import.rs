@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use featureops_proto::internal::names;
 use featureops_proto::v1::{self, ValueType};
 use featureops_proto::{Collection, Name};
 use prost_types::{Struct, Value};
@@ -91,7 +92,7 @@ pub fn import(text: &str, environment: &str, present: &v1::Environment) -> Outco
     }
     let root = Path::Root("");
     let mut environment = v1::Environment {
-        name: format!("environments/{environment}"),
+        name: names::environment(environment),
         ..present.clone()
     };
 
@@ -120,7 +121,7 @@ pub fn import(text: &str, environment: &str, present: &v1::Environment) -> Outco
     let flags = by_key(flags, root.key("flags"), &mut warnings)?;
     let id = environment
         .name
-        .strip_prefix("environments/")
+        .strip_prefix(names::ENVIRONMENTS)
         .unwrap_or_default();
 
     let flags = flags

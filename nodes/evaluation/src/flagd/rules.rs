@@ -28,6 +28,7 @@
 //! * who is enrolled, and where a user first fell in a holdout: a client on its own hashes the ids in the context.
 
 use featureops_proto::internal::flag::{is_plain, time_bound};
+use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self, rule};
@@ -654,8 +655,8 @@ fn by_bound(operator: Operator, x: &Json, bound: &Bound) -> Option<Json> {
         .push(json!({ sign: [{ "+": [{ "cat": [part(0, 4), part(5, 2), part(8, 2)] }] }, day] }));
     let (sign, second) = match operator {
         Operator::Less => ("<", start),
-        Operator::LessOrEqual => ("<", start + bound::DAY_SECONDS),
-        Operator::Greater => (">=", start + bound::DAY_SECONDS),
+        Operator::LessOrEqual => ("<", start + DAY_SECONDS),
+        Operator::Greater => (">=", start + DAY_SECONDS),
         _ => (">=", start),
     };
 

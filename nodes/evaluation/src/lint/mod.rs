@@ -164,7 +164,7 @@ impl Look<'_> {
             self.found(
                 "no-default",
                 "default_variant",
-                "missing: without a match callers use their code default",
+                "missing: without a match callers use their fallback value",
             );
         }
 
@@ -233,7 +233,7 @@ impl Look<'_> {
             let default = flag
                 .default_variant
                 .as_deref()
-                .unwrap_or("the code default");
+                .unwrap_or("the fallback value");
 
             let message = format!("all users get {default}; nothing serves {names}");
             self.found("variants-unused", "variants", message);

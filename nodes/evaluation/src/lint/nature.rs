@@ -75,8 +75,8 @@ impl<'s> Natures<'s> {
             return Nature::Sometimes;
         }
         Nature::Never(match clauses.is_empty() {
-            true => "is empty: it has no clauses and no listed units".to_owned(),
-            false => "is empty: no clause can match and it has no listed units".to_owned(),
+            true => "is empty: it has no clauses and no listed users".to_owned(),
+            false => "is empty: no clause can match and it has no listed users".to_owned(),
         })
     }
 
@@ -140,7 +140,7 @@ impl<'s> Natures<'s> {
             Op::InSegment if found.contains(&&Nature::Always) => Nature::Always,
             Op::InSegment if found.iter().all(nobody) => {
                 let ids: Vec<String> = asked(condition).map(str::to_owned).collect();
-                Nature::Never(format!("no unit is in {}", listed(&ids)))
+                Nature::Never(format!("no user is in {}", listed(&ids)))
             }
             Op::NotInSegment if found.contains(&&Nature::Always) => {
                 Nature::Never("one of these segments matches all users".to_owned())
@@ -258,7 +258,7 @@ mod tests {
 
         assert_eq!(
             why("a = 1 and in-segment(bare)"),
-            "condition 1 never matches: no unit is in bare"
+            "condition 1 never matches: no user is in bare"
         );
 
         assert_eq!(

@@ -162,7 +162,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
             self.trace.detail(|| {
                 step(
                     "fractional",
-                    "null: no unit to hash, or invalid bucket ranges",
+                    "null: no user to hash, or invalid bucket ranges",
                     false,
                 )
             });

@@ -101,7 +101,7 @@ fn no_unit_and_a_trip() {
         ),
         [
             "flag: found at version 41",
-            "bucket: the context has no targetingKey, so there is no unit to assign",
+            "bucket: the context has no targetingKey, so there is no user to assign",
             "default: the default variant",
             "variant: a"
         ]

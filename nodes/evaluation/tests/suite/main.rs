@@ -1,6 +1,10 @@
 //! Tests evaluation against reference models, published suites and other engines.
 
 #![allow(
+    clippy::too_many_lines,
+    reason = "a test tells one story from start to end"
+)]
+#![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
     clippy::unwrap_used,

@@ -316,7 +316,7 @@ fn a_rejection_names_path_value_and_fix() {
         ("allocation.runs", "4294969295", "sum to 10000", |flag| {
             allocated(flag).runs[0].length = u32::MAX
         }),
-        ("allocation.runs[1].arm", "2", "no such arm", |flag| {
+        ("allocation.runs[1].arm", "2", "no such variant", |flag| {
             allocated(flag).runs[1].arm = 2
         }),
         (

@@ -323,7 +323,7 @@ fn an_explanation_says_why() {
     let expected = [
         "flag: found at version 0",
         "condition country: EQUALS does not hold for a missing attribute",
-        "segment staff: member: the unit is on the list",
+        "segment staff: member: the user is on the list",
         "condition: IN_SEGMENT staff holds",
         "segment beta: member: clause 0 matches",
         "condition: IN_SEGMENT beta holds",

@@ -17,7 +17,10 @@ impl Loading<'_> {
         let is_enrolled = |id: i64| {
             population.units.find(id).is_some() || population.directory.binary_search(&id).is_ok()
         };
-        for (id, target, is_user) in [(row.user, row.other, true), (row.other, row.user, false)] {
+        for (id, target, is_user) in [
+            (row.user, row.anonymous(), true),
+            (row.anonymous(), row.user, false),
+        ] {
             let is_needed = if outward {
                 !self.order.part.contains(target)
                     && population.links.find(id).is_some()
@@ -62,9 +65,9 @@ impl Loading<'_> {
         source.each(Table::Events, &wanted, &|key, columns| {
             let mut loading = shared.lock();
             if !loading.is_full {
-                let linking = columns
-                    .rows()
-                    .filter(|row| row.other != 0 && (from_ms..=until_ms).contains(&row.event_time));
+                let linking = columns.rows().filter(|row| {
+                    row.anonymous() != 0 && (from_ms..=until_ms).contains(&row.event_time)
+                });
                 let known = loading.links.len();
                 linking.for_each(|row| loading.add_links_of_row(&row, outward));
                 if loading.links.iter().skip(known).any(|link| link.is_user) {

@@ -10,9 +10,9 @@ pub use dialect::Dialect;
 use dialect::{Property, joined};
 use featureops_evaluation::events::VALUE;
 use featureops_proto::internal::TRAITS_EVENT;
+use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::v1::metric::Kind;
 
-use crate::MINUTE_MS;
 use crate::audience::Rule;
 use crate::grouping::{Cohorts, STAMP_SLACK_MS};
 use crate::plan::{EARLY_MINUTES, Measure, MetricPlan, PRE_PERIOD_MS, Plan, Shape, TICK_MS};
@@ -499,30 +499,7 @@ impl Writer<'_> {
                 MEAN,
             ),
             (Shape::Quantile(level), _) => {
-                let levels = ladder(level)
-                    .iter()
-                    .map(|ladder_level| format!("{ladder_level:.8}"))
-                    .collect::<Vec<_>>()
-                    .join(", ");
-
-                let quantiles = dialect.pick(
-                    format!(
-                        "quantile_cont(amount, {level}) as cut,
-  quantile_cont(amount, [{levels}])"
-                    ),
-                    format!(
-                        "quantileExactInclusive({level})(amount) as cut,
-  quantilesExactInclusive({levels})(amount)"
-                    ),
-                );
-
-                self.add(
-                    "cuts",
-                    format!(
-                        "select own_label as cut_label, own_arm as cut_arm, {quantiles} as cut_ladder
-  from hits0 where is_after group by own_label, own_arm"
-                    ),
-                );
+                self.add_cuts(level);
 
                 more = ", c.cut as q, c.cut_ladder as q_ladder";
                 let joins = "\n  left join (select owner, count(case when amount <= cut then 1 end) as below, count(*) as hits\n  \
@@ -579,6 +556,35 @@ impl Writer<'_> {
                 format!(",\n  [{}] as more_sums{last}", sums.join(", "))
             },
         )
+    }
+
+    /// Adds `cuts`: each variant's quantile at this level, and at the levels around it that its interval needs.
+    fn add_cuts(&mut self, level: f64) {
+        let dialect = self.dialect;
+        let levels = ladder(level)
+            .iter()
+            .map(|ladder_level| format!("{ladder_level:.8}"))
+            .collect::<Vec<_>>()
+            .join(", ");
+
+        let quantiles = dialect.pick(
+            format!(
+                "quantile_cont(amount, {level}) as cut,
+  quantile_cont(amount, [{levels}])"
+            ),
+            format!(
+                "quantileExactInclusive({level})(amount) as cut,
+  quantilesExactInclusive({levels})(amount)"
+            ),
+        );
+
+        self.add(
+            "cuts",
+            format!(
+                "select own_label as cut_label, own_arm as cut_arm, {quantiles} as cut_ladder
+  from hits0 where is_after group by own_label, own_arm"
+            ),
+        );
     }
 
     /// `stepN` holds who took a step, and when. A repeated step needs a later one of the user's numbered events.

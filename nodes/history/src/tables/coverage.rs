@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use featureops_decision::internal::result::gap_text;
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
+use featureops_proto::internal::units::{HOUR_MS, MINUTE_MS};
 use featureops_proto::v1::load_gap::Cause;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
@@ -17,7 +18,7 @@ use crate::plan::{MetricPlan, Subject};
 /// Stands for an event's own value among a layout's properties.
 pub const VALUE: &str = "value";
 /// A table that links ids may be loaded a night later than the others.
-const LINKS_BEHIND_MS: i64 = 36 * super::HOUR_MS;
+const LINKS_BEHIND_MS: i64 = 36 * HOUR_MS;
 
 /// The properties without which a metric cannot be computed.
 #[must_use]
@@ -258,9 +259,9 @@ impl Loads {
 
 /// The time in which a metric's events can count.
 fn span(metric: &MetricPlan, subject: &Subject) -> Range<i64> {
-    let last_window_ms = subject.last_enrollment_ms.map_or(i64::MAX, |ms| {
-        ms + metric.window_minutes() * crate::MINUTE_MS
-    });
+    let last_window_ms = subject
+        .last_enrollment_ms
+        .map_or(i64::MAX, |ms| ms + metric.window_minutes() * MINUTE_MS);
     subject
         .span
         .opened_ms

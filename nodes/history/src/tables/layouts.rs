@@ -1,11 +1,9 @@
 //! Records which periods loads have covered, and with which columns.
 
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{AddedRows, LoadedEvent, TableLayout, TablePeriod};
 use prost::Message as _;
-
-use super::HOUR_MS;
-use crate::DAY_MS;
 
 /// For one layout, and for all of an event.
 pub const MAX_LAYOUT_BYTES: usize = 32 << 10;

@@ -6,6 +6,7 @@ pub mod layouts;
 pub mod settling;
 pub mod splits;
 
-const HOUR_MS: i64 = 3_600_000;
+use featureops_proto::internal::units::MINUTE_MS;
+
 /// A seam this short between two periods, as after an end at 23:59:59, makes no metric unavailable.
-const SEAM_MS: i64 = crate::MINUTE_MS;
+const SEAM_MS: i64 = MINUTE_MS;

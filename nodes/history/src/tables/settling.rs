@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS, MINUTE_MS};
 use featureops_proto::v1::load_coverage::Basis;
 use featureops_proto::v1::{ReplacedPeriod, ReplacedRows, Settling, SettlingDay};
 
-use super::HOUR_MS;
 use super::changes::Changes;
-use crate::{DAY_MS, MINUTE_MS};
 
 const KEPT_DAYS: usize = 14;
 /// The usual overlap is the median of so many days.

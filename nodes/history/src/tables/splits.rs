@@ -127,14 +127,14 @@ pub fn survey(
                 .rows()
                 .filter(|row| row.kind == PHASE && row.event_time <= end_ms)
             {
-                if row.other.cast_unsigned() <= *last_hash {
+                if row.unit().cast_unsigned() <= *last_hash {
                     let user = User {
                         time_ms: row.event_time,
                         arm,
                     };
 
                     users
-                        .entry(row.other)
+                        .entry(row.unit())
                         .and_modify(|first| *first = user.min(*first))
                         .or_insert(user);
                 }

@@ -6,6 +6,8 @@ use featureops_api::rpc::administration_service_server::AdministrationService as
 use featureops_core::offload;
 use featureops_language::Intent;
 use featureops_language::request::Step;
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::audit::detail;
 use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
 use featureops_text::format::{key_of, plural};
 use featureops_text::span::moment_text;
@@ -176,8 +178,7 @@ pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, St
         let is_reason = |record: &&AuditRecord| {
             record.time == version.time
                 && record.action.ends_with(&version.change)
-                && !record.detail.starts_with("version ")
-                && !record.detail.is_empty()
+                && detail::gives_reason(&record.detail)
         };
 
         let reason = records
@@ -392,14 +393,15 @@ pub async fn decided_by_people(caller: &Caller, intent: &Intent) -> Result<Vec<S
             .as_ref()
             .is_some_and(|by| by.kind() != v1::principal::Kind::System)
             && [
-                "experiment.stop",
-                "flag.trip",
-                "flag.resume",
-                "change.approve",
-                "change.reject",
-                "decision.resolve",
+                AuditAction::ExperimentStop,
+                AuditAction::FlagTrip,
+                AuditAction::FlagResume,
+                AuditAction::ChangeApprove,
+                AuditAction::ChangeReject,
+                AuditAction::DecisionResolve,
             ]
-            .contains(&record.action.as_str())
+            .iter()
+            .any(|action| action.is_in(record))
     };
 
     let records = audit(

@@ -115,7 +115,7 @@ impl Setup {
         });
 
         lines.extend(arms.map(|(variant, weight)| {
-            format!("experiment arm: {variant} at {}", share_text(*weight))
+            format!("experiment variant: {variant} at {}", share_text(*weight))
         }));
         lines.push(format!("default: {}", flag.default_variant()));
         lines.push(format!("safe variant: {}", flag.safe_variant()));

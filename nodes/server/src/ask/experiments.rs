@@ -202,7 +202,7 @@ fn setup(caller: &Caller, experiment: &Experiment) -> Vec<String> {
             or_none(&experiment.secondary_metrics),
             or_none(&guardrails)
         ),
-        format!("Arms, control first: {}", arms.join(", ")),
+        format!("Variants, control first: {}", arms.join(", ")),
         format!(
             "Owner of its flag: {}",
             or_none(&Vec::from_iter(
@@ -405,24 +405,7 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
     for (at, experiment) in all.iter().enumerate() {
         let key = key_of(&experiment.name);
         let mut parts = vec![heading(experiment)];
-        let secondary = step
-            .metrics
-            .iter()
-            .filter(|metric| **metric != experiment.primary_metric && measures(experiment, metric));
-
-        parts.extend(secondary.map(|metric| format!("also measures {metric}")));
-        parts.extend(
-            experiment
-                .start_time
-                .map(|time| format!("started {}", describe::ago(time, caller.now()))),
-        );
-
-        parts.extend(
-            experiment
-                .end_time
-                .map(|time| format!("ended {}", describe::ago(time, caller.now()))),
-        );
-        parts.extend(lesson(caller, key).map(|learned| format!("learned: {learned:.200}")));
+        parts.extend(background(caller, step, experiment));
 
         if at < MAX_ITEMS
             && experiment.start_time.is_some()
@@ -508,6 +491,31 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
     }
 
     Ok(lines)
+}
+
+/// What a list says of an experiment besides its result: other metrics that were asked for, its dates and its lesson.
+fn background(caller: &Caller, step: &Step, experiment: &Experiment) -> Vec<String> {
+    let key = key_of(&experiment.name);
+    let mut parts = Vec::new();
+    let secondary = step
+        .metrics
+        .iter()
+        .filter(|metric| **metric != experiment.primary_metric && measures(experiment, metric));
+
+    parts.extend(secondary.map(|metric| format!("also measures {metric}")));
+    parts.extend(
+        experiment
+            .start_time
+            .map(|time| format!("started {}", describe::ago(time, caller.now()))),
+    );
+
+    parts.extend(
+        experiment
+            .end_time
+            .map(|time| format!("ended {}", describe::ago(time, caller.now()))),
+    );
+    parts.extend(lesson(caller, key).map(|learned| format!("learned: {learned:.200}")));
+    parts
 }
 
 /// Results from the event history: by an attribute, or for a metric that was not declared.

@@ -11,6 +11,7 @@ use featureops_automation::memory::embeddings;
 use featureops_core::usage::read;
 use featureops_guard::suspects::likelihood;
 use featureops_language::request::{Step, Verb};
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::timestamp;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, AskResponse};
@@ -287,23 +288,8 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
         ));
     }
 
-    // A person's kill opens no incident.
-    let killed = caller
-        .flags(false)
-        .into_iter()
-        .filter(|flag| sees(caller, step, &flag.name))
-        .filter_map(|flag| {
-            let trip = flag.trip?;
-            Some(format!(
-                "{}: since {}, by {}: {}",
-                key_of(&flag.name),
-                super::describe::ago(trip.time.unwrap_or_default(), caller.now()),
-                trip.principal.unwrap_or_default().id,
-                trip.reason
-            ))
-        });
-
-    let killed: Vec<_> = killed.collect();
+    // A person's kill switch opens no incident.
+    let killed = killed_flags(caller, step);
     if !killed.is_empty() {
         let at = if all.is_empty() && !step.intent.flag.is_empty() {
             0
@@ -316,7 +302,7 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
 
     if !is_open && step.intent.flag.is_empty() {
         let is_kill = |record: &v1::AuditRecord| {
-            matches!(record.action.as_str(), "flag.trip" | "flag.resume")
+            AuditAction::FlagTrip.is_in(record) || AuditAction::FlagResume.is_in(record)
         };
         let kills =
             activity::audit(caller, &caller.name("flags", ""), &step.intent, is_kill).await?;
@@ -343,6 +329,26 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
     }
 
     Ok(lines)
+}
+
+/// A line for each flag whose kill switch is on, with who used it and why.
+fn killed_flags(caller: &Caller, step: &Step) -> Vec<String> {
+    let killed = caller
+        .flags(false)
+        .into_iter()
+        .filter(|flag| sees(caller, step, &flag.name))
+        .filter_map(|flag| {
+            let trip = flag.trip?;
+            Some(format!(
+                "{}: since {}, by {}: {}",
+                key_of(&flag.name),
+                super::describe::ago(trip.time.unwrap_or_default(), caller.now()),
+                trip.principal.unwrap_or_default().id,
+                trip.reason
+            ))
+        });
+
+    killed.collect()
 }
 
 pub async fn decisions(

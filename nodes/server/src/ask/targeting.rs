@@ -78,8 +78,10 @@ fn continued(key: &str, flag: &Flag, past: &[Flag]) -> Result<Vec<Condition>, St
 impl Target {
     /// `past` has the flag's definitions, newest first.
     pub fn new(
-        (flag, past): (&Flag, &[Flag]),
-        (step, intent): (&Step, &Intent),
+        flag: &Flag,
+        past: &[Flag],
+        step: &Step,
+        intent: &Intent,
         values: &Values,
         notes: &mut Vec<String>,
     ) -> Result<Self, String> {
@@ -462,8 +464,10 @@ mod tests {
             let step = Step::default();
             let intent = parser.parse(text).unwrap();
             let target = Target::new(
-                (&flag, &[]),
-                (&step, &intent),
+                &flag,
+                &[],
+                &step,
+                &intent,
                 &Values::default(),
                 &mut Vec::new(),
             )

@@ -69,8 +69,20 @@ fn generated_variants(environment: &str, state: &State, campaign: &Campaign) -> 
 }
 
 pub fn action(environment: &str, state: &State, command: &Command) -> String {
-    let key = |name: &str| key_of(name).to_owned();
-    match command {
+    flag_action(environment, state, command)
+        .or_else(|| experiment_action(environment, state, command))
+        .or_else(|| protection_action(command))
+        .or_else(|| environment_action(environment, command))
+        .unwrap_or_else(|| "make another change".to_owned())
+}
+
+fn key(name: &str) -> String {
+    key_of(name).to_owned()
+}
+
+/// What a command does to a flag, a segment or a scheduled change.
+fn flag_action(environment: &str, state: &State, command: &Command) -> Option<String> {
+    Some(match command {
         Command::SetFlag(set) => {
             let key = set.flag.as_ref().map_or("", |flag| key_of(&flag.name));
             let before = state.flag(environment, key);
@@ -127,6 +139,13 @@ pub fn action(environment: &str, state: &State, command: &Command) -> String {
                 words::time(time.as_ref())
             )
         }
+        _ => return None,
+    })
+}
+
+/// What a command does to an experiment, a holdout, a campaign or a metric.
+fn experiment_action(environment: &str, state: &State, command: &Command) -> Option<String> {
+    Some(match command {
         Command::CreateExperiment(create) => {
             format!(
                 "draft the experiment {}",
@@ -225,6 +244,25 @@ pub fn action(environment: &str, state: &State, command: &Command) -> String {
                     .map_or("", |metric| key_of(&metric.name))
             )
         }
+        Command::DeleteHoldout(delete) => {
+            format!(
+                "end the holdout {}, whose users get what the others get",
+                key(&delete.name)
+            )
+        }
+        Command::CloseEnrollment(close) => {
+            format!(
+                "close the experiment {} to new users, who get the default",
+                key(&close.name)
+            )
+        }
+        _ => return None,
+    })
+}
+
+/// What a command does to a rollout, to guardrails, or to what the system may decide.
+fn protection_action(command: &Command) -> Option<String> {
+    Some(match command {
         Command::StartRollout(start) => start.rollout.iter().map(describe_rollout).collect(),
         Command::ChangeRollout(change) => {
             let verb = match change.action() {
@@ -266,18 +304,13 @@ pub fn action(environment: &str, state: &State, command: &Command) -> String {
         }
         Command::ResolveDecision(resolve) => format!("revert the decision {}", key(&resolve.name)),
         Command::SetFlagAutonomy(set) => format!("set the autonomy of the flag {}", key(&set.name)),
-        Command::DeleteHoldout(delete) => {
-            format!(
-                "end the holdout {}, whose users get what the others get",
-                key(&delete.name)
-            )
-        }
-        Command::CloseEnrollment(close) => {
-            format!(
-                "close the experiment {} to new users, who get the default",
-                key(&close.name)
-            )
-        }
+        _ => return None,
+    })
+}
+
+/// What a command does to a whole environment: an import, a copy, or new settings.
+fn environment_action(environment: &str, command: &Command) -> Option<String> {
+    Some(match command {
         Command::ImportFlags(import)
             if import.flags.is_empty()
                 && import
@@ -334,8 +367,8 @@ pub fn action(environment: &str, state: &State, command: &Command) -> String {
                 shared.collect::<String>()
             )
         }
-        _ => "make another change".to_owned(),
-    }
+        _ => return None,
+    })
 }
 
 pub fn guardrails(rules: &[GuardRule]) -> String {

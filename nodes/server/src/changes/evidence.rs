@@ -104,7 +104,8 @@ fn is_rename(old: &Flag, new: &Flag) -> bool {
 pub fn add(
     review: &mut ChangeReview,
     environment: &str,
-    (before, after): (&State, &State),
+    before: &State,
+    after: &State,
     commands: &[Command],
     flags: &[String],
 ) -> Vec<Flag> {

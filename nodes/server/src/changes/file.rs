@@ -82,7 +82,8 @@ pub fn complete(file: &mut AppliedFile, after: &State, environment: &str) {
 /// Whether the operations write only segments, metrics and guardrails, and leave them as they are.
 pub fn has_no_effect(
     operations: &[AskStep],
-    [before, after]: [&State; 2],
+    before: &State,
+    after: &State,
     environment: &str,
 ) -> bool {
     let is_same = |section: &str, name: &str| {

@@ -18,6 +18,7 @@ use featureops_core::capture::capture_with_warnings;
 use featureops_core::request::required;
 use featureops_core::targeting::intent;
 use featureops_core::{definition, rebase, refusal};
+use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry, ResumeFlag, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -95,7 +96,7 @@ pub fn resources(change: &ChangeRequest) -> Vec<String> {
 
         names.extend(
             keys.into_iter()
-                .map(|key| format!("{parent}/flags/{key}"))
+                .map(|key| names::child(parent, "flags", key))
                 .chain([parent.to_owned()]),
         );
     }
@@ -318,24 +319,10 @@ fn uses_shared_rules(set: &SetFlagRequest) -> bool {
 
 /// Authorizes and compiles the operations, and tries them on a copy of the state.
 pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRecord, Status> {
-    if given.file.is_some() && given.apply_time.is_some() {
-        return Err(refusal::invalid(
-            "change.apply_time",
-            "",
-            "cannot be set for a flags file",
-        ));
-    }
-
+    check_shape(&given)?;
     given.request_approval |= given.file.is_some()
         && given.operations.is_empty()
         && caller.may_call("FlagService/SetFlag").is_err();
-    if !(usize::from(given.file.is_none())..=MAX_OPERATIONS).contains(&given.operations.len()) {
-        return Err(refusal::invalid(
-            "change.operations",
-            given.operations.len(),
-            format!("must be 1 to {MAX_OPERATIONS}"),
-        ));
-    }
 
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
@@ -437,25 +424,7 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
             _ => end.clone(),
         };
 
-        match (
-            operation,
-            featureops_proto::internal::operation::target(operation),
-        ) {
-            (Operation::SetFlag(_), _) => {
-                step.base = state
-                    .flag(&caller.environment, &step.flag)
-                    .map(definition::flag)
-            }
-            (
-                Operation::SetSegment(_)
-                | Operation::StartExperiment(_)
-                | Operation::StopExperiment(_),
-                Some((_, name)),
-            ) => {
-                record.pins.insert(name.to_owned(), state.pin(name));
-            }
-            _ => {}
-        }
+        pin_target(caller, &state, operation, &mut step, &mut record);
 
         record.steps.push(step);
     }
@@ -477,6 +446,54 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
     }
 
     Ok(record)
+}
+
+/// Refuses a file with a time, and too few or too many operations.
+fn check_shape(given: &ChangeRequest) -> Result<(), Status> {
+    if given.file.is_some() && given.apply_time.is_some() {
+        return Err(refusal::invalid(
+            "change.apply_time",
+            "",
+            "cannot be set for a flags file",
+        ));
+    }
+
+    if !(usize::from(given.file.is_none())..=MAX_OPERATIONS).contains(&given.operations.len()) {
+        return Err(refusal::invalid(
+            "change.operations",
+            given.operations.len(),
+            format!("must be 1 to {MAX_OPERATIONS}"),
+        ));
+    }
+
+    Ok(())
+}
+
+/// Remembers what an operation's target looks like now, so that a later edit of it makes the request outdated.
+fn pin_target(
+    caller: &Caller,
+    state: &State,
+    operation: &Operation,
+    step: &mut change_record::Step,
+    record: &mut ChangeRecord,
+) {
+    match (
+        operation,
+        featureops_proto::internal::operation::target(operation),
+    ) {
+        (Operation::SetFlag(_), _) => {
+            step.base = state
+                .flag(&caller.environment, &step.flag)
+                .map(definition::flag)
+        }
+        (
+            Operation::SetSegment(_) | Operation::StartExperiment(_) | Operation::StopExperiment(_),
+            Some((_, name)),
+        ) => {
+            record.pins.insert(name.to_owned(), state.pin(name));
+        }
+        _ => {}
+    }
 }
 
 fn bounded(mut warnings: Vec<String>) -> Vec<String> {
@@ -518,7 +535,7 @@ fn reviewed(
     mut request: ChangeRequest,
 ) -> Result<(ChangeRecord, Vec<Flag>), Status> {
     let (after, commands) = rehearsed(caller, before, &record.steps)?;
-    let no_effect = file::has_no_effect(&request.operations, [before, &after], &caller.environment);
+    let no_effect = file::has_no_effect(&request.operations, before, &after, &caller.environment);
     request
         .file
         .iter_mut()
@@ -540,36 +557,7 @@ fn reviewed(
         &record.steps,
     );
 
-    let etag = |flag: &String| {
-        (
-            flag.clone(),
-            before
-                .flag(&caller.environment, flag)
-                .unwrap_or_default()
-                .etag,
-        )
-    };
-
-    if before.feature_level() < STRICT_LEVEL {
-        record.flag_etags = request.flags.iter().map(etag).collect();
-    } else {
-        let names = request.flags.iter().map(|flag| caller.name("flags", flag));
-        let edited = request
-            .flags
-            .iter()
-            .filter_map(|key| after.flag(&caller.environment, key));
-
-        let segments = after.segments_asked(&caller.environment, &edited.collect::<Vec<_>>());
-        let names = names.chain(
-            segments
-                .iter()
-                .map(|segment| caller.name("members", segment)),
-        );
-
-        record
-            .pins
-            .extend(names.map(|name| (name.clone(), before.pin(&name))));
-    }
+    pin_flags(caller, before, &after, &request.flags, &mut record);
 
     request.needs_approval = request.request_approval
         || request.apply_time.is_some() && before.requires_approval(&caller.environment)
@@ -588,7 +576,7 @@ fn reviewed(
 
     // They come last.
     let (commands, _) = commands.split_at(commands.len().saturating_sub(ends.len()));
-    let mut review = review::of(caller, (before, &after), commands, &request);
+    let mut review = review::of(caller, before, &after, commands, &request);
     review.no_effect = no_effect;
     if commands.is_empty() {
         "Record the flags file, and change nothing.".clone_into(&mut review.summary);
@@ -613,7 +601,8 @@ fn reviewed(
     timeline::add_to(
         &mut review,
         &caller.environment,
-        (before, &after),
+        before,
+        &after,
         &request,
         &unsaved,
     );
@@ -637,7 +626,8 @@ fn reviewed(
     let drafts = evidence::add(
         &mut review,
         &caller.environment,
-        (before, &after),
+        before,
+        &after,
         commands,
         &request.flags,
     );
@@ -674,4 +664,43 @@ fn reviewed(
         },
         drafts,
     ))
+}
+
+/// Remembers what the changed flags and their segments look like now. The request is outdated once one of them changes.
+fn pin_flags(
+    caller: &Caller,
+    before: &State,
+    after: &State,
+    flags: &[String],
+    record: &mut ChangeRecord,
+) {
+    let etag = |flag: &String| {
+        (
+            flag.clone(),
+            before
+                .flag(&caller.environment, flag)
+                .unwrap_or_default()
+                .etag,
+        )
+    };
+
+    if before.feature_level() < STRICT_LEVEL {
+        record.flag_etags = flags.iter().map(etag).collect();
+    } else {
+        let names = flags.iter().map(|flag| caller.name("flags", flag));
+        let edited = flags
+            .iter()
+            .filter_map(|key| after.flag(&caller.environment, key));
+
+        let segments = after.segments_asked(&caller.environment, &edited.collect::<Vec<_>>());
+        let names = names.chain(
+            segments
+                .iter()
+                .map(|segment| caller.name("members", segment)),
+        );
+
+        record
+            .pins
+            .extend(names.map(|name| (name.clone(), before.pin(&name))));
+    }
 }

@@ -5,6 +5,8 @@ use featureops_guard::gate::outlook::{Outlook, Usual, predict};
 use featureops_guard::{ALL_TRAFFIC, Bin};
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::internal::flag::on_variant;
+use featureops_proto::internal::names;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::impact_assessment::PlannedStage;
@@ -14,7 +16,6 @@ use featureops_proto::v1::{
     AssessImpactRequest, Flag, GuardRule, ImpactAssessment, Rollout, RolloutOutlook,
 };
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use featureops_state::rollouts::DEFAULT_STAGES;
 use featureops_state::telemetry::{Histogram, TOTALS};
 use featureops_text::format::{key_of, shell_word};
@@ -276,7 +277,8 @@ fn recommend(assessment: &mut ImpactAssessment, stages: &[Stage], seconds: &[u32
 pub fn advise(
     state: &State,
     environment: &str,
-    [before, after]: [&Flag; 2],
+    before: &Flag,
+    after: &Flag,
     request: &AssessImpactRequest,
     assessment: &mut ImpactAssessment,
 ) {
@@ -303,7 +305,7 @@ pub fn advise(
     };
 
     let mut given = Rollout {
-        name: format!("environments/{environment}/rollouts/{key}"),
+        name: names::resource(environment, "rollouts", key),
         stages: wanted,
         guardrails: request.guardrails.iter().map(guardrail).collect(),
         ..release

@@ -56,131 +56,27 @@ pub fn changed_flags(
     keys.into_iter().collect()
 }
 
+/// Builds what a reviewer reads: a summary, the differences, who gets what, and warnings.
 pub fn of(
     caller: &Caller,
-    (before, after): (&State, &State),
+    before: &State,
+    after: &State,
     commands: &[Command],
     change: &ChangeRequest,
 ) -> ChangeReview {
     let environment = caller.environment.as_str();
-    let mut review = ChangeReview::default();
-
-    // A schedule writes to the flag as the rest of the change leaves it, and a start may need a metric that the change defines.
-    let seen_by = |command: &Command| match command {
-        Command::CreateSchedule(_) | Command::StartExperiment(_) | Command::ChangeCampaign(_) => {
-            after
-        }
-        _ => before,
+    let mut review = ChangeReview {
+        summary: summary(environment, before, after, commands),
+        ..ChangeReview::default()
     };
-
-    let starts_experiment = commands
-        .iter()
-        .any(|command| matches!(command, Command::StartExperiment(_)));
-
-    // The review shows a started experiment's plan and metrics, so its title leaves out how they were made.
-    let is_preparation = |command: &&Command| match command {
-        Command::CreateExperiment(_) => true,
-        Command::SetMetric(set) => set
-            .metric
-            .iter()
-            .all(|metric| before.metric(environment, key_of(&metric.name)).is_none()),
-        _ => false,
-    };
-
-    let mut actions: Vec<String> = commands
-        .iter()
-        .filter(|command| !(starts_experiment && is_preparation(command)))
-        .map(|command| action(environment, seen_by(command), command))
-        .collect();
-
-    actions.dedup();
-    review.summary = actions.join(", then ").replace(char::is_control, " ") + ".";
-    if let Some(first) = review.summary.get_mut(..1) {
-        first.make_ascii_uppercase();
-    }
     let cancels = commands
         .iter()
         .filter(|command| matches!(command, Command::CancelSchedule(_)) && commands.len() > 1);
     review.warnings.extend(
         cancels.map(|command| format!("This will also {}.", action(environment, before, command))),
     );
-    let promoted = commands.iter().flat_map(|command| match command {
-        Command::ImportFlags(import) => import.segments.as_slice(),
-        _ => &[],
-    });
-
-    let imported = commands.iter().flat_map(|command| match command {
-        Command::ImportFlags(import) => import.imported_segments.as_slice(),
-        _ => &[],
-    });
-
-    let imported = imported.filter_map(|imported_segment| {
-        Some(key_of(
-            &imported_segment.set.as_ref()?.segment.as_ref()?.name,
-        ))
-    });
-
-    let segments: BTreeSet<&str> = commands
-        .iter()
-        .filter_map(segment_of)
-        .chain(promoted.map(|promoted_segment| promoted_segment.segment.as_str()))
-        .chain(imported)
-        .collect();
-
-    for key in segments {
-        let [old, new] = [before, after].map(|state| state.segment(environment, key));
-        add_diff(
-            &mut review,
-            &format!("Segment {key}"),
-            [&old, &new].map(|segment| segment.as_ref().map(words::segment)),
-        );
-
-        add_list_change(
-            &mut review,
-            key,
-            [before, after].map(|state| state.segment_units(environment, key)),
-        );
-
-        let mut users = old
-            .map(|old| [old.used_by_flags, old.used_by_segments].concat())
-            .unwrap_or_default();
-        users.extend(
-            before
-                .flags_scheduled_with(environment, key)
-                .map(|flag| format!("a scheduled change of {flag}")),
-        );
-
-        if !users.is_empty() {
-            review.warnings.push(format!(
-                "The segment {key} is used by {}.",
-                users.join(", ")
-            ));
-        }
-    }
-
-    for command in commands {
-        if let Command::PutRecord(put) = command
-            && let Ok((_, key)) = parse_record_name::<Guard>(&put.name)
-        {
-            let lines = |state: &State| {
-                Some(
-                    state
-                        .stored::<Guard>(environment, key)?
-                        .value
-                        .rules
-                        .chunks(1)
-                        .map(|rule| guardrails(rule) + "\n")
-                        .collect(),
-                )
-            };
-
-            add_diff(
-                &mut review,
-                &format!("Guardrails of {key}"),
-                [before, after].map(lines),
-            );
-        }
-    }
+    add_segments(&mut review, environment, before, after, commands);
+    add_guardrails(&mut review, environment, before, after, commands);
 
     let mut shown = 0;
     for key in change.flags.iter().take(MAX_FLAGS) {
@@ -226,7 +122,7 @@ pub fn of(
             add_audiences(&mut review, key, &old, end);
             review
                 .warnings
-                .extend(rollout_warnings(environment, (before, after), end));
+                .extend(rollout_warnings(environment, before, after, end));
         } else if old.trip.is_some() && new.trip.is_some() {
             let [old, new] = [&old, &new].map(|flag| Flag {
                 trip: None,
@@ -268,7 +164,7 @@ pub fn of(
 
         review
             .warnings
-            .extend(conflicts(environment, before, (&old, &new), change));
+            .extend(conflicts(environment, before, &old, &new, change));
     }
 
     // A review is stored, and an older node would drop its notes.
@@ -284,6 +180,140 @@ pub fn of(
     }
 
     review
+}
+
+/// The commands as one sentence.
+fn summary(environment: &str, before: &State, after: &State, commands: &[Command]) -> String {
+    // A schedule writes to the flag as the rest of the change leaves it, and a start may need a metric that the change defines.
+    let seen_by = |command: &Command| match command {
+        Command::CreateSchedule(_) | Command::StartExperiment(_) | Command::ChangeCampaign(_) => {
+            after
+        }
+        _ => before,
+    };
+
+    let starts_experiment = commands
+        .iter()
+        .any(|command| matches!(command, Command::StartExperiment(_)));
+
+    // The review shows a started experiment's plan and metrics, so its title leaves out how they were made.
+    let is_preparation = |command: &&Command| match command {
+        Command::CreateExperiment(_) => true,
+        Command::SetMetric(set) => set
+            .metric
+            .iter()
+            .all(|metric| before.metric(environment, key_of(&metric.name)).is_none()),
+        _ => false,
+    };
+
+    let mut actions: Vec<String> = commands
+        .iter()
+        .filter(|command| !(starts_experiment && is_preparation(command)))
+        .map(|command| action(environment, seen_by(command), command))
+        .collect();
+
+    actions.dedup();
+    let mut summary = actions.join(", then ").replace(char::is_control, " ") + ".";
+    if let Some(first) = summary.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    summary
+}
+
+/// Shows how each segment changes, and warns about the flags that use it.
+fn add_segments(
+    review: &mut ChangeReview,
+    environment: &str,
+    before: &State,
+    after: &State,
+    commands: &[Command],
+) {
+    let promoted = commands.iter().flat_map(|command| match command {
+        Command::ImportFlags(import) => import.segments.as_slice(),
+        _ => &[],
+    });
+
+    let imported = commands.iter().flat_map(|command| match command {
+        Command::ImportFlags(import) => import.imported_segments.as_slice(),
+        _ => &[],
+    });
+
+    let imported = imported.filter_map(|imported_segment| {
+        Some(key_of(
+            &imported_segment.set.as_ref()?.segment.as_ref()?.name,
+        ))
+    });
+
+    let segments: BTreeSet<&str> = commands
+        .iter()
+        .filter_map(segment_of)
+        .chain(promoted.map(|promoted_segment| promoted_segment.segment.as_str()))
+        .chain(imported)
+        .collect();
+
+    for key in segments {
+        let [old, new] = [before, after].map(|state| state.segment(environment, key));
+        add_diff(
+            review,
+            &format!("Segment {key}"),
+            [&old, &new].map(|segment| segment.as_ref().map(words::segment)),
+        );
+
+        add_list_change(
+            review,
+            key,
+            [before, after].map(|state| state.segment_units(environment, key)),
+        );
+
+        let mut users = old
+            .map(|old| [old.used_by_flags, old.used_by_segments].concat())
+            .unwrap_or_default();
+        users.extend(
+            before
+                .flags_scheduled_with(environment, key)
+                .map(|flag| format!("a scheduled change of {flag}")),
+        );
+
+        if !users.is_empty() {
+            review.warnings.push(format!(
+                "The segment {key} is used by {}.",
+                users.join(", ")
+            ));
+        }
+    }
+}
+
+/// Shows how each flag's guardrails change.
+fn add_guardrails(
+    review: &mut ChangeReview,
+    environment: &str,
+    before: &State,
+    after: &State,
+    commands: &[Command],
+) {
+    for command in commands {
+        if let Command::PutRecord(put) = command
+            && let Ok((_, key)) = parse_record_name::<Guard>(&put.name)
+        {
+            let lines = |state: &State| {
+                Some(
+                    state
+                        .stored::<Guard>(environment, key)?
+                        .value
+                        .rules
+                        .chunks(1)
+                        .map(|rule| guardrails(rule) + "\n")
+                        .collect(),
+                )
+            };
+
+            add_diff(
+                review,
+                &format!("Guardrails of {key}"),
+                [before, after].map(lines),
+            );
+        }
+    }
 }
 
 /// A warning if teams leave nobody who could approve a change to these flags.
@@ -314,11 +344,7 @@ pub fn lacking_approver(caller: &Caller, state: &State, flags: &[String]) -> Opt
 }
 
 /// What keeps a new rollout from reaching its whole audience, or from protecting it.
-fn rollout_warnings(
-    environment: &str,
-    (before, state): (&State, &State),
-    flag: &Flag,
-) -> Vec<String> {
+fn rollout_warnings(environment: &str, before: &State, state: &State, flag: &Flag) -> Vec<String> {
     let key = key_of(&flag.name);
     let rollout = state.rollout(environment, key).unwrap_or_default();
     let plan = state.guard_plan(environment, key).unwrap_or_default();
@@ -648,7 +674,8 @@ fn lints(
 fn conflicts(
     environment: &str,
     state: &State,
-    (old, new): (&Flag, &Flag),
+    old: &Flag,
+    new: &Flag,
     change: &ChangeRequest,
 ) -> Vec<String> {
     let key = key_of(&new.name);

@@ -57,7 +57,8 @@ fn served(flag: &Flag, audience: &[Condition], now_ms: i64) -> Vec<WeightedVaria
 /// The rollout's guardrails, and whether the flag has any with them.
 fn guardrails(
     state: &State,
-    (environment, flag): (&str, &str),
+    environment: &str,
+    flag: &str,
     given: &Rollout,
 ) -> Result<(Vec<GuardRule>, bool), Status> {
     let chosen = state
@@ -103,7 +104,8 @@ fn guardrails(
 /// Refuses what would get in the rollout's way.
 fn check_alone(
     state: &State,
-    (environment, key): (&str, &str),
+    environment: &str,
+    key: &str,
     flag: &Flag,
     given: &Rollout,
     guardrails: &[GuardRule],
@@ -209,7 +211,7 @@ pub fn start_command(state: &State, given: &Rollout) -> Result<Command, Status> 
         ));
     }
     // A running rollout is not refused at once, because this request may repeat the one that started it.
-    complete(state, (environment, key), given).map_err(|status| {
+    complete(state, environment, key, given).map_err(|status| {
         state
             .check_no_rollout(environment, key)
             .map_or_else(|error| refusal::refused(&error), |()| status)
@@ -258,7 +260,8 @@ fn per_event_warnings(rollout: &Rollout) -> impl Iterator<Item = String> {
 
 fn complete(
     state: &State,
-    (environment, key): (&str, &str),
+    environment: &str,
+    key: &str,
     given: &Rollout,
 ) -> Result<Command, Status> {
     let name = Name::format(environment, Collection::Flags, key);
@@ -302,8 +305,8 @@ fn complete(
         ));
     }
 
-    let (guardrails, is_guarded) = guardrails(state, (environment, key), given)?;
-    check_alone(state, (environment, key), &before, given, &guardrails)?;
+    let (guardrails, is_guarded) = guardrails(state, environment, key, given)?;
+    check_alone(state, environment, key, &before, given, &guardrails)?;
     let stages = stages(
         &given.stages,
         present,
@@ -315,17 +318,7 @@ fn complete(
         .first()
         .map(|first| first.basis_points.clamp(1, ALL - 1))
     else {
-        if before.trip.is_some() {
-            return refuse(format!(
-                "{key} is tripped, and its rules give {variant} to {} of these users; to release it gradually, turn it off and resume it first",
-                share_text(present)
-            ));
-        }
-
-        return refuse(format!(
-            "{} of these users already get {variant} of {key}, so no stage is left",
-            share_text(present)
-        ));
+        return refuse(why_no_stage(key, &variant, present, before.trip.is_some()));
     };
 
     let mut flag = definition::flag(at(first)?);
@@ -359,29 +352,8 @@ fn complete(
         rest.variant.clone_from(&control);
     }
 
-    let old = before
-        .rules
-        .iter()
-        .find(|rule| covers(&rule.conditions, &conditions))
-        .and_then(|rule| rule.serve.as_ref());
-
-    let old = if let Some(Serve::Split(old)) = old {
-        old.attribute.as_str()
-    } else {
-        ""
-    };
-
-    if present > 0 && old != split.attribute {
-        let old = if old.is_empty() {
-            "the targeting key"
-        } else {
-            old
-        };
-
-        return refuse(format!(
-            "{key} is split by {old} now, so a split by {} would take {variant} from users who have it; leave out --by, or turn the flag off first",
-            split.attribute
-        ));
+    if present > 0 {
+        check_same_attribute(key, &before, &conditions, &split.attribute, &variant)?;
     }
 
     let rollout = Rollout {
@@ -416,4 +388,52 @@ fn complete(
         flag: Some(flag),
         etag: before.etag,
     }))
+}
+
+/// Why a rollout has nothing to do. `present` is the variant's share today, in basis points.
+fn why_no_stage(key: &str, variant: &str, present: u32, is_tripped: bool) -> String {
+    let share = share_text(present);
+    if is_tripped {
+        format!(
+            "{key} is tripped, and its rules give {variant} to {share} of these users; to release it gradually, turn it off and resume it first"
+        )
+    } else {
+        format!("{share} of these users already get {variant} of {key}, so no stage is left")
+    }
+}
+
+/// Refuses to split by another attribute than today's rule does, because users would lose the variant.
+fn check_same_attribute(
+    key: &str,
+    before: &Flag,
+    conditions: &[Condition],
+    attribute: &str,
+    variant: &str,
+) -> Result<(), Status> {
+    let old = before
+        .rules
+        .iter()
+        .find(|rule| covers(&rule.conditions, conditions))
+        .and_then(|rule| rule.serve.as_ref());
+
+    let old = if let Some(Serve::Split(old)) = old {
+        old.attribute.as_str()
+    } else {
+        ""
+    };
+
+    if old != attribute {
+        let old = if old.is_empty() {
+            "the targeting key"
+        } else {
+            old
+        };
+
+        return refuse(format!(
+            "{key} is split by {old} now, so a split by {} would take {variant} from users who have it; leave out --by, or turn the flag off first",
+            attribute
+        ));
+    }
+
+    Ok(())
 }

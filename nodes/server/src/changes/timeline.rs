@@ -222,7 +222,8 @@ fn warning(old: Option<&Step>, new: &Step, change: &ChangeRequest) -> Option<Str
 pub fn add_to(
     review: &mut ChangeReview,
     environment: &str,
-    (before, after): (&State, &State),
+    before: &State,
+    after: &State,
     change: &ChangeRequest,
     unsaved: &[Schedule],
 ) {
@@ -319,7 +320,7 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
 
     let mut today = ChangeReview::default();
     if change.apply_time.is_some() && !unsaved.is_empty() {
-        add_to(&mut today, environment, (state, state), change, &unsaved);
+        add_to(&mut today, environment, state, state, change, &unsaved);
     } else if record.schedules.iter().any(is_pending) {
         for timeline in change
             .flags

@@ -45,8 +45,6 @@ const SNAPSHOT_LAG_MS_MAX: i64 = 2_000;
 /// A slower publication is reported.
 const PUBLISH_LAG_MS_MAX: u64 = 1_000;
 
-const DAY_MS: i64 = 86_400_000;
-
 /// A check, and whether readiness requires it.
 struct Finding {
     name: &'static str,
@@ -407,7 +405,7 @@ fn ledger_finding(usage: &LedgerUsage) -> Finding {
     let rows = count_text(usage.rows.0);
     let most = count_text(usage.rows.1);
     let held = format!(
-        "{rows} of {most} units across all experiments, {} MiB",
+        "{rows} of {most} users across all experiments, {} MiB",
         usage.bytes >> 20
     );
 
@@ -424,7 +422,7 @@ fn ledger_finding(usage: &LedgerUsage) -> Finding {
         "ledger",
         (!faults.is_empty()).then(|| faults.join("; ")),
         held,
-        "at the limit, half of the counted units are dropped permanently; stop finished experiments \
+        "at the limit, half of the counted users are dropped permanently; stop finished experiments \
          (memory is freed when their attribution windows close), reduce their layer share, or raise the \
          budget (featureops budget set)",
     )
@@ -648,16 +646,16 @@ fn erasure_finding(erasures: &ErasuresRecord, health: &Health) -> Finding {
     let detail = match (snapshot, purged) {
         (_, true) => {
             format!(
-                "{count} units erased, the last at {at}: removed from this node's log and snapshot; the \
+                "{count} users erased, the last at {at}: removed from this node's log and snapshot; the \
                  bytes remain on disk until their log file fills (2 MiB) and is purged"
             )
         }
         (true, false) => format!(
-            "{count} units erased, the last at {at}: removed from the snapshot, but still in the log until \
+            "{count} users erased, the last at {at}: removed from the snapshot, but still in the log until \
              a later snapshot purges it"
         ),
         (false, false) => format!(
-            "{count} units erased, the last at {at}: still in the log and snapshot until the next snapshot \
+            "{count} users erased, the last at {at}: still in the log and snapshot until the next snapshot \
              and log purge (snapshot_every_entries, snapshot_every_bytes)"
         ),
     };

@@ -39,6 +39,7 @@ pub(crate) async fn with_peers(host: &Host) -> String {
     surveyed.map_or_else(|_| exposition(host), |checked| with_checks(host, &checked))
 }
 
+#[expect(clippy::too_many_lines, reason = "a table of metrics")]
 fn with_checks(host: &Host, checked: &NodeHealth) -> String {
     let mut metrics = Metrics::new();
     metrics.checks(host, &checked.checks);

@@ -9,6 +9,7 @@ use featureops_core::request::{Reply, name, required, text};
 use featureops_core::sent::sent;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::{Write, refusal};
+use featureops_proto::internal::names;
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::{
     AuditRecord, AutonomyLevel, AutonomyLevels, BudgetsStatus, Flag, GetBudgetsRequest,
@@ -138,7 +139,7 @@ impl AdministrationService for Administration {
         }
 
         let oversight = Oversight {
-            name: format!("environments/{environment}/oversight"),
+            name: names::oversight(&environment),
             etag: String::new(),
             ..oversight
         };

@@ -9,6 +9,7 @@ use featureops_core::access::grant::{check, granted};
 use featureops_core::request::Reply;
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, capture, refusal, request, store};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::value::number_of;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::v1::{
@@ -17,7 +18,6 @@ use featureops_proto::v1::{
     ListCampaignsResponse, ReviewCampaignRequest, ValueType,
 };
 use featureops_serving::host::Host;
-use featureops_state::learning::DAY_MS;
 use featureops_state::store::parse_record_name;
 use featureops_text::format::number_text;
 use tonic::{Request, Response, Status};

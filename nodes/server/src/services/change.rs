@@ -9,6 +9,7 @@ use featureops_core::page::Page;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, offload, refusal};
+use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{self, ChangeRecord, Done};
@@ -82,7 +83,7 @@ fn drop_etag(operation: &mut Operation) -> Result<(), Status> {
 
 impl Changes {
     fn caller<T>(&self, request: &Request<T>, name: &str) -> Result<Caller, Status> {
-        let parent = format!("environments/{}", parse(name)?.0);
+        let parent = names::environment(parse(name)?.0);
         Caller::new(
             &self.0,
             &parent,
@@ -131,7 +132,8 @@ impl Changes {
     async fn write(
         &self,
         from: &Sent,
-        (request_id, validate_only): (&str, bool),
+        request_id: &str,
+        validate_only: bool,
         command: Command,
     ) -> Reply<ChangeRequest> {
         self.0
@@ -164,8 +166,7 @@ impl Changes {
             comment,
         });
 
-        self.write(&from, (&request_id, validate_only), command)
-            .await
+        self.write(&from, &request_id, validate_only, command).await
     }
 }
 
@@ -228,7 +229,7 @@ impl ChangeService for Changes {
             etag: request.etag,
         });
 
-        self.write(&from, (&request.request_id, request.validate_only), command)
+        self.write(&from, &request.request_id, request.validate_only, command)
             .await
     }
 
@@ -285,7 +286,7 @@ impl ChangeService for Changes {
             etag,
         });
 
-        self.write(&from, (&request.request_id, request.validate_only), command)
+        self.write(&from, &request.request_id, request.validate_only, command)
             .await
     }
 

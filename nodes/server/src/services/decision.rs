@@ -71,7 +71,10 @@ impl Decisions {
         &self,
         from: &Sent,
         resolution: Resolution,
-        (decision, note, request_id, validate_only): (String, String, String, bool),
+        decision: String,
+        note: String,
+        request_id: String,
+        validate_only: bool,
     ) -> Reply<Decision> {
         let found = self.find(&decision)?;
         if resolution == Resolution::Approve {
@@ -147,35 +150,44 @@ impl DecisionService for Decisions {
 
     async fn approve_decision(&self, request: Request<ApproveDecisionRequest>) -> Reply<Decision> {
         let (from, request) = sent(request);
-        let what = (
+
+        self.resolve(
+            &from,
+            Resolution::Approve,
             request.name,
             request.note,
             request.request_id,
             request.validate_only,
-        );
-        self.resolve(&from, Resolution::Approve, what).await
+        )
+        .await
     }
 
     async fn reject_decision(&self, request: Request<RejectDecisionRequest>) -> Reply<Decision> {
         let (from, request) = sent(request);
-        let what = (
+
+        self.resolve(
+            &from,
+            Resolution::Reject,
             request.name,
             request.note,
             request.request_id,
             request.validate_only,
-        );
-        self.resolve(&from, Resolution::Reject, what).await
+        )
+        .await
     }
 
     async fn revert_decision(&self, request: Request<RevertDecisionRequest>) -> Reply<Decision> {
         let (from, request) = sent(request);
-        let what = (
+
+        self.resolve(
+            &from,
+            Resolution::Revert,
             request.name,
             request.note,
             request.request_id,
             request.validate_only,
-        );
-        self.resolve(&from, Resolution::Revert, what).await
+        )
+        .await
     }
 
     async fn replay_decision(

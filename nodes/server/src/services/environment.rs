@@ -2,10 +2,11 @@
 //!
 //! An accepted native flag must keep compiling, so a change to a shared rule that would break one is
 //! rejected, naming the flag. Imported flags are kept as flagd would keep them, with warnings.
-
-use std::collections::{BTreeMap, BTreeSet};
+mod document;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use self::document::taken_in;
 use featureops_api::rpc::environment_service_server::EnvironmentService;
 use featureops_core::access::grant;
 use featureops_core::access::grant::granted;
@@ -18,18 +19,17 @@ use featureops_core::request::{Reply, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, refusal};
 use featureops_evaluation::CompileError;
-use featureops_evaluation::flagd::{self, LeftOut, What};
-use featureops_flagfile::Vendor;
+use featureops_evaluation::flagd::{self, LeftOut};
+use featureops_proto::internal::names as resource_names;
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::{
     DeleteEnvironmentRequest, DeleteEnvironmentResponse, Environment, ExportFlagsRequest,
     ExportFlagsResponse, Flag, GetEnvironmentRequest, ImportFlagsRequest, ImportFlagsResponse,
     ImportWarning, ListEnvironmentsRequest, ListEnvironmentsResponse, PromoteFlagsRequest,
-    PromoteFlagsResponse, Purpose, SetEnvironmentRequest,
+    PromoteFlagsResponse, SetEnvironmentRequest,
 };
 use featureops_proto::{Collection, ErrorCode, environment_of, id_of};
 use featureops_serving::host::Host;
-use featureops_state::learning::ORIGIN_LEVEL;
 use featureops_state::{MAX_SEGMENTS, State};
 use prost::Message as _;
 use prost_types::value::Kind;
@@ -250,7 +250,8 @@ impl EnvironmentService for Environments {
 /// `warnings` holds the listed warnings and the number omitted.
 fn imported(
     done: &Done,
-    (mut warnings, more): (Vec<ImportWarning>, usize),
+    mut warnings: Vec<ImportWarning>,
+    more: usize,
     environment: Environment,
 ) -> ImportFlagsResponse {
     let told = done.imported.clone().unwrap_or_default();
@@ -437,9 +438,11 @@ impl Environments {
         }
         let command = entry::Command::ImportFlags(import);
         let write = Write::new(from, &request.request_id, request.validate_only, command);
-        let warnings = (read.warnings, read.more);
-        let read =
-            |state: &State, done: &Done| Some(imported(done, warnings, state.environment(id)));
+        let warnings = read.warnings;
+        let more = read.more;
+        let read = |state: &State, done: &Done| {
+            Some(imported(done, warnings, more, state.environment(id)))
+        };
         self.0.write_compiled(write, Some(against), read).await
     }
 
@@ -456,7 +459,7 @@ impl Environments {
         let checked = self.0.beside(move || {
             // Take this before reading the first flag, so that a change between two pages is detected.
             let against = CompiledAgainst {
-                environment: format!("environments/{id}"),
+                environment: resource_names::environment(&id),
                 environment_version: None,
                 definitions: Some(replica.read(|state| state.definitions(&id))),
             };
@@ -484,229 +487,6 @@ impl Environments {
             (_, Some((name, error))) => Err(stops(&name, &error)),
         }
     }
-}
-
-/// Parses a document, and returns the names of the flags that it replaces. A flag whose entry equals its own
-/// export is kept unchanged.
-fn taken_in(
-    replica: &Replica,
-    request: &ImportFlagsRequest,
-    environment: &str,
-    present: &Environment,
-) -> Result<(flagd::Imported, BTreeSet<String>, Merge), CompileError> {
-    // Without a document, flags are written as they are given.
-    let is_file =
-        !request.document.is_empty() || (request.flags.is_empty() && request.segments.is_empty());
-    let document = if is_file {
-        request.document.as_str()
-    } else {
-        r#"{"flags":{}}"#
-    };
-
-    let prune = request.prune;
-    if let Some(vendor) = serde_json::from_str(document)
-        .ok()
-        .and_then(|parsed| Vendor::of(&parsed))
-    {
-        let message =
-            "this export is not a flagd document; `featureops flag import` converts it".to_owned();
-        return Err(CompileError {
-            path: "document".to_owned(),
-            value: vendor.to_string(),
-            message,
-        });
-    }
-
-    let mut read = flagd::import(document, environment, present)?;
-    let (mut warnings, more) = read.take_warnings();
-    let native: BTreeSet<&String> = request.flags.iter().map(|flag| &flag.name).collect();
-    read.flags.retain(|flag| !native.contains(&flag.name));
-    for given in &request.flags {
-        let flag = Flag {
-            origin: given.origin.clone(),
-            ..featureops_proto::internal::flag::definition(given)
-        };
-
-        let located = |error: CompileError| CompileError {
-            path: format!(
-                "flags.{}.{}",
-                id_of(&flag.name, Collection::Flags),
-                error.path
-            ),
-            ..error
-        };
-
-        featureops_evaluation::check(&flag, &read.environment).map_err(located)?;
-        read.flags.push(flag);
-    }
-
-    for imported_segment in &request.segments {
-        featureops_evaluation::check_segment(
-            &imported_segment.segment.clone().unwrap_or_default(),
-        )?;
-    }
-
-    let said: Vec<_> = read
-        .flags
-        .iter()
-        .map(featureops_core::merge::digests)
-        .collect();
-
-    let mut held = BTreeMap::new();
-    for some in read.flags.chunks(READ_MAX) {
-        let found = replica.read(|state| {
-            let flags = some
-                .iter()
-                .filter_map(|flag| state.flag(environment, id_of(&flag.name, Collection::Flags)));
-            let flags: Vec<Flag> = flags.collect();
-            let mut all: Vec<Flag> = state.rested_on(environment, &flags).into_values().collect();
-            all.extend(flags);
-            all
-        });
-
-        held.extend(found.into_iter().map(|flag| (flag.name.clone(), flag)));
-    }
-
-    let flags: Vec<Flag> = held.values().cloned().collect();
-    let segments = replica.read(|state| state.segments(environment, "", MAX_SEGMENTS));
-    let again = flagd::again(&read.flags, &flags, present, &segments);
-    let left_out = flagd::left_out_of(&flags, present, &segments);
-    let mut replaced = BTreeSet::new();
-    let level = replica.read(State::feature_level);
-    let keeps_origins = level >= ORIGIN_LEVEL;
-    if !keeps_origins && read.flags.iter().any(|flag| flag.origin.is_some()) {
-        let message = format!(
-            "the flags' dates need feature level {ORIGIN_LEVEL}; import again after 'featureops upgrade plan'"
-        );
-        warnings.push(ImportWarning {
-            path: "document".to_owned(),
-            message,
-        });
-    }
-
-    for flag in &mut read.flags {
-        let path = format!("flags.{}", id_of(&flag.name, Collection::Flags));
-        let held = held.remove(&flag.name).filter(|held| !held.archived);
-
-        // Vendors call a flag temporary by default, which must not undo a person's decision that it stays.
-        let stays =
-            |flag: &Flag| matches!(flag.purpose(), Purpose::Operational | Purpose::Permanent);
-        if flag.origin.is_some()
-            && flag.purpose() != Purpose::Permanent
-            && held.as_ref().is_some_and(stays)
-        {
-            flag.set_purpose(Purpose::Unspecified);
-        }
-
-        flag.origin.take_if(|_| !keeps_origins);
-        flag.for_clients &= level >= featureops_state::changes::STRICT_LEVEL;
-        flag.float_variants &= level >= featureops_state::changes::STRICT_LEVEL;
-        let (Some(held), again) = (held, again.get(&flag.name)) else {
-            replaced.insert(flag.name.clone());
-            continue;
-        };
-
-        if flag.variants.is_empty() && !held.variants.is_empty() && !flag.disabled {
-            let message = "has no variants and would replace a flag that has some; add them, or archive the flag";
-            return Err(CompileError {
-                path,
-                value: String::new(),
-                message: message.to_owned(),
-            });
-        }
-
-        if let (Some(old), Some(new)) = (
-            flagd::flag_set(present, &held),
-            flagd::flag_set(&read.environment, flag),
-        ) && old != new
-        {
-            let message = format!(
-                "moves from flag set '{old}' to '{new}'; to keep both, use one environment per set"
-            );
-            warnings.push(ImportWarning {
-                path: path.clone(),
-                message,
-            });
-        }
-
-        if again.is_none() || native.contains(&flag.name) {
-            replaced.insert(flag.name.clone());
-
-            // An edited export that is reimported already has this omission.
-            let lost = left_out(&held)
-                .into_iter()
-                .filter(|lost| lost.what == What::Prerequisite);
-            if !native.contains(&flag.name) {
-                warnings.extend(lost.map(warning_of));
-                warnings.extend(goes(flag, &held, &read.environment, &path));
-            }
-
-            continue;
-        }
-
-        if again == Some(&flagd::Again::OtherWeights) {
-            let message = "unchanged, because a running experiment controls its weights; use `experiment set-allocation` \
-             to change them";
-            warnings.push(ImportWarning {
-                path,
-                message: message.to_owned(),
-            });
-        }
-
-        let given = std::mem::replace(flag, held);
-        flag.safe_variant = given.safe_variant.or(flag.safe_variant.take());
-        if !given.description.is_empty() {
-            flag.description = given.description;
-        }
-        if !given.tags.is_empty() {
-            flag.tags = given.tags;
-        }
-        if !given.owner.is_empty() {
-            flag.owner = given.owner;
-        }
-        if given.purpose != 0 {
-            flag.purpose = given.purpose;
-        }
-        flag.origin = given.origin;
-    }
-
-    let source = if level >= featureops_state::relays::LEVEL {
-        request.source.as_str()
-    } else {
-        ""
-    };
-
-    let projects = if level >= featureops_state::changes::INTENT_LEVEL {
-        request.projects.clone()
-    } else {
-        BTreeMap::new()
-    };
-
-    let mut merge = Merge::new(request.conflicts(), source.to_owned(), projects);
-    if is_file && level >= featureops_state::changes::STRICT_LEVEL {
-        let state = replica.copy();
-        let mut said = said.into_iter();
-        merge.compare_keys(&state, environment, &read.flags);
-        read.flags.retain_mut(|flag| {
-            merge.flag(&state, environment, flag, said.next().unwrap_or_default())
-        });
-    }
-
-    if read.environment.evaluators != present.evaluators
-        || read.environment.metadata != present.metadata
-    {
-        let prunes_all = prune
-            && replica
-                .read(|state| merge.pruned(state, environment))
-                .is_none();
-
-        let others = staying(replica, environment, &read.flags, prunes_all);
-        warnings.extend(flagd::confine(&mut read, present, &others));
-    }
-
-    read.warnings = warnings;
-    read.more = more;
-    Ok((read, replaced, merge))
 }
 
 /// The live flags that an import neither replaces nor archives.

@@ -226,7 +226,7 @@ impl ExperimentService for Experiments {
                 "weights_basis_points",
                 sum,
                 format!(
-                    "is the sum of {} weights; send one per arm, at most {ARMS_MAX}, that sum to 10,000",
+                    "is the sum of {} weights; send one per variant, at most {ARMS_MAX}, that sum to 10,000",
                     weights.len()
                 ),
             ));

@@ -277,7 +277,7 @@ impl HistoryService for Histories {
                 .map_err(|fix| refusal::invalid("url", &settings.url, fix))?;
         } else if settings.enabled && !host.replica.member().is_alone() {
             return Err(unavailable(
-                "a cluster needs a shared folder or S3 for its history; give its URL",
+                "a cluster needs a shared folder or S3 for its history; give its URL, as in 'featureops history set --on --url FOLDER'",
             ));
         }
 

@@ -61,7 +61,8 @@ impl ImpactService for Impacts {
             crate::changes::outlook::advise(
                 &host.replica.copy(),
                 &environment,
-                [&flag, &next],
+                &flag,
+                &next,
                 &request,
                 &mut assessment,
             );

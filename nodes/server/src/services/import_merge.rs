@@ -251,127 +251,136 @@ impl Merge {
                 return false;
             }
 
-            let ours = digests(live);
-            let theirs = digests(flag);
-            let empty = digests(&Flag::default());
-            let is_made_here =
-                base.is_none() && !live.archived && self.conflicts != Conflicts::Overwrite;
-            let is_alike =
-                ours.get(TARGETING) != theirs.get(TARGETING) && merge::serve_alike(flag, live);
-            let mut kept = Vec::new();
-            let mut replaced = Vec::new();
-            for (field, kind) in FIELDS {
-                let part = part_of(field);
-                let known = base
-                    .as_ref()
-                    .and_then(|base| Some((*base.file.get(part)?, *base.here.get(part)?)));
-
-                // Both sides have written a flag that was made here and is in the file.
-                let known =
-                    known.or((is_made_here && self.conflicts == Conflicts::Keep).then_some((0, 0)));
-
-                // Files have no place for these, or often leave them out.
-                let is_optional = *kind == Kind::Label
-                    || ["safe_variant", "stale_after_seconds", "for_clients"].contains(field);
-                let is_unsaid = is_optional && theirs.get(part) == empty.get(part);
-                let changed = |base: (u64, u64)| {
-                    Some((
-                        base.1,
-                        merge::changed(base, *next.file.get(part)?, *ours.get(part)?),
-                    ))
-                };
-
-                let differs = ours.get(part) != theirs.get(part);
-                match known
-                    .and_then(changed)
-                    .filter(|(_, changed)| differs && *changed != Changed::File)
-                {
-                    Some((here, changed)) => {
-                        let is_conflict =
-                            part == TARGETING && changed == Changed::Both && !is_alike;
-                        let named = format!("{path} ({BOTH_CHANGED})");
-                        if is_conflict
-                            && self.conflicts == Conflicts::Unspecified
-                            && !self.conflicting.contains(&named)
-                        {
-                            self.conflicting.push(named);
-                        }
-
-                        next.here.insert(part.to_owned(), here);
-                        kept.extend(
-                            Some(part.replace('_', " "))
-                                .filter(|name| !is_unsaid && !kept.contains(name)),
-                        );
-                    }
-                    None if is_unsaid => {}
-                    None => {
-                        // A switch-off here outlasts the same one in the file.
-                        let is_ours = |(_, here): &(u64, u64)| {
-                            part == STATE && live.disabled && ours.get(part) != Some(here)
-                        };
-                        let name = part.replace('_', " ");
-                        replaced.extend(
-                            (is_made_here && differs && !replaced.contains(&name)).then_some(name),
-                        );
-                        next.here.extend(
-                            known
-                                .filter(is_ours)
-                                .map(|(_, here)| (part.to_owned(), here)),
-                        );
-
-                        continue;
-                    }
-                }
-
-                copy(flag, live, field);
-                flag.imported = if part == TARGETING {
-                    live.imported
-                } else {
-                    flag.imported
-                };
-            }
-
-            flag.safe_variant
-                .take_if(|safe| !flag.variants.contains_key(safe));
-            let is_held = live.trip.is_some() || (live.disabled && next.here.contains_key(STATE));
-            if is_held && merge::keep_safe_value(flag, live) {
-                let message =
-                    "is tripped or was switched off here, and keeps serving the same value"
-                        .to_owned();
-                self.warnings.push(ImportWarning {
-                    path: path.clone(),
-                    message,
-                });
-            }
-
-            if !replaced.is_empty() {
-                let turns_on = if live.disabled && !flag.disabled {
-                    ", which turns it on"
-                } else {
-                    ""
-                };
-
-                let message = format!(
-                    "was made here, and the file replaces its {}{turns_on}; 'flag revert' takes that back, and --keep prevents it",
-                    replaced.join(" and ")
-                );
-
-                self.warnings.push(ImportWarning {
-                    path: path.clone(),
-                    message,
-                });
-            }
-
-            if !kept.is_empty() {
-                self.warn(
-                    path,
-                    &format!("keeps its {}, changed here", kept.join(" and ")),
-                );
-            }
+            self.merge_fields(path, flag, live, base.as_ref(), &mut next);
         }
 
         self.bases.insert(key, next);
         true
+    }
+
+    /// Decides field by field whether the file or the live flag wins, and notes in `next` what was changed here.
+    /// `base` has the digests from the previous import.
+    fn merge_fields(
+        &mut self,
+        path: String,
+        flag: &mut Flag,
+        live: &Flag,
+        base: Option<&ImportBase>,
+        next: &mut ImportBase,
+    ) {
+        let ours = digests(live);
+        let theirs = digests(flag);
+        let empty = digests(&Flag::default());
+        let is_made_here =
+            base.is_none() && !live.archived && self.conflicts != Conflicts::Overwrite;
+        let is_alike =
+            ours.get(TARGETING) != theirs.get(TARGETING) && merge::serve_alike(flag, live);
+        let mut kept = Vec::new();
+        let mut replaced = Vec::new();
+        for (field, kind) in FIELDS {
+            let part = part_of(field);
+            let known = base.and_then(|base| Some((*base.file.get(part)?, *base.here.get(part)?)));
+
+            // Both sides have written a flag that was made here and is in the file.
+            let known =
+                known.or((is_made_here && self.conflicts == Conflicts::Keep).then_some((0, 0)));
+
+            // Files have no place for these, or often leave them out.
+            let is_optional = *kind == Kind::Label
+                || ["safe_variant", "stale_after_seconds", "for_clients"].contains(field);
+            let is_unsaid = is_optional && theirs.get(part) == empty.get(part);
+            let changed = |(said, here): (u64, u64)| {
+                Some((
+                    here,
+                    merge::changed(said, here, *next.file.get(part)?, *ours.get(part)?),
+                ))
+            };
+
+            let differs = ours.get(part) != theirs.get(part);
+            match known
+                .and_then(changed)
+                .filter(|(_, changed)| differs && *changed != Changed::File)
+            {
+                Some((here, changed)) => {
+                    let is_conflict = part == TARGETING && changed == Changed::Both && !is_alike;
+                    let named = format!("{path} ({BOTH_CHANGED})");
+                    if is_conflict
+                        && self.conflicts == Conflicts::Unspecified
+                        && !self.conflicting.contains(&named)
+                    {
+                        self.conflicting.push(named);
+                    }
+
+                    next.here.insert(part.to_owned(), here);
+                    kept.extend(
+                        Some(part.replace('_', " "))
+                            .filter(|name| !is_unsaid && !kept.contains(name)),
+                    );
+                }
+                None if is_unsaid => {}
+                None => {
+                    // A switch-off here outlasts the same one in the file.
+                    let is_ours = |(_, here): &(u64, u64)| {
+                        part == STATE && live.disabled && ours.get(part) != Some(here)
+                    };
+                    let name = part.replace('_', " ");
+                    replaced.extend(
+                        (is_made_here && differs && !replaced.contains(&name)).then_some(name),
+                    );
+                    next.here.extend(
+                        known
+                            .filter(is_ours)
+                            .map(|(_, here)| (part.to_owned(), here)),
+                    );
+
+                    continue;
+                }
+            }
+
+            copy(flag, live, field);
+            flag.imported = if part == TARGETING {
+                live.imported
+            } else {
+                flag.imported
+            };
+        }
+
+        flag.safe_variant
+            .take_if(|safe| !flag.variants.contains_key(safe));
+        let is_held = live.trip.is_some() || (live.disabled && next.here.contains_key(STATE));
+        if is_held && merge::keep_safe_value(flag, live) {
+            let message =
+                "is tripped or was switched off here, and keeps serving the same value".to_owned();
+            self.warnings.push(ImportWarning {
+                path: path.clone(),
+                message,
+            });
+        }
+
+        if !replaced.is_empty() {
+            let turns_on = if live.disabled && !flag.disabled {
+                ", which turns it on"
+            } else {
+                ""
+            };
+
+            let message = format!(
+                "was made here, and the file replaces its {}{turns_on}; 'flag revert' takes that back, and --keep prevents it",
+                replaced.join(" and ")
+            );
+
+            self.warnings.push(ImportWarning {
+                path: path.clone(),
+                message,
+            });
+        }
+
+        if !kept.is_empty() {
+            self.warn(
+                path,
+                &format!("keeps its {}, changed here", kept.join(" and ")),
+            );
+        }
     }
 
     /// Names the imported flags that the file lacks. GrowthBook's payload leaves out a feature that is switched off.

@@ -9,6 +9,7 @@ use featureops_automation::insights::attention;
 use featureops_core::access::grant::Grant;
 use featureops_evaluation::lint;
 use featureops_proto::internal::PRODUCTION;
+use featureops_proto::internal::names;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::change_request::State as Phase;
 use featureops_proto::v1::experiment::State::Running;
@@ -109,7 +110,7 @@ pub fn row(state: &State, environments: &[String], flag: String) -> Row {
 }
 
 /// Whether an item is about other teams' flags only, and not someone's own or theirs to review.
-fn is_of_others(state: &State, (me, teams): (&Principal, &[String]), item: &Item) -> bool {
+fn is_of_others(state: &State, me: &Principal, teams: &[String], item: &Item) -> bool {
     let change = parse_record_name::<ChangeRecord>(&item.name)
         .ok()
         .and_then(|(environment, id)| state.stored::<ChangeRecord>(environment, id)?.value.request);
@@ -139,30 +140,95 @@ fn has_tripped_its_flag(state: &State, environment: &str, incident: &v1::Inciden
 }
 
 pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox {
-    let prefix = grant.map_or("", Grant::flag_prefix);
     let mut items = Vec::new();
-    let mut add = |kind: Kind, name, summary, detail, time| {
-        items.push(Item {
+    for environment in &visible(state, grant) {
+        let mut collector = Collector {
+            state,
+            environment,
+            prefix: grant.map_or("", Grant::flag_prefix),
+            items: &mut items,
+        };
+        let in_incidents = collector.add_incidents();
+        collector.add_loaded_experiments();
+        collector.add_flags(&in_incidents);
+        collector.add_failed_schedules();
+        collector.add_change_requests(me);
+        collector.add_proposals();
+        collector.add_campaigns();
+    }
+
+    let teams = state.teams_of(me);
+    for item in items.iter_mut().filter(|_| !teams.is_empty()) {
+        item.of_others = is_of_others(state, me, &teams, item);
+    }
+    items.sort_by_key(|item| {
+        (
+            item.of_others,
+            item.kind,
+            Reverse(item.time.as_ref().map(unix_ms)),
+        )
+    });
+
+    let total = items.len() as u64;
+    let of_others = items.iter().filter(|item| item.of_others).count() as u64;
+    items.truncate(MAX_ITEMS);
+    v1::Inbox {
+        items,
+        total,
+        of_others,
+    }
+}
+
+/// Collects what waits for a person in one environment.
+struct Collector<'a> {
+    state: &'a State,
+    environment: &'a str,
+    /// The caller sees only flags whose keys start with this.
+    prefix: &'a str,
+    items: &'a mut Vec<Item>,
+}
+
+/// Whether an outcome is recent enough to be listed.
+fn is_recent(state: &State, time: Option<Timestamp>) -> bool {
+    time.is_some_and(|time| state.log_time_ms() - unix_ms(&time) < OUTCOME_MS)
+}
+
+impl Collector<'_> {
+    fn add(
+        &mut self,
+        kind: Kind,
+        name: String,
+        summary: String,
+        detail: String,
+        time: Option<Timestamp>,
+    ) {
+        self.items.push(Item {
             kind: kind.into(),
             name,
             summary,
             detail,
             time,
             of_others: false,
-        })
-    };
+        });
+    }
 
-    for environment in &visible(state, grant) {
+    /// Adds the open incidents, and returns the flags that they rolled back. Those are not listed a second time.
+    fn add_incidents(&mut self) -> BTreeSet<String> {
+        let Self {
+            state,
+            environment,
+            prefix,
+            ..
+        } = *self;
         let incidents = state
             .stored_in::<v1::Incident>(environment, "")
             .filter(|_| prefix.is_empty());
 
-        // A rollback is listed as its incident, until that is resolved.
         let mut in_incidents = BTreeSet::new();
         for stored in incidents
             .filter(|stored_incident| stored_incident.value.state() == incident::State::Open)
         {
-            let name = format!("environments/{environment}/incidents/{}", stored.id);
+            let name = names::resource(environment, "incidents", &stored.id);
             let incident = stored.value;
             let mut summary = format!("Incident {}", stored.id);
             if has_tripped_its_flag(state, environment, &incident) {
@@ -170,7 +236,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 in_incidents.insert(incident.flag.clone());
             }
 
-            add(
+            self.add(
                 Kind::Incident,
                 name,
                 summary,
@@ -179,7 +245,17 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             );
         }
 
-        // An experiment that another system assigned has no flag.
+        in_incidents
+    }
+
+    /// Adds the experiments that another system assigned, and that need attention. They have no flag.
+    fn add_loaded_experiments(&mut self) {
+        let Self {
+            state,
+            environment,
+            prefix,
+            ..
+        } = *self;
         let experiments = state.experiments(
             environment,
             "",
@@ -193,7 +269,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             if let Some((problem, detail)) = attention::of(state, environment, key_of(&loaded.name))
             {
                 let summary = format!("{} {problem}", key_of(&loaded.name));
-                add(
+                self.add(
                     Kind::Experiment,
                     loaded.name,
                     summary,
@@ -202,7 +278,16 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 );
             }
         }
+    }
 
+    /// Adds each flag's waiting edit, stalled rollout, experiment, removal and kill switch.
+    fn add_flags(&mut self, in_incidents: &BTreeSet<String>) {
+        let Self {
+            state,
+            environment,
+            prefix,
+            ..
+        } = *self;
         let mut waiting_edits = crate::changes::file::waiting_edits(state, environment);
         for record in state
             .environment_flags(environment)
@@ -213,7 +298,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 .filter(|_| !record.archived)
             {
                 let name = Name::format(environment, Collection::Flags, &record.flag);
-                add(
+                self.add(
                     Kind::WaitingEdit,
                     name,
                     format!("An edit of {} is not applied", record.flag),
@@ -224,7 +309,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
 
             if let Some(why) = rollout::stalled(state, environment, &record.flag) {
                 let name = featureops_state::rollouts::name(environment, &record.flag);
-                add(
+                self.add(
                     Kind::Rollout,
                     name,
                     format!("The rollout of {} waits", record.flag),
@@ -244,7 +329,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                     attention::of(state, environment, key_of(&experiment.name))
             {
                 let summary = format!("{} {problem}", key_of(&experiment.name));
-                add(
+                self.add(
                     Kind::Experiment,
                     experiment.name,
                     summary,
@@ -254,13 +339,13 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             }
 
             if let Some(end_time) = finished(state, record) {
-                let name = format!("environments/{environment}/stale/{}", record.flag);
+                let name = names::resource(environment, "stale", &record.flag);
                 let detail = format!(
                     "Its rollout is complete. In your repository, `featureops stale remove . --flag {}` writes the patch.",
                     record.flag
                 );
 
-                add(
+                self.add(
                     Kind::Removal,
                     name,
                     format!("{} can be removed from the code", record.flag),
@@ -278,7 +363,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             };
 
             let name = Name::format(environment, Collection::Flags, &record.flag);
-            add(
+            self.add(
                 Kind::RolledBack,
                 name,
                 format!("{} serves its safe variant", record.flag),
@@ -286,10 +371,16 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 trip.time,
             );
         }
+    }
 
-        let is_recent = |time: &Timestamp| state.log_time_ms() - unix_ms(time) < OUTCOME_MS;
-
-        // The failures of a change request are listed with it.
+    /// Adds the scheduled changes that failed recently. Those of a change request are listed with the request.
+    fn add_failed_schedules(&mut self) {
+        let Self {
+            state,
+            environment,
+            prefix,
+            ..
+        } = *self;
         for schedule in state
             .schedules(environment, "", usize::MAX, "", true)
             .into_iter()
@@ -297,7 +388,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 let has_failed = schedule.state() == v1::schedule::State::Failed
                     && !key_of(&schedule.name).starts_with("change-");
                 (has_failed || missed_users(schedule))
-                    && schedule.finish_time.iter().any(is_recent)
+                    && is_recent(state, schedule.finish_time)
                     && schedule.flag.starts_with(prefix)
             })
         {
@@ -309,7 +400,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             };
 
             let summary = format!("A scheduled change of {} {ending}", schedule.flag);
-            add(
+            self.add(
                 Kind::FailedChange,
                 name,
                 summary,
@@ -317,11 +408,20 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 schedule.finish_time,
             );
         }
+    }
 
+    /// Adds the requests that wait, those that failed recently, and the caller's own that were rejected recently.
+    fn add_change_requests(&mut self, me: &Principal) {
+        let Self {
+            state,
+            environment,
+            prefix,
+            ..
+        } = *self;
         for stored in state.stored_in::<ChangeRecord>(environment, "") {
             let failed_end = state
                 .failed_end(&stored.value.schedules)
-                .filter(|end| end.finish_time.iter().any(is_recent));
+                .filter(|end| is_recent(state, end.finish_time));
             let change = state.change_view(stored);
             let ended = if change.state() == Phase::Failed {
                 change.apply_time
@@ -333,7 +433,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 .author
                 .as_ref()
                 .is_some_and(|author| (author.kind, &author.id) == (me.kind, &me.id))
-                && ended.iter().any(is_recent);
+                && is_recent(state, ended);
 
             let (kind, detail, time) = match change.state() {
                 _ if !prefix.is_empty()
@@ -351,12 +451,12 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                     )
                 }
                 Phase::Rejected if is_news => (Kind::RejectedChange, change.comment, ended),
-                Phase::Failed if ended.iter().any(is_recent) => {
+                Phase::Failed if is_recent(state, ended) => {
                     (Kind::FailedChange, change.comment, ended)
                 }
                 _ => {
                     let Some(end) = failed_end else { continue };
-                    add(
+                    self.add(
                         Kind::FailedChange,
                         change.name,
                         format!("{} was not taken back", end.flag),
@@ -373,9 +473,18 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 .as_ref()
                 .map_or("", |review| review.summary.trim_end_matches('.'));
 
-            add(kind, change.name, summary.to_owned(), detail, time);
+            self.add(kind, change.name, summary.to_owned(), detail, time);
         }
+    }
 
+    /// Adds the automatic decisions that wait for approval.
+    fn add_proposals(&mut self) {
+        let Self {
+            state,
+            environment,
+            prefix,
+            ..
+        } = *self;
         let decisions = state
             .environment_decisions(environment)
             .filter(|decision| attention::awaits_approval(state, decision));
@@ -388,7 +497,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
             };
 
             let summary = format!("Proposal to {verb} {}", key_of(&decision.flag));
-            add(
+            self.add(
                 Kind::Proposal,
                 decision.name.clone(),
                 summary,
@@ -396,7 +505,16 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 decision.time,
             );
         }
+    }
 
+    /// Adds the campaigns that wait for a review, or that have paused themselves.
+    fn add_campaigns(&mut self) {
+        let Self {
+            state,
+            environment,
+            prefix,
+            ..
+        } = *self;
         for stored in state.stored_in::<v1::Campaign>(environment, "") {
             let campaign = stored.value;
             let (summary, detail) = if !campaign.flag.starts_with(prefix) {
@@ -415,34 +533,13 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
                 continue;
             };
 
-            add(
+            self.add(
                 Kind::Campaign,
-                format!("environments/{environment}/campaigns/{}", stored.id),
+                names::resource(environment, "campaigns", &stored.id),
                 summary,
                 detail,
                 None,
             );
         }
-    }
-
-    let teams = state.teams_of(me);
-    for item in items.iter_mut().filter(|_| !teams.is_empty()) {
-        item.of_others = is_of_others(state, (me, &teams), item);
-    }
-    items.sort_by_key(|item| {
-        (
-            item.of_others,
-            item.kind,
-            Reverse(item.time.as_ref().map(unix_ms)),
-        )
-    });
-
-    let total = items.len() as u64;
-    let of_others = items.iter().filter(|item| item.of_others).count() as u64;
-    items.truncate(MAX_ITEMS);
-    v1::Inbox {
-        items,
-        total,
-        of_others,
     }
 }

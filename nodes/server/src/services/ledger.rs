@@ -8,6 +8,7 @@ use featureops_core::request::{Reply, name};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal, request};
 use featureops_evaluation::limits::MAX_UNIT_BYTES;
+use featureops_proto::internal::names;
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::get_experiment_series_request::Resolution;
 use featureops_proto::v1::metric::Kind;
@@ -132,13 +133,13 @@ impl LedgerService for Ledgers {
 
     async fn erase_unit(&self, request: Request<EraseUnitRequest>) -> Reply<EraseUnitResponse> {
         let (from, request) = sent(request);
-        if request.parent != "environments/-" {
+        if request.parent != names::EVERY_ENVIRONMENT {
             super::parent(&request.parent)?;
         }
 
         // Do not echo the value, because unit keys are personal data.
         if request.unit.is_empty() || request.unit.len() > MAX_UNIT_BYTES {
-            let hint = format!("bytes: a unit has 1 to {MAX_UNIT_BYTES}");
+            let hint = format!("bytes: a user has 1 to {MAX_UNIT_BYTES}");
             return Err(refusal::invalid("unit", request.unit.len(), hint));
         }
 
@@ -267,13 +268,13 @@ fn answer_of(
     key: &featureops_evaluation::UnitKey,
 ) -> EraseUnitResponse {
     let mut stays_until = vec![
-        "merged sums, the sums of an account or a shared device, time series, event counters and recorded decisions remain; they do not identify units"
+        "merged sums, the sums of an account or a shared device, time series, event counters and recorded decisions remain; they do not identify users"
             .to_owned(),
         "log templates from telemetry remain for 3 hours, and in incidents; they keep words such as names, but no numbers, \
          email addresses or values of fields like password= and user="
             .to_owned(),
         "a key that an override or a rule has named remains in that flag's last 100 versions, and in its change requests".to_owned(),
-        "the unit's data remains in the log until it is purged, and in snapshots until the next one; \
+        "the user's data remains in the log until it is purged, and in snapshots until the next one; \
          featureops doctor shows each node's progress"
             .to_owned(),
     ];
@@ -301,7 +302,7 @@ fn answer_of(
     let forcing = state.flags_that_force_any(&is_own, NAMED_MAX);
     if !forcing.is_empty() {
         stays_until.push(format!(
-            "these flags store the unit's key, or a device's, in plain text as an override until you unforce it, and in \
+            "these flags store the user's key, or a device's, in plain text as an override until you unforce it, and in \
              their history for 100 versions: {}",
             forcing.join(", ")
         ));
@@ -310,7 +311,7 @@ fn answer_of(
     let naming = state.definitions_that_name(unit, NAMED_MAX);
     if !naming.is_empty() {
         stays_until.push(format!(
-            "these definitions store the unit's key in plain text in a condition until you remove it there; flags also keep \
+            "these definitions store the user's key in plain text in a condition until you remove it there; flags also keep \
              it in their history for 100 versions: {}",
             naming.join(", ")
         ));

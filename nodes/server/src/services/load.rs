@@ -14,6 +14,7 @@ use featureops_core::ingest::validation::KEY_BYTES_MAX;
 use featureops_core::refusal;
 use featureops_core::request::Reply;
 use featureops_history::loads::Overlap;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{
     BeginReplacementRequest, BeginReplacementResponse, CommitReplacementRequest,
@@ -26,7 +27,6 @@ use featureops_serving::history;
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::history::HISTORY;
-use featureops_state::learning::DAY_MS;
 use featureops_state::loads::{LEVEL, TABLES_LEVEL};
 use tonic::{Request, Response, Status};
 

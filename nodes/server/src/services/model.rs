@@ -47,7 +47,9 @@ impl Models {
     async fn update(
         &self,
         name: &str,
-        (from, request_id, validate_only): (&Sent, &str, bool),
+        from: &Sent,
+        request_id: &str,
+        validate_only: bool,
         edit: impl Fn(&mut Model) -> Result<(), Status>,
     ) -> Reply<Model> {
         let kind = kind_of(name)?;
@@ -117,7 +119,9 @@ impl ModelService for Models {
         };
         self.update(
             &request.name,
-            (&from, &request.request_id, request.validate_only),
+            &from,
+            &request.request_id,
+            request.validate_only,
             queue,
         )
         .await
@@ -161,7 +165,9 @@ impl ModelService for Models {
 
         self.update(
             &request.name,
-            (&from, &request.request_id, request.validate_only),
+            &from,
+            &request.request_id,
+            request.validate_only,
             roll_back,
         )
         .await

@@ -12,6 +12,7 @@ use featureops_core::refusal;
 use featureops_core::request::{Reply, name};
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_decision::draft::{Draft, units_to_plan};
+use featureops_proto::internal::units::WEEK_MS;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, allocation_history, decision};
 use featureops_proto::{Collection, unix_ms};
@@ -24,7 +25,6 @@ use tonic::{Request, Response};
 
 use crate::services::{flag_search, inbox};
 
-const WEEK_MS: i64 = 7 * 86_400_000;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 const ENVIRONMENTS_MAX: usize = 100;
 const WEEKLY_DECISIONS_MAX: usize = 10;

@@ -73,9 +73,11 @@ pub async fn promote(
 
     let replica = host.replica.clone();
     let named = request.flags.clone();
-    let options = (request.replace_segments, request.keep_labels);
+
+    let replaces = request.replace_segments;
+    let keeps_labels = request.keep_labels;
     let planned = host
-        .beside(move || plan(&replica.copy(), &from, &to, &named, options))
+        .beside(move || plan(&replica.copy(), &from, &to, &named, replaces, keeps_labels))
         .await?;
     let Promotion {
         flags,
@@ -146,7 +148,8 @@ fn plan(
     from: &str,
     to: &str,
     named: &[String],
-    (replaces, keeps_labels): (bool, bool),
+    replaces: bool,
+    keeps_labels: bool,
 ) -> Result<Promotion, Status> {
     let environment = state.environment(to);
     let against = CompiledAgainst {

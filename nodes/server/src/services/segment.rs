@@ -176,13 +176,13 @@ fn hashed(
         return Err(refusal::invalid(
             "add",
             "",
-            "is empty, and so is remove; give at least one unit",
+            "is empty, and so is remove; give at least one user",
         ));
     }
 
     if count > MAX_SEGMENT_UNITS_CHANGED {
         let hint = format!(
-            "units, at most {MAX_SEGMENT_UNITS_CHANGED} at once: send the rest in another request"
+            "users, at most {MAX_SEGMENT_UNITS_CHANGED} at once: send the rest in another request"
         );
         return Err(refusal::invalid("add", count, hint));
     }
@@ -190,7 +190,7 @@ fn hashed(
     let hashes = |field: &str, units: &[String]| {
         let one = |(at, unit): (usize, &String)| {
             if unit.is_empty() || unit.len() > MAX_UNIT_BYTES {
-                let hint = format!("bytes: a unit has 1 to {MAX_UNIT_BYTES}");
+                let hint = format!("bytes: a user has 1 to {MAX_UNIT_BYTES}");
                 return Err(refusal::invalid(
                     &format!("{field}[{at}]"),
                     unit.len(),

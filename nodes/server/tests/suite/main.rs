@@ -1,5 +1,9 @@
 //! What a node does over its own sockets, each story with a node of its own.
 
+#![allow(
+    clippy::too_many_lines,
+    reason = "a test tells one story from start to end"
+)]
 #![recursion_limit = "256"]
 #![allow(
     clippy::disallowed_methods,

@@ -405,7 +405,7 @@ async fn membership_is_explained_and_exported_for_local_evaluation() {
 
     assert_eq!(
         ask(&[("targetingKey", "ada")]).await,
-        (true, "member: the unit is on the list".into())
+        (true, "member: the user is on the list".into())
     );
 
     assert_eq!(

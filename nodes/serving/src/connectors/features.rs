@@ -14,6 +14,7 @@ use featureops_connectors::features::{FeatureStore, Lookup};
 use featureops_core::publish::publisher::Published;
 use featureops_evaluation::limits::MAX_UNIT_BYTES;
 use featureops_evaluation::{CompiledFlag, Context};
+use featureops_proto::internal::names;
 use featureops_proto::v1::Outcome;
 use featureops_text::json;
 use prost_types::Struct;
@@ -194,7 +195,7 @@ fn any_uses(
         (Flags::Scope(scope), Some(key)) => scope.select(published).find(key).is_some_and(uses),
         (Flags::Scope(scope), None) => scope.select(published).flags().into_values().any(uses),
         (Flags::Environment(name), _) => {
-            let environment = name.strip_prefix("environments/").unwrap_or(name);
+            let environment = name.strip_prefix(names::ENVIRONMENTS).unwrap_or(name);
             match key {
                 Some(key) => snapshot.get(environment, key).is_some_and(uses),
                 None => snapshot.flags(environment).any(uses),

@@ -8,6 +8,7 @@ use featureops_connectors::warehouse::Cell::{Integer, Number, Text, Time};
 use featureops_connectors::warehouse::{Table, date};
 use featureops_core::publish::registry::DECIMAL_SCALE_DEFAULT;
 use featureops_core::replication::replica::Replica;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, OutboxEntry};
@@ -18,8 +19,6 @@ use prost::Message;
 use serde_json::{Map, Value};
 
 use crate::transport::stored_json;
-
-const DAY_MS: i64 = 86_400_000;
 
 /// Paths and contents: one file per table and day of arrival.
 pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(String, Vec<u8>)>> {

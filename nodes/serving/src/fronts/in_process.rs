@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
-pub const WARNING: &str = "in-process clients record no exposures, and assign other arms if their \
+pub const WARNING: &str = "in-process clients record no exposures, and assign other variants if their \
     `fractional` version differs from the environment's; use the provider's rpc resolver, or the \
     featureops SDK's in-process option, which reports exposures and hashes as the nodes do";
 
@@ -142,7 +142,7 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
             .filter(|name| !name.is_empty())
             .unwrap_or("targetingKey");
         let text = format!(
-            "since yesterday, {} had no usable {key}; those users got the default and are in no arm. Send it as text or a whole number",
+            "since yesterday, {} had no usable {key}; those users got the default and are in no variant. Send it as text or a whole number",
             plural(count, "evaluation")
         );
 
@@ -156,7 +156,7 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
 
     if let Some(count @ 1..) = live.map(|experiment| mistyped(&experiment.flag)) {
         let text = format!(
-            "since yesterday, {} asked for another type than the flag has; those users got the code default and are in no arm. Read the flag with the method for its type",
+            "since yesterday, {} asked for another type than the flag has; those users got the fallback value and are in no variant. Read the flag with the method for its type",
             plural(count, "evaluation")
         );
 

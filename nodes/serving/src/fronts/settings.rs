@@ -11,6 +11,7 @@ use axum::http::HeaderName;
 use axum::http::uri::Authority;
 use featureops_core::access::Anonymous;
 use featureops_proto::environment_of;
+use featureops_proto::internal::names;
 
 /// The default environment for clients.
 pub const ENVIRONMENT_DEFAULT: &str = "production";
@@ -289,7 +290,7 @@ fn pair<'a>(entry: &'a str, example: &str) -> Parsed<(&'a str, &'a str)> {
 }
 
 fn environment(id: &str) -> Parsed<String> {
-    environment_of(&format!("environments/{id}"))
+    environment_of(&names::environment(id))
         .map(str::to_owned)
         .map_err(|error| error.to_string())
 }

@@ -37,6 +37,7 @@ use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::store;
 use featureops_history::format::Table;
 use featureops_history::source::Files;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{HistoryCheck, HistoryPart, HistoryProgress};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{History, HistorySettings};
@@ -432,8 +433,7 @@ pub fn status(host: &Host, state: &State) -> History {
     });
 
     // Files that the size limit deleted are a gap until the retention would have done so.
-    let oldest_ms = state.log_time_ms()
-        - i64::from(settings.retention_days) * featureops_state::learning::DAY_MS;
+    let oldest_ms = state.log_time_ms() - i64::from(settings.retention_days) * DAY_MS;
     let is_early = state.history_progress(WRITER).deleted_ms >= start_ms.max(oldest_ms).max(1);
     let mut gaps = gaps(state, start_ms + i64::from(!is_early), i64::MAX);
     gaps.drain(..gaps.len().saturating_sub(MAX_GAPS));

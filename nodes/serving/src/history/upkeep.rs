@@ -7,9 +7,9 @@ use featureops_automation::history::parts;
 use featureops_connectors::Result;
 use featureops_core::store;
 use featureops_history::entries::{part_id, path};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{HistoryErasure, HistoryPart, HistoryProgress};
 use featureops_state::history::{CHECK_LEVEL, HISTORY, MAX_PARTS, WRITER};
-use featureops_state::learning::DAY_MS;
 use featureops_state::store::{CLUSTER, delete_record};
 
 use super::{

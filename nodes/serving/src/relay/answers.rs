@@ -171,7 +171,8 @@ impl Answers {
         &self,
         flag: &CompiledFlag,
         context: &Context<'_>,
-        (variant, reason): (Option<&str>, Reason),
+        variant: Option<&str>,
+        reason: Reason,
         now_ms: u64,
     ) {
         let Some(key) = context.unit().and_then(|id| assignment_key(flag, id)) else {
@@ -226,7 +227,7 @@ impl Answers {
             assignment: from_rules.assignment,
             ..earlier.unwrap_or(from_rules)
         };
-        self.note_assignment(flag, context, (evaluation.variant, reason), now_ms);
+        self.note_assignment(flag, context, evaluation.variant, reason, now_ms);
         evaluation
     }
 }
@@ -303,8 +304,10 @@ fn identity_key(flag: &CompiledFlag, attributes: &Struct) -> u128 {
 /// The relay's own evaluation and, if a node's answer is needed, its key in the cache.
 fn evaluate<'s>(
     rules: &RelayRules,
-    (snapshot, flag): (&'s Snapshot, &'s CompiledFlag),
-    (attributes, context): (&Struct, &Context<'_>),
+    snapshot: &'s Snapshot,
+    flag: &'s CompiledFlag,
+    attributes: &Struct,
+    context: &Context<'_>,
     now_ms: i64,
 ) -> (Evaluation<'s>, Option<u128>) {
     let (evaluation, need) = evaluate_alone(snapshot, flag, context, now_ms);
@@ -408,13 +411,7 @@ impl Relay {
 
         let context = view.context(attributes);
         let missing = candidates.iter().filter_map(|flag| {
-            let key = evaluate(
-                &rules,
-                (snapshot, flag),
-                (attributes, &context),
-                view.now_ms(),
-            )
-            .1?;
+            let key = evaluate(&rules, snapshot, flag, attributes, &context, view.now_ms()).1?;
 
             let is_known = self
                 .answers
@@ -551,12 +548,8 @@ impl Relay {
         }
 
         let rules = mirror::rules(host).unwrap_or_default();
-        let (local_evaluation, key) = evaluate(
-            &rules,
-            (snapshot, flag),
-            (attributes, context),
-            view.now_ms(),
-        );
+        let (local_evaluation, key) =
+            evaluate(&rules, snapshot, flag, attributes, context, view.now_ms());
 
         let Some(key) = key else {
             return Answer {
@@ -575,7 +568,8 @@ impl Relay {
                 self.answers.note_assignment(
                     flag,
                     context,
-                    (evaluation.variant, Reason::Split),
+                    evaluation.variant,
+                    Reason::Split,
                     now_ms,
                 );
             }

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::{self, Task};
 use featureops_evaluation::CompiledFlag;
+use featureops_proto::internal::names as resource_names;
 use featureops_proto::v1::RelayRules;
 pub use folder::Folder;
 pub use rules::first_rules;
@@ -109,7 +110,7 @@ impl Relay {
     }
 
     fn parent(&self) -> String {
-        format!("environments/{}", self.environment)
+        resource_names::environment(&self.environment)
     }
 
     fn drop_events(&self, events: u64, reason: &str) {

@@ -10,6 +10,7 @@ use featureops_actors::supervisor::{self, idle};
 use featureops_core::mirror;
 use featureops_core::publish::user_sets::UserSets;
 use featureops_core::replication::freshness;
+use featureops_proto::internal::names;
 use featureops_proto::v1::{RulesUpdate, UserSetsUpdate, WatchRulesRequest};
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
@@ -132,7 +133,7 @@ pub async fn first_rules(
     let saved = saved(folder);
     let name_of =
         |update: &RulesUpdate| Some(update.rules.as_ref()?.environment.as_ref()?.name.clone());
-    let wanted = environment.map(|id| format!("environments/{id}"));
+    let wanted = environment.map(names::environment);
     let held = saved.as_ref().and_then(name_of);
     if let Some((_, held)) = wanted
         .as_ref()

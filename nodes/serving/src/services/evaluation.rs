@@ -67,7 +67,7 @@ pub(super) fn response(
     }
 }
 
-/// The answer as a message, including what a relay has from a node.
+/// Converts an answer to its gRPC response. In a relay, the answer may have come from a node.
 fn response_to(question: &Question<'_>, flag: &str, answer: &Answer<'_>) -> EvaluateResponse {
     let mut response = response(
         question.host,
@@ -145,7 +145,7 @@ fn message(error: EvaluationError, flag: &str, environment: &str) -> String {
 }
 
 impl Evaluations {
-    /// The caller's context, completed from the feature store.
+    /// The caller's context, with the attributes that it lacks filled in from the feature store.
     pub(super) async fn attributes(
         &self,
         environment: &str,
@@ -249,7 +249,7 @@ impl Evaluations {
     }
 }
 
-/// A token of one environment need not name it.
+/// Fills in a request's missing environment if the caller's token reaches only one.
 fn fill_environment(environment: &mut String, grant: Option<&Arc<Grant>>) {
     if environment.is_empty()
         && let Some([only]) = grant.and_then(|grant| grant.environments())
@@ -277,7 +277,7 @@ fn validate(
     Ok(expected)
 }
 
-/// In a stream, an invalid request gets an error as its answer, and the stream continues.
+/// The response for an invalid request in a stream. It carries the error, so that the stream can continue.
 fn rejected(flag: &str, status: &Status) -> EvaluateResponse {
     EvaluateResponse {
         reason: Reason::Error.into(),

@@ -29,16 +29,16 @@ use tonic_types::StatusExt as _;
 use crate::host::Host;
 use crate::transport::budget::Account;
 
-/// Refused batches that a stream's answer names.
+/// The most refused batches that the response to a stream lists.
 const REFUSED_MAX: usize = 100;
 
-/// The service.
+/// The gRPC service that receives exposures and metric events.
 #[derive(Clone)]
 pub struct Facts(pub Arc<Host>);
 
 impl Facts {
-    /// Validates a batch against the published definitions. Returns its log form and the number of unusable
-    /// covariate values.
+    /// Validates a batch against the known metrics and experiments.
+    /// Returns the batch as the log stores it, and the number of covariate values that were not usable numbers.
     pub(crate) fn admit(
         &self,
         batch: &FactBatch,
@@ -58,7 +58,7 @@ impl Facts {
         Ok((admitted, unusable.into_inner()))
     }
 
-    /// Ingests a batch and returns its verdicts.
+    /// Writes a batch of events to the log, and returns what became of each event.
     ///
     /// # Errors
     /// The whole batch was rejected, or there was no reply.
@@ -66,7 +66,7 @@ impl Facts {
         self.take_events(batch, &Envelope::default(), None).await
     }
 
-    /// Ingests a batch, with what else is known of it and of its sender.
+    /// Ingests a batch. `envelope` has what the transport knows about it, and `grant` has the sender's rights.
     pub(super) async fn take_events(
         &self,
         mut batch: FactBatch,
@@ -189,7 +189,7 @@ impl Facts {
     }
 }
 
-/// The indices of the sent events that a metric reads. Empty if no event has several metrics.
+/// The positions of the sent events that at least one metric reads. It is empty if no event feeds several metrics.
 fn read_by_some_metric(batch: &Batch, sent_events: usize) -> BTreeSet<u32> {
     let origin = |index: u32| match (index as usize).checked_sub(sent_events) {
         Some(further) => batch.origins.get(further).copied(),
@@ -201,7 +201,7 @@ fn read_by_some_metric(batch: &Batch, sent_events: usize) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Whether a batch has an unknown name, or a receipt that no known key opens.
+/// Whether a batch names an unknown metric or experiment, or has a receipt that no known key verifies.
 fn names_unknown(admitted: &Batch) -> bool {
     let unknown = [
         Verdict::UnknownExperiment,
@@ -355,7 +355,7 @@ impl FactService for Facts {
 
 type Joined = Result<(String, u64, Result<ReportFactsResponse, Status>), tokio::task::JoinError>;
 
-/// A stream's totals.
+/// The counts that a stream of batches reports when it ends.
 #[derive(Default)]
 struct Total {
     response: StreamFactsResponse,

@@ -15,6 +15,7 @@ use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::{refusal, request, store, usage};
 use featureops_evaluation::evaluate_flag;
 use featureops_evaluation::flagd::extension::is_list_name;
+use featureops_proto::internal::names;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{
@@ -66,7 +67,7 @@ impl Relays {
         } else {
             check(
                 grant,
-                parent.strip_prefix("environments/").unwrap_or(parent),
+                parent.strip_prefix(names::ENVIRONMENTS).unwrap_or(parent),
                 "",
             )?;
 
@@ -85,7 +86,7 @@ impl Relays {
         {
             return Err(refusal::not_found(
                 "parent",
-                &format!("environments/{environment}"),
+                &names::environment(environment),
             ));
         }
 

@@ -25,17 +25,18 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::host::Host;
 
 const FLUSHES_PER_PERIOD: i64 = 12;
-/// Only the sums that guardrails read go with every flush. The others are larger, and go with one in this many.
+/// Sums are written to the log in rounds.
+/// The small sums that guardrails read go in every round, and the large, detailed ones in one round of this many.
 const FLUSHES_PER_DETAIL: i64 = 3;
 /// How long a read or a shutdown waits for this node's sums to reach the log.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One node's unsent telemetry.
+/// The telemetry that this node has received and not yet written to the log.
 pub struct Telemetry {
     collector: Collector,
     /// Requests are decoded one at a time, so telemetry takes at most one core.
     decoder: Arc<Semaphore>,
-    /// For the guarded kinds, the others, those of services, the detailed ones, and those of traces.
+    /// One writer for each group of aggregates: guarded, other, by service, detailed, and from traces.
     writers: Mutex<Vec<AggregateWriter>>,
     warned_minute: AtomicI64,
 }
@@ -125,7 +126,7 @@ async fn send(host: &Host, with_details: bool) {
     }
 }
 
-/// Stores the counts of harmed users that call for an action. The flag's owner decides on them.
+/// Stores the counts of harmed users that call for an action, so that the flag's guard can decide on them.
 async fn report_harmed_users(host: &Host) {
     let mut findings = host
         .telemetry

@@ -27,7 +27,7 @@ use crate::alarms::webhook::plain;
 use crate::host::Host;
 use crate::transport::reply::{is_native_grpc, refused};
 
-/// What arrives at each of [`TELEMETRY`].
+/// The kind of telemetry that arrives at each path in [`TELEMETRY`].
 const SIGNALS: [Signal; TELEMETRY.len()] = [
     Signal::Metrics,
     Signal::Logs,
@@ -58,12 +58,12 @@ pub(crate) fn routes(host: &Arc<Host>) -> Router {
     router.with_state(Arc::clone(host))
 }
 
-/// Who sends, and for which environment.
+/// The sender of a telemetry request, and the environment that its data belong to.
 pub(super) struct Sender {
     pub host: Arc<Host>,
     /// The token's environments, if it is limited.
     pub allowed: Option<Vec<String>>,
-    /// From the header or the token's scope.
+    /// The environment that the request's header or the token's scope names.
     pub environment: Option<String>,
 }
 
@@ -228,7 +228,7 @@ impl Sender {
         Ok(receipt)
     }
 
-    /// Returns the body of the response.
+    /// Decodes and records a telemetry request, and returns the body of the response.
     async fn receive(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
         if relay::is_relayed(&self.host, format.signal) {
             return relay::send(self, format, body.into()).await;
@@ -273,7 +273,8 @@ fn compression(name: Option<&str>) -> Result<Compression, &'static str> {
     }
 }
 
-/// A browser cannot send either content type across sites without asking first.
+/// The encoding that a request's content type names.
+/// A web page cannot send either accepted type to another site without a CORS check.
 fn http_format(signal: Signal, headers: &HeaderMap) -> Result<Format, &'static str> {
     let content_type = text(headers, "content-type").unwrap_or_default();
     let json = match content_type.split(';').next().map(str::trim) {
@@ -291,7 +292,8 @@ fn http_format(signal: Signal, headers: &HeaderMap) -> Result<Format, &'static s
     })
 }
 
-/// OTLP over HTTP answers in the request's encoding.
+/// Whether an error for this request must be encoded as protobuf, because OTLP over HTTP answers in the request's
+/// encoding.
 pub(crate) fn expects_protobuf<B>(request: &axum::http::Request<B>) -> bool {
     TELEMETRY
         .iter()
@@ -301,7 +303,7 @@ pub(crate) fn expects_protobuf<B>(request: &axum::http::Request<B>) -> bool {
             .is_some_and(|content_type| content_type.starts_with(PROTOBUF))
 }
 
-/// Writes a refusal in JSON as `google.rpc.Status`.
+/// Converts an error response from JSON to a protobuf `google.rpc.Status`.
 pub(crate) async fn error_as_protobuf(
     response: axum::http::Response<tonic::body::Body>,
 ) -> axum::http::Response<tonic::body::Body> {
@@ -365,7 +367,8 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
     }
 }
 
-/// Takes the message out of its frame here, so that it stays compressed while it waits for the decoder.
+/// Receives telemetry over gRPC.
+/// It unwraps the frame itself, so that the message stays compressed while it waits for the decoder.
 async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<Vec<u8>, Status> {
     let declared =
         compression(text(request.headers(), "grpc-encoding")).map_err(Status::unimplemented)?;
@@ -395,7 +398,7 @@ async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<
         .await
 }
 
-/// Passes an encoded response through.
+/// A gRPC codec that sends an already encoded response as it is.
 struct Encoded;
 
 impl Encoder for Encoded {

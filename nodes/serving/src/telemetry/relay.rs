@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::receivers::Sender;
 use crate::host::Host;
 
-/// An authorized request, with its body still compressed.
+/// A telemetry request that a follower has authorized and forwards to the leader, with its body still compressed.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Relayed {
     #[prost(bytes = "vec", tag = "1")]
@@ -37,7 +37,7 @@ struct Relayed {
     logs: bool,
 }
 
-/// Whether the leader takes this signal.
+/// Whether this kind of telemetry must be forwarded to the leader.
 pub(super) fn is_relayed(host: &Host, signal: Signal) -> bool {
     let joins_traces = || host.replica.read(State::feature_level) >= rollouts::LEVEL;
     is_follower(host) && (matches!(signal, Signal::Metrics | Signal::RemoteWrite) || joins_traces())
@@ -48,7 +48,7 @@ pub(super) fn is_follower(host: &Host) -> bool {
     health.leader.is_some_and(|leader| leader != health.node)
 }
 
-/// Returns the body of the leader's response.
+/// Forwards a telemetry request to the leader, and returns the body of its response.
 pub(super) async fn send(sender: Sender, format: Format, body: Vec<u8>) -> Result<Vec<u8>, Status> {
     let Sender {
         host,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use featureops_core::access::grant::Grant;
+use featureops_proto::internal::names;
 use prost_reflect::{DynamicMessage, Value};
 use tonic::Status;
 
@@ -69,7 +70,7 @@ impl Denied {
             }
         }
 
-        texts.retain(|text| text.starts_with("environments/"));
+        texts.retain(|text| text.starts_with(names::ENVIRONMENTS));
         host.note_refusal(&self.grant, &self.path, &texts, &self.status);
         rest
     }

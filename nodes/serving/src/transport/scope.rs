@@ -12,6 +12,7 @@ use axum::response::Response;
 use featureops_core::access::grant::{Grant, granted};
 use featureops_core::access::rules::{self, At, Flags, Rule};
 use featureops_core::refusal;
+use featureops_proto::internal::names;
 use featureops_proto::{Collection, Name};
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, Value};
 use tonic::Status;
@@ -61,7 +62,7 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
         };
 
         let is_request = rules::is_request(path) && grant.has_somewhere(rule.roles);
-        fits(&host, &grant, (rule, is_request), fields, &message)
+        fits(&host, &grant, rule, is_request, fields, &message)
             .inspect_err(|status| host.note_refusal(&grant, path, &[resource()], status))
     });
 
@@ -134,14 +135,15 @@ fn decoded(path: &str, bytes: &[u8]) -> Result<DynamicMessage, Status> {
 fn fits(
     host: &Host,
     grant: &Grant,
-    (rule, is_request): (&Rule, bool),
+    rule: &Rule,
+    is_request: bool,
     fields: &[&str],
     message: &DynamicMessage,
 ) -> Result<(), Status> {
     for field in fields {
         let name = text(message, field);
         let environment = name
-            .strip_prefix("environments/")
+            .strip_prefix(names::ENVIRONMENTS)
             .unwrap_or(&name)
             .split('/')
             .next()

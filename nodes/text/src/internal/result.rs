@@ -32,7 +32,7 @@ pub const fn reading_text(reading: Reading) -> &'static str {
         Reading::Worse => "worse",
         Reading::Mixed => "mixed result",
         Reading::Inconclusive => "inconclusive",
-        Reading::Early => "early reading",
+        Reading::Early => "early result",
         Reading::Blocked => "blocked",
     }
 }
@@ -383,7 +383,7 @@ pub fn first_verdict_time(result: &ExperimentResult) -> Option<Timestamp> {
 pub fn action(result: &ExperimentResult) -> String {
     let expected = first_verdict_time(result).map(|time| {
         format!(
-            " The first verdict is possible at {}.",
+            " The first recommendation is possible at {}.",
             words::time(Some(&time))
         )
     });

@@ -59,14 +59,14 @@ pub struct AnalyzeArgs {
     /// Check the statistics against a folder of reference results.
     #[arg(long, value_name = "FOLDER")]
     golden: Option<PathBuf>,
-    /// Column that holds a unit's arm.
+    /// Column that holds a user's variant.
     #[arg(long, visible_alias = "variant-column", value_name = "COLUMN")]
     arm: Option<String>,
-    /// The arm the others are compared with.
-    #[arg(long, value_name = "ARM")]
+    /// The variant the others are compared with.
+    #[arg(long, value_name = "VARIANT")]
     control: Option<String>,
-    /// Analyze only these arms and the control; rows of other arms are left out.
-    #[arg(long, value_name = "ARM,ARM…", value_delimiter = ',')]
+    /// Analyze only these variants and the control; rows of other variants are left out.
+    #[arg(long, value_name = "VARIANT,VARIANT…", value_delimiter = ',')]
     arms: Vec<String>,
     /// How to treat missing metric values, such as empty cells, NA and NULL [default: zero, as in a live experiment; skip
     /// if a metric is written as NAME=COLUMN:KIND].
@@ -74,27 +74,27 @@ pub struct AnalyzeArgs {
     missing: Option<Missing>,
     #[command(flatten)]
     metrics: columns::MetricArgs,
-    /// Column that identifies the unit, such as a user ID. A unit's rows are summed [default: each row is a unit].
+    /// Column that identifies the user, such as a user ID. A user's rows are summed [default: each row is a user].
     #[arg(long, visible_alias = "user-column", value_name = "COLUMN")]
     unit: Option<String>,
     /// Numeric column measured before exposure, used to reduce variance (CUPED). Missing values get the column's mean.
     #[arg(long, value_name = "COLUMN")]
     covariate: Vec<String>,
-    /// Break the results down by this column (exploratory). A unit's first row determines its segment.
+    /// Break the results down by this column (exploratory). A user's first row determines its segment.
     #[arg(long, visible_alias = "by", value_name = "COLUMN")]
     segment: Vec<String>,
     /// Search the segment columns and their pairs for different effects on the primary metric. Candidates are found on one half of the
-    /// units and tested on the other.
+    /// users and tested on the other.
     #[arg(long, requires = "segment")]
     discover: bool,
     /// Statistical test.
     #[arg(long, value_enum, default_value_t = Method::Fixed)]
     method: Method,
-    /// Planned sample size of control and one treatment together.
-    #[arg(long, value_name = "UNITS")]
+    /// Planned sample size of control and one other variant together.
+    #[arg(long, value_name = "USERS")]
     horizon: Option<u64>,
     /// Sample size at an earlier interim analysis, for --method obf. Repeatable.
-    #[arg(long, value_name = "UNITS")]
+    #[arg(long, value_name = "USERS")]
     look: Vec<u64>,
     /// Normal prior on the relative lift, for --method bayes [default: flat].
     #[arg(long, value_name = "MEAN,SD", value_parser = parse_prior)]
@@ -111,8 +111,8 @@ pub struct AnalyzeArgs {
     /// Range of possible values of a mean metric, for --method exact.
     #[arg(long, value_name = "METRIC=LOW,HIGH", allow_hyphen_values = true)]
     range: Vec<String>,
-    /// Planned traffic share of an arm, as in new=10%. With percentages or fractions, unlisted arms split the remainder; with weights, each has weight 1.
-    #[arg(long, value_name = "ARM=SHARE")]
+    /// Planned traffic share of a variant, as in new=10%. With percentages or fractions, unlisted variants split the remainder; with weights, each has weight 1.
+    #[arg(long, value_name = "VARIANT=SHARE")]
     share: Vec<String>,
     /// The p-value below which a sample ratio mismatch blocks the decision.
     #[arg(long, value_name = "P", default_value_t = 0.001)]
@@ -122,8 +122,8 @@ pub struct AnalyzeArgs {
     /// Write forest.svg (lifts and intervals) and posterior.svg (posterior distributions) to this folder.
     #[arg(long, value_name = "FOLDER")]
     plot: Option<PathBuf>,
-    /// Maximum number of units kept in memory with --unit.
-    #[arg(long, value_name = "UNITS", default_value_t = 20_000_000)]
+    /// Maximum number of users kept in memory with --unit.
+    #[arg(long, value_name = "USERS", default_value_t = 20_000_000)]
     max_units: usize,
     /// Maximum number of distinct values in a segment column.
     #[arg(long, value_name = "VALUES", default_value_t = 200)]
@@ -218,7 +218,7 @@ impl AnalyzeArgs {
 
         if self.horizon == Some(0) {
             return Err(Failure::usage(
-                "--horizon is 0; it is the number of units planned over both arms",
+                "--horizon is 0; it is the number of users planned over both variants",
             ));
         }
 

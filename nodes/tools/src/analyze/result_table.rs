@@ -57,7 +57,7 @@ pub fn table(page: &mut Page, metrics: &[MetricResult], level: &str) {
         "LIFT",
         &format!("{level} INTERVAL"),
         "P-VALUE",
-        "READING",
+        "RESULT",
         "",
     ];
 

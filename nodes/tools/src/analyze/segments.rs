@@ -36,7 +36,7 @@ pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
     }
 
     let none = format!(
-        "none among {} segments ({} sampled units)",
+        "none among {} segments ({} sampled users)",
         count_text(search.candidates),
         count_text(search.units)
     );
@@ -50,7 +50,7 @@ pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
 
         [
             ("SEGMENT", Cell::new(conditions_text(finding))),
-            ("ARM", Cell::new(&finding.variant)),
+            ("VARIANT", Cell::new(&finding.variant)),
             ("SHARE", Cell::number(part_text(finding.share))),
             ("DIFFERENCE ± SE", Cell::number(difference)),
             (

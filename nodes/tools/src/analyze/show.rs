@@ -85,11 +85,11 @@ fn describe(page: &mut Page, report: &Report<'_>, write_effects: impl FnOnce(&mu
             .collect()
         });
 
-    let heads = ["ARM", "UNITS", "SHARE", "PLANNED"];
+    let heads = ["VARIANT", "USERS", "SHARE", "PLANNED"];
     let heads = heads
         .get(..if report.planned.is_empty() { 3 } else { 4 })
         .unwrap_or(&heads);
-    page.table(heads, arms.collect(), "no arms");
+    page.table(heads, arms.collect(), "no variants");
     let threshold = p_text(report.srm_threshold);
     let (text, tone) = match report.ln_srm {
         None => ("sample ratio: nothing to test".to_owned(), Tone::Warn),
@@ -165,7 +165,13 @@ fn segments(page: &mut Page, report: &Report<'_>) {
         ]
     });
 
-    let heads = ["LIFT OF", "ARM", "DIFFERS BETWEEN VALUES OF", "P", "P (BH)"];
+    let heads = [
+        "LIFT OF",
+        "VARIANT",
+        "DIFFERS BETWEEN VALUES OF",
+        "P",
+        "P (BH)",
+    ];
     page.table(
         &heads,
         differences.take(SEGMENTS_SHOWN).collect(),
@@ -207,7 +213,7 @@ fn effects(page: &mut Page, lines: &[&Line<'_>]) {
             .is_ok_and(|scaled| scaled.belief.is_some())
     });
 
-    let mut heads = vec!["METRIC", "ARM"];
+    let mut heads = vec!["METRIC", "VARIANT"];
     if segmented {
         heads.push("SEGMENT");
     }

@@ -94,7 +94,7 @@ pub fn one(page: &mut Page, question: &Question) {
 
     let ln_p = ln_p_value(&[shares]).unwrap_or(0.0);
     let all = format!(
-        "{} units in control, {} in treatment",
+        "{} users in control, {} in treatment",
         count(a as u64),
         count(b as u64)
     );

@@ -200,11 +200,11 @@ pub fn run(output: Option<Output>, args: &ContextualArgs) -> Result<(), Failure>
                 "standard error",
                 format!("{:.4} over {} shuffles", reward.sem, args.shuffles),
             ),
-            ("best single arm", format!("{best_single:.4}")),
+            ("best single variant", format!("{best_single:.4}")),
             (
                 "data",
                 format!(
-                    "{} rows, {} arms",
+                    "{} rows, {} variants",
                     count_text(rows.len() as u64),
                     classes.len()
                 ),
@@ -248,7 +248,7 @@ fn plot(folder: &Path, passes: &[Pass], rows: usize, best_single: f64) -> Result
     let panel = Panel {
         name: "policy",
         values: &rewards,
-        reference: Some(("best single arm", &single)),
+        reference: Some(("best single variant", &single)),
     };
 
     write_plot(

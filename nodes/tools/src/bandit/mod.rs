@@ -17,9 +17,9 @@ use indicatif::{ProgressBar, ProgressFinish};
 
 #[derive(Debug, Subcommand)]
 pub enum BanditCommand {
-    /// Measure a policy's regret on arms with known conversion rates.
+    /// Measure a policy's regret on variants with known conversion rates.
     Simulate(simulate::SimulateArgs),
-    /// Play a contextual bandit on a labeled table: each class is an arm, and a right guess earns 1.
+    /// Play a contextual bandit on a labeled table: each class is a variant, and a right guess earns 1.
     Contextual(contextual::ContextualArgs),
     /// Estimate what another policy would have earned on logged decisions.
     Evaluate(evaluate::EvaluateArgs),

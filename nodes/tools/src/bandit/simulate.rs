@@ -22,7 +22,7 @@ use crate::analyze::print_value;
 #[command(after_help = "Example:
   featureops bandit simulate --arms .04,.05,.06 --horizon 20000 --seeds 100 --control-floor 500")]
 pub struct SimulateArgs {
-    /// Each arm's conversion rate; the first is control.
+    /// Each variant's conversion rate; the first is control.
     #[arg(
         long,
         value_name = "RATE,RATE…",
@@ -50,7 +50,7 @@ pub struct SimulateArgs {
     /// Minimum traffic to control, in percent or basis points. A live experiment keeps 5% by default.
     #[arg(long, value_name = "SHARE", default_value_t = 0, value_parser = render::parse_share)]
     control_floor: u32,
-    /// The most traffic for all other arms together, in percent or basis points.
+    /// The most traffic for all other variants together, in percent or basis points.
     #[arg(long, value_name = "SHARE", default_value_t = 10_000, value_parser = render::parse_share)]
     new_arm_cap: u32,
     /// Share of users who are assigned at random [default: 10% for epsilon-greedy, otherwise 1%].
@@ -59,11 +59,11 @@ pub struct SimulateArgs {
     /// Users between two decisions [default: 100, or 1% of a horizon below 10,000].
     #[arg(long, value_name = "B", value_parser = value_parser!(u64).range(1..))]
     batch: Option<u64>,
-    /// swap@N: the best and worst arm trade rates after N users. sine: each arm's distance from the mean follows one
-    /// period of a sine; of equal arms, the first and last swing by 30%.
+    /// swap@N: the best and worst variant trade rates after N users. sine: each variant's distance from the mean follows one
+    /// period of a sine; of equal variants, the first and last swing by 30%.
     #[arg(long, value_name = "swap@N|sine", value_parser = parse_drift)]
     drift: Option<Drift>,
-    /// End a run when an arm has this probability of being best, such as 0.99.
+    /// End a run when a variant has this probability of being best, such as 0.99.
     #[arg(long, value_name = "P")]
     stop_at: Option<f64>,
     /// Write regret.svg to this folder.
@@ -168,7 +168,7 @@ pub fn run(output: Option<Output>, args: &SimulateArgs) -> Result<(), Failure> {
         page.line(
             Tone::Good,
             format!(
-                "{policy} loses {:.1} conversions against always serving the best arm",
+                "{policy} loses {:.1} conversions against always serving the best variant",
                 regret.mean
             ),
         );
@@ -177,7 +177,7 @@ pub fn run(output: Option<Output>, args: &SimulateArgs) -> Result<(), Failure> {
             ("standard error", format!("{:.1}", regret.sem)),
             ("95th percentile", format!("{:.1}", regret.p95)),
             (
-                "best arm found",
+                "best variant found",
                 format!("in {:.0}% of {} runs", 100.0 * correct, args.seeds),
             ),
             ("control floor", share_text(args.control_floor)),

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_text::format::key_of;
@@ -93,7 +94,7 @@ async fn decision_delay_ms(
     start_experiment(channel, key, v1::experiment::Policy::Fixed).await?;
     let mut events = BufReader::new(send(address, "events", "identity").await?).lines();
     next_event(&mut events).await?;
-    let name = format!("{ENVIRONMENT}/flags/{key}");
+    let name = names::child(ENVIRONMENT, "flags", key);
     let alarm = v1::RaiseAlarmRequest {
         name,
         source: "bench".into(),

@@ -7,6 +7,7 @@ use featureops_bandits::features::Schema;
 use featureops_bandits::{Example, linear};
 use featureops_decision::chance::Chance;
 use featureops_evaluation::{BUCKETS, Context, Snapshot, compile, evaluate};
+use featureops_proto::internal::names;
 use featureops_proto::{PERSONALIZED_ARM, v1};
 use featureops_terminal::failure::Failure;
 use tokio::time::Instant;
@@ -39,7 +40,7 @@ print(sorted(times)[len(times) * 99 // 100] / 1000)
 fn flag(model: v1::ContextModel) -> v1::Flag {
     let names = || (0..ARMS).map(|arm| format!("v{arm}"));
     v1::Flag {
-        name: format!("{ENVIRONMENT}/flags/contextual"),
+        name: names::child(ENVIRONMENT, "flags", "contextual"),
         r#type: v1::ValueType::String.into(),
         variants: names().map(|name| (name.clone(), name.into())).collect(),
         default_variant: names().next(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use featureops_api::internal::unary;
 use featureops_cluster::Environment;
 use featureops_proto::internal::Rpc;
+use featureops_proto::internal::names;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel};
 use featureops_server::config::NodeConfig;
@@ -129,7 +130,7 @@ pub async fn define_metric(channel: &Channel, key: &str, kind: Kind) -> Result<(
 /// A metric of which more is better.
 pub fn metric(key: &str, kind: Kind) -> v1::Metric {
     v1::Metric {
-        name: format!("{ENVIRONMENT}/metrics/{key}"),
+        name: names::child(ENVIRONMENT, "metrics", key),
         kind: kind.into(),
         direction: Direction::HigherIsBetter.into(),
         ..v1::Metric::default()
@@ -186,7 +187,7 @@ pub async fn launch(
 /// Distinct units whose exposure is in the log.
 pub async fn exposed_units(channel: &Channel, key: &str) -> Result<u64, Failure> {
     let request = v1::GetExperimentStatusRequest {
-        name: format!("{ENVIRONMENT}/experiments/{key}"),
+        name: names::child(ENVIRONMENT, "experiments", key),
     };
     Ok(call(channel, request).await?.exposed_units)
 }
@@ -244,7 +245,7 @@ pub fn setting(flag: v1::Flag) -> v1::SetFlagRequest {
 /// A flag whose only variant is `on`.
 pub fn flag_that_is_on(key: &str) -> v1::Flag {
     v1::Flag {
-        name: format!("{ENVIRONMENT}/flags/{key}"),
+        name: names::child(ENVIRONMENT, "flags", key),
         r#type: v1::ValueType::Boolean.into(),
         variants: [("on".to_owned(), true.into())].into(),
         default_variant: Some("on".to_owned()),
@@ -255,7 +256,7 @@ pub fn flag_that_is_on(key: &str) -> v1::Flag {
 /// A flag whose variants are [`ARMS`].
 pub fn flag_of_arms(key: &str) -> v1::Flag {
     v1::Flag {
-        name: format!("{ENVIRONMENT}/flags/{key}"),
+        name: names::child(ENVIRONMENT, "flags", key),
         r#type: v1::ValueType::String.into(),
         variants: ARMS
             .iter()
@@ -270,7 +271,7 @@ pub fn flag_of_arms(key: &str) -> v1::Flag {
 /// An experiment on the flag of the same key, still without metrics.
 pub fn experiment_of_arms(key: &str) -> v1::Experiment {
     v1::Experiment {
-        name: format!("{ENVIRONMENT}/experiments/{key}"),
+        name: names::child(ENVIRONMENT, "experiments", key),
         flag: key.to_owned(),
         arms: ARMS
             .iter()

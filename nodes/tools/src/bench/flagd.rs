@@ -16,6 +16,7 @@ use featureops_api::flagd::evaluation::v2::{
 };
 use featureops_core::streaming::Streamed;
 use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::condition::Operator;
 use featureops_terminal::failure::Failure;
@@ -96,7 +97,7 @@ fn flag() -> v1::Flag {
         name: String::new(),
     };
     v1::Flag {
-        name: format!("{ENVIRONMENT}/flags/{FLAG}"),
+        name: names::child(ENVIRONMENT, "flags", FLAG),
         r#type: v1::ValueType::String.into(),
         variants: ["off", "on"]
             .map(|name| (name.to_owned(), name.into()))
@@ -114,7 +115,7 @@ fn asked(turn: u64) -> Result<Request<ResolveStringRequest>, Failure> {
         flag_key: FLAG.to_owned(),
         context: Some(context),
     });
-    let source = ENVIRONMENT.trim_start_matches("environments/");
+    let source = ENVIRONMENT.trim_start_matches(names::ENVIRONMENTS);
     let selector = format!("source={source}")
         .parse()
         .map_err(|_| Failure::internal("no selector"))?;

@@ -9,6 +9,7 @@
 //! addition to a random word of a block as large as the ledger: what the machine's memory asks for any table at all.
 //! `fleet` is the same for ten experiments of five metrics that together have 38.9 million units, and takes a minute or two.
 
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::Batch;
 use featureops_proto::v1::metric::Kind;
 use featureops_server::observe::doctor;
@@ -26,7 +27,6 @@ const MANY: u64 = 10_000_000;
 /// Experiments, and units of each, of a whole fleet.
 const FLEET: (u64, u64) = (10, 3_888_000);
 const FLEET_OUTCOMES: u64 = 60_000_000;
-const HOUR_MS: i64 = 3_600_000;
 /// Between two batches of the first million: six days over all of them, because a row's minute is a part of its bytes.
 const BETWEEN_MS: i64 = 34 * 60_000;
 

@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use featureops_proto::internal::names;
 use featureops_proto::v1::{Arm, AutonomyLevel, Experiment, Flag, ValueType, metric};
 use featureops_state::liveness::DOWN_AFTER_MS;
 use featureops_terminal::failure::Failure;
@@ -111,7 +112,7 @@ async fn run_experiment(
 ) -> Result<(), Failure> {
     let key = format!("owned-{number}");
     let flag = Flag {
-        name: format!("{ENVIRONMENT}/flags/{key}"),
+        name: names::child(ENVIRONMENT, "flags", &key),
         r#type: ValueType::Boolean.into(),
         variants: [
             ("off".to_owned(), false.into()),

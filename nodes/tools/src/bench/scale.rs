@@ -12,6 +12,7 @@ use std::time::Duration;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::names;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{EvaluateAllRequest, Flag, Rule, ValueType};
@@ -237,9 +238,10 @@ fn flag(number: usize) -> Flag {
     };
 
     Flag {
-        name: format!(
-            "{ENVIRONMENT}/flags/service-{}-feature-{number}",
-            number % 100
+        name: names::child(
+            ENVIRONMENT,
+            "flags",
+            format!("service-{}-feature-{number}", number % 100),
         ),
         r#type: ValueType::String.into(),
         variants: ["old", "new", "newest"]

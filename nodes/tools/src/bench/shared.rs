@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use featureops_proto::internal::names;
 use featureops_proto::v1::GetExperimentStatusRequest;
 use featureops_proto::v1::experiment::Policy;
 use featureops_terminal::failure::Failure;
@@ -142,7 +143,7 @@ async fn expose(channel: &Channel, experiment: &str) -> Result<(), Failure> {
 
 /// Events that the experiment counted, exposures among them.
 async fn counted(channel: &Channel, experiment: &str) -> Result<u64, Failure> {
-    let name = format!("{ENVIRONMENT}/experiments/{experiment}");
+    let name = names::child(ENVIRONMENT, "experiments", experiment);
     let status = call(channel, GetExperimentStatusRequest { name }).await?;
     Ok(status.verdicts.get("COUNTED").copied().unwrap_or(0))
 }

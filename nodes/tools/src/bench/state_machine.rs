@@ -1,5 +1,6 @@
 //! The state machine alone, fed encoded entries: what the ledger's measurements share.
 
+use featureops_proto::internal::names;
 use featureops_proto::log::{
     self, Batch, Entry, ExposureFact, Ingest, Initialize, OutcomeFact, ReceiptKey, assign_owners,
     entry, reply,
@@ -137,7 +138,7 @@ impl StateMachine {
             }))?;
         }
 
-        let name = format!("environments/bench/experiments/{id}");
+        let name = names::resource("bench", "experiments", id);
         self.command(entry::Command::CreateExperiment(log::CreateExperiment {
             experiment: Some(v1::Experiment {
                 primary_metric: metrics.first().cloned().unwrap_or_default(),

@@ -6,6 +6,7 @@ use clap::Args;
 use featureops_detection::baseline::{ALERT_SCORE, Baseline, MAX_SEASON, Reading};
 use featureops_lstm::Model;
 use featureops_plot::charts::{Panel, lines};
+use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::session::progress;
@@ -18,7 +19,6 @@ use super::frame::{Column, Frame, MIN_UNIX_TIME, Time};
 use super::{FileArgs, SHOWN_ROWS, note_count};
 use crate::analyze::print_value;
 
-const DAY_SECONDS: f64 = 86_400.0;
 /// The sampling interval is taken from this many rows. They always score 0, so this is no look-ahead.
 const INTERVAL_ROWS: usize = 16;
 /// The rows that are used only for learning. A counter is recognized by them, so that is no look-ahead either.
@@ -139,13 +139,13 @@ fn score(
     let season = match (args.season, interval) {
         (Some(points), _) => points as usize,
         (None, Some(interval)) if start >= MIN_UNIX_TIME => {
-            let days = if interval > DAY_SECONDS / 4.0 {
+            let days = if interval > (DAY_SECONDS as f64) / 4.0 {
                 7.0
             } else {
                 1.0
             };
 
-            (days * DAY_SECONDS / interval).round() as usize
+            (days * (DAY_SECONDS as f64) / interval).round() as usize
         }
         _ => 0,
     };

@@ -28,7 +28,7 @@ pub struct LocalizeArgs {
     /// The observed count or amount.
     #[arg(long, value_name = "COLUMN")]
     actual: String,
-    /// Its forecast, or the control arm's value scaled to the same traffic.
+    /// Its forecast, or the control variant's value scaled to the same traffic.
     #[arg(long, value_name = "COLUMN")]
     expected: String,
     #[command(flatten)]

@@ -35,8 +35,8 @@ const SHOWN_METRICS: usize = 3;
 pub struct ReplayArgs {
     /// A table with the columns minute, arm, metric, n, sum and sum_squares, or - for standard input.
     file: PathBuf,
-    /// The arm that the others are compared with.
-    #[arg(long, value_name = "ARM")]
+    /// The variant that the others are compared with.
+    #[arg(long, value_name = "VARIANT")]
     control: String,
     /// A metric for which higher is better. Repeatable [default: lower is better].
     #[arg(long, value_name = "METRIC", value_delimiter = ',')]
@@ -44,7 +44,7 @@ pub struct ReplayArgs {
     /// The tolerated regression, in percent of the control mean.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_margin)]
     margin: f64,
-    /// Judge an arm only when it has this many observations in the window.
+    /// Judge a variant only when it has this many observations in the window.
     #[arg(long, value_name = "N", default_value_t = 30)]
     min_count: u32,
     /// How many recent minutes are compared, as in `guardrail set`.
@@ -123,7 +123,7 @@ impl Recording {
         let mut repeated = 0;
         read_rows(&mut table, |row| {
             if row.raw(arm).is_empty() || row.raw(metric).is_empty() {
-                return Err("the arm or the metric is empty".to_owned());
+                return Err("the variant or the metric is empty".to_owned());
             }
             let key = (arms.intern(row.raw(arm)), metrics.intern(row.raw(metric)));
             let number = |column| row.number(column).map(|number| number.unwrap_or(f64::NAN));
@@ -155,7 +155,7 @@ impl Recording {
         );
 
         note_count(
-            "rows that replaced an earlier row of the same minute, arm and metric",
+            "rows that replaced an earlier row of the same minute, variant and metric",
             repeated,
         );
 
@@ -165,7 +165,7 @@ impl Recording {
         }
         if !(2..=MAX_ARMS).contains(&arms.0.len()) {
             return Err(format!(
-                "needs 2 to {MAX_ARMS} arms, but has {}",
+                "needs 2 to {MAX_ARMS} variants, but has {}",
                 arms.0.len()
             ));
         }
@@ -475,7 +475,13 @@ pub fn run(output: Option<Output>, args: &ReplayArgs) -> Result<(), Failure> {
                 .iter()
                 .map(|decision| decision_row(&recording, decision));
             page.table(
-                &["MINUTE", "ARM", "ACTION", "BREACH RISK", "ARM VS CONTROL"],
+                &[
+                    "MINUTE",
+                    "VARIANT",
+                    "ACTION",
+                    "BREACH RISK",
+                    "VARIANT VS CONTROL",
+                ],
                 rows.collect(),
                 "No action.",
             );

@@ -150,16 +150,7 @@ fn read(
     let invalid = in_file(&args.file);
     let mut report = Report::default();
     let mut spool = Spool::new("");
-    let chosen = Chosen {
-        user: args.user_column.clone(),
-        time: args.time_column.clone(),
-        ..Chosen::default()
-    };
-
-    let mut columns = EventColumns::for_load(chosen)
-        .with_visitor_column(args.visitor_column.clone())
-        .with_date_order(args.period.date_order)
-        .in_zone(args.period.time_zone.clone());
+    let mut columns = columns_of(args);
     let known = Some(experiment).filter(|experiment| !experiment.arms.is_empty());
     let end_ms = end_ms(experiment);
     let mut kept: BTreeSet<&str> = terms
@@ -192,27 +183,7 @@ fn read(
         let table = row.table();
         columns.update(table).map_err(invalid)?;
         if std::mem::replace(&mut count, table.columns().len()) != count {
-            let usual = |names: &[&str]| names.iter().find_map(|name| table.find(name));
-            let named = |name: Option<&String>| {
-                name.map(|name| table.column(name))
-                    .transpose()
-                    .map_err(invalid)
-            };
-            let variant = named(args.variant_column.as_ref())?;
-
-            let missing = || {
-                format!(
-                    "has no column variant; it has: {:.500}; name yours with --variant-column",
-                    table.columns().join(", ")
-                )
-            };
-
-            places = (
-                variant
-                    .or_else(|| usual(VARIANT))
-                    .ok_or_else(|| invalid(missing()))?,
-                named(args.experiment_column.as_ref())?.or_else(|| usual(EXPERIMENT)),
-            );
+            places = variant_and_experiment_columns(args, table)?;
         }
 
         if places.1.is_some_and(|column| {
@@ -239,23 +210,7 @@ fn read(
                 return Ok(None);
             }
 
-            if known.map_or_else(
-                || is_missing_arm(variant),
-                |known| known.arms.iter().all(|arm| arm.variant != variant),
-            ) {
-                return Err(format!(
-                    "has the variant '{}', which is none of the experiment's",
-                    excerpt(variant)
-                ));
-            }
-
-            if time_ms < start_ms - BEFORE_START_MS {
-                let start = moment_text(Some(&timestamp(start_ms)));
-                return Err(format!(
-                    "is from long before the experiment's start at {start}; load all rows under a new --experiment"
-                ));
-            }
-
+            check_exposure(known, variant, time_ms, start_ms)?;
             Ok(Some((event, variant.to_owned(), time_ms)))
         };
 
@@ -306,6 +261,26 @@ fn read(
     report.rows = rows.rows;
     report.malformed = rows.malformed;
     report.layout = columns.layout(&table);
+    check_dimensions(args, &table)?;
+
+    let others = columns
+        .properties()
+        .filter(|(_, at)| *at != places.0 && Some(*at) != places.1);
+    report.not_kept = others
+        .map(|(name, _)| name.clone())
+        .filter(|name| !kept.contains(name.as_str()) && !same_name(name, "id"))
+        .collect();
+
+    if spool.events == 0 && (known.is_none() || report.rows > 0 && !args.period.allow_removal) {
+        return Err(no_rows(args, &report, times));
+    }
+
+    Ok((spool, report))
+}
+
+/// Refuses a table that lacks the column of a dimension.
+fn check_dimensions(args: &LoadArgs, table: &Table) -> Result<(), Failure> {
+    let invalid = in_file(&args.file);
     if let Some(name) = args
         .settings
         .dimension
@@ -318,30 +293,93 @@ fn read(
         )));
     }
 
-    let others = columns
-        .properties()
-        .filter(|(_, at)| *at != places.0 && Some(*at) != places.1);
-    report.not_kept = others
-        .map(|(name, _)| name.clone())
-        .filter(|name| !kept.contains(name.as_str()) && !same_name(name, "id"))
-        .collect();
+    Ok(())
+}
 
-    if spool.events == 0 && (known.is_none() || report.rows > 0 && !args.period.allow_removal) {
-        let mut failure = invalid(format!(
-            "has no rows of the experiment '{}' to load",
-            args.experiment
+/// The columns of users, visitors and times, as the options name them.
+fn columns_of(args: &LoadArgs) -> EventColumns {
+    let chosen = Chosen {
+        user: args.user_column.clone(),
+        time: args.time_column.clone(),
+        ..Chosen::default()
+    };
+
+    EventColumns::for_load(chosen)
+        .with_visitor_column(args.visitor_column.clone())
+        .with_date_order(args.period.date_order)
+        .in_zone(args.period.time_zone.clone())
+}
+
+/// The positions of the column of variants, and of the column of experiments if the table has one.
+fn variant_and_experiment_columns(
+    args: &LoadArgs,
+    table: &Table,
+) -> Result<(usize, Option<usize>), Failure> {
+    let invalid = in_file(&args.file);
+    let usual = |names: &[&str]| names.iter().find_map(|name| table.find(name));
+    let named = |name: Option<&String>| {
+        name.map(|name| table.column(name))
+            .transpose()
+            .map_err(invalid)
+    };
+    let variant = named(args.variant_column.as_ref())?;
+
+    let missing = || {
+        format!(
+            "has no column variant; it has: {:.500}; name yours with --variant-column",
+            table.columns().join(", ")
+        )
+    };
+
+    Ok((
+        variant
+            .or_else(|| usual(VARIANT))
+            .ok_or_else(|| invalid(missing()))?,
+        named(args.experiment_column.as_ref())?.or_else(|| usual(EXPERIMENT)),
+    ))
+}
+
+/// Refuses a row with an unknown variant, or from long before the experiment. `known` is absent in the first load.
+fn check_exposure(
+    known: Option<&Experiment>,
+    variant: &str,
+    time_ms: i64,
+    start_ms: i64,
+) -> Result<(), String> {
+    if known.map_or_else(
+        || is_missing_arm(variant),
+        |known| known.arms.iter().all(|arm| arm.variant != variant),
+    ) {
+        return Err(format!(
+            "has the variant '{}', which is none of the experiment's",
+            excerpt(variant)
         ));
-
-        failure.notes = warnings(&report, times);
-        failure.notes.extend(
-            (report.of_others > 0)
-                .then(|| "if the table has another name for it, add --named NAME".to_owned()),
-        );
-
-        return Err(failure);
     }
 
-    Ok((spool, report))
+    if time_ms < start_ms - BEFORE_START_MS {
+        let start = moment_text(Some(&timestamp(start_ms)));
+        return Err(format!(
+            "is from long before the experiment's start at {start}; load all rows under a new --experiment"
+        ));
+    }
+
+    Ok(())
+}
+
+fn no_rows(args: &LoadArgs, report: &Report, times: &Times) -> Failure {
+    let invalid = in_file(&args.file);
+    let mut failure = invalid(format!(
+        "has no rows of the experiment '{}' to load",
+        args.experiment
+    ));
+
+    failure.notes = warnings(report, times);
+    failure.notes.extend(
+        (report.of_others > 0)
+            .then(|| "if the table has another name for it, add --named NAME".to_owned()),
+    );
+
+    failure
 }
 
 fn warnings(report: &Report, times: &Times) -> Vec<String> {
@@ -472,14 +510,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         update(session, &args, &experiment.name, true).await?;
     }
 
-    // Exposures that were loaded before the end was known stay, and do not count.
-    if let Some(period) = times
-        .period
-        .as_mut()
-        .filter(|period| period.contains(&end_ms(&experiment)))
-    {
-        period.end = (end_ms(&experiment) / 1_000 + 1) * 1_000;
-    }
+    clip_period(&mut times, end_ms(&experiment));
 
     let (spool, report) = read(&args, &terms, &experiment, &mut times)?;
     if let Some(span) = times
@@ -490,22 +521,10 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     }
 
     if known.is_none() {
-        let rows = FirstRows {
-            variants: report.variants.keys().cloned().collect(),
-            users: report.users.len() as u64 * if report.is_sampled { USER_SAMPLE } else { 1 },
-            first_ms: times.span.map(|(first_ms, _)| first_ms),
-            by_visitor: report.has_visitors && terms.records_tables,
-        };
-
-        let experiment = Some(args.settings.with_rows(experiment, rows)?);
-        let request_id = new_request_id()?;
-        let request = v1::CreateExperimentRequest {
-            experiment,
-            request_id: request_id.clone(),
-            validate_only: args.dry_run,
-        };
-
-        session.client.write(&request_id, request, unary).await?;
+        let experiment = args
+            .settings
+            .with_rows(experiment, first_rows(&report, &times, &terms))?;
+        create(session, experiment, args.dry_run).await?;
     } else if is_edited && !args.dry_run {
         update(session, &args, &experiment.name, false).await?;
     }
@@ -531,19 +550,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     );
 
     if terms.records_tables && !args.dry_run {
-        let request = v1::ReportLoadRequest {
-            parent: session.parent(),
-            experiment: key.clone(),
-            ..Default::default()
-        };
-
-        warnings.extend(
-            session
-                .client
-                .call(Intent::Write { repeat_with: "" }, request, unary)
-                .await?
-                .warnings,
-        );
+        warnings.extend(report_load(session, key).await?);
     }
 
     let time = |ms| timestamp(ms).to_string();
@@ -575,22 +582,13 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         )
     };
 
-    let variants: Vec<String> = report
-        .variants
-        .iter()
-        .map(|(name, rows)| format!("{} on '{name}'", count_text(*rows)))
-        .collect();
-
     let lines = [
-        (!variants.is_empty()).then(|| format!("rows by variant: {}", variants.join(", "))),
+        variants_text(&report),
         times.span_text(),
         report.layout.as_ref().map(layout::text),
         (is_edited && !args.dry_run).then(|| format!("changed the settings of '{key}'")),
         sent.erased_text(),
-        (!report.not_kept.is_empty()).then(|| {
-            let names = Vec::from_iter(report.not_kept.iter().map(String::as_str)).join(", ");
-            format!("these columns are not kept: {names:.500}; a query can join them with --users")
-        }),
+        not_kept_text(&report),
         (known.is_none() && !args.dry_run)
             .then(|| format!("created the experiment '{key}', which moves no traffic")),
         (!args.dry_run).then(|| {
@@ -605,13 +603,75 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
                 .unwrap_or_else(added),
         );
 
-        lines
-            .into_iter()
-            .flatten()
-            .for_each(|text| page.line(Tone::Plain, text));
+        page.lines(Tone::Plain, lines.into_iter().flatten());
 
         warnings
             .iter()
             .for_each(|text| page.line(Tone::Warn, format!("warning: {text}")));
+    })
+}
+
+/// Ends the replaced period with the experiment. Later exposures that were loaded before the end was known stay, and do not count.
+fn clip_period(times: &mut Times, end_ms: i64) {
+    if let Some(period) = times
+        .period
+        .as_mut()
+        .filter(|period| period.contains(&end_ms))
+    {
+        period.end = (end_ms / 1_000 + 1) * 1_000;
+    }
+}
+
+/// What the first load shows about the experiment that it creates.
+fn first_rows(report: &Report, times: &Times, terms: &v1::PrepareLoadResponse) -> FirstRows {
+    FirstRows {
+        variants: report.variants.keys().cloned().collect(),
+        users: report.users.len() as u64 * if report.is_sampled { USER_SAMPLE } else { 1 },
+        first_ms: times.span.map(|(first_ms, _)| first_ms),
+        by_visitor: report.has_visitors && terms.records_tables,
+    }
+}
+
+async fn create(session: &Session, experiment: Experiment, dry_run: bool) -> Result<(), Failure> {
+    let request_id = new_request_id()?;
+    let request = v1::CreateExperimentRequest {
+        experiment: Some(experiment),
+        request_id: request_id.clone(),
+        validate_only: dry_run,
+    };
+
+    session.client.write(&request_id, request, unary).await?;
+    Ok(())
+}
+
+/// Tells the node that a load has ended, and returns its warnings about the experiment's data.
+async fn report_load(session: &Session, key: &str) -> Result<Vec<String>, Failure> {
+    let request = v1::ReportLoadRequest {
+        parent: session.parent(),
+        experiment: key.to_owned(),
+        ..Default::default()
+    };
+
+    let reply = session
+        .client
+        .call(Intent::Write { repeat_with: "" }, request, unary)
+        .await?;
+    Ok(reply.warnings)
+}
+
+fn variants_text(report: &Report) -> Option<String> {
+    let variants: Vec<String> = report
+        .variants
+        .iter()
+        .map(|(name, rows)| format!("{} on '{name}'", count_text(*rows)))
+        .collect();
+
+    (!variants.is_empty()).then(|| format!("rows by variant: {}", variants.join(", ")))
+}
+
+fn not_kept_text(report: &Report) -> Option<String> {
+    (!report.not_kept.is_empty()).then(|| {
+        let names = Vec::from_iter(report.not_kept.iter().map(String::as_str)).join(", ");
+        format!("these columns are not kept: {names:.500}; a query can join them with --users")
     })
 }

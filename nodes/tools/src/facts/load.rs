@@ -373,31 +373,8 @@ fn read(
     times: &mut Times,
 ) -> Result<(Spool, Report), Failure> {
     let invalid = in_file(&args.file);
-    let mut report = Report::default();
+    let mut report = report_for(terms)?;
     let mut spool = Spool::new("");
-    for metric in &terms.metrics {
-        let reader =
-            EventReader::new(metric).map_err(|error| Failure::internal(error.to_string()))?;
-        let key = id_of(&metric.name, Collection::Metrics).to_owned();
-        let named = report
-            .names
-            .entry(metric.event_name().to_owned())
-            .or_default();
-
-        let lacking_columns = needed_properties(metric)
-            .into_iter()
-            .map(str::to_owned)
-            .collect();
-
-        named.readers.push(Reader {
-            metric: key,
-            reader,
-            lacking_columns,
-            read: 0,
-            missing: 0,
-            filtered: 0,
-        });
-    }
 
     let chosen = Chosen {
         user: args.user_column.clone(),
@@ -449,27 +426,7 @@ fn read(
         }
 
         let mut check = || {
-            let mut event = columns.event(row)?;
-            if event.metric.is_empty() {
-                event.metric = args
-                    .event
-                    .clone()
-                    .ok_or("has no event name; name its column with --event-column, or give all rows one name with --event")?;
-            }
-
-            if args.period.replace && args.event.as_ref() != Some(&event.metric) {
-                return Err(
-                    "is of another event than --event; --replace takes one event at a time"
-                        .to_owned(),
-                );
-            }
-
-            if [&event.id, &event.unit, &event.metric]
-                .iter()
-                .any(|key| key.len() > MAX_KEY_BYTES)
-            {
-                return Err("has an id, user id or event name of more than 1,024 bytes".to_owned());
-            }
+            let event = named_event(args, columns.event(row)?)?;
 
             let time_ms = event.event_time.as_ref().map_or(0, unix_ms);
             let replaced = terms
@@ -533,6 +490,81 @@ fn read(
 
     report.layout = columns.layout(&table);
     report.find_lacking_columns(terms);
+    check_has_numbers(args, terms, &report, &table)?;
+
+    let is_emptied = args.period.allow_removal && report.unmatched().next().is_none();
+    if spool.events == 0 && (report.rows > report.guests || args.event.is_none()) && !is_emptied {
+        let mut failure = invalid("has no rows to load".to_owned());
+        failure.notes = report.warnings(args, terms, times);
+        return Err(failure);
+    }
+
+    Ok((spool, report))
+}
+
+/// An empty report that knows which metric reads which event.
+fn report_for(terms: &v1::PrepareLoadResponse) -> Result<Report, Failure> {
+    let mut report = Report::default();
+    for metric in &terms.metrics {
+        let reader =
+            EventReader::new(metric).map_err(|error| Failure::internal(error.to_string()))?;
+        let key = id_of(&metric.name, Collection::Metrics).to_owned();
+        let named = report
+            .names
+            .entry(metric.event_name().to_owned())
+            .or_default();
+
+        let lacking_columns = needed_properties(metric)
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+
+        named.readers.push(Reader {
+            metric: key,
+            reader,
+            lacking_columns,
+            read: 0,
+            missing: 0,
+            filtered: 0,
+        });
+    }
+
+    Ok(report)
+}
+
+/// Gives a row's event the name from `--event` if it has none, and refuses one that the load cannot take.
+fn named_event(args: &LoadArgs, mut event: v1::Outcome) -> Result<v1::Outcome, String> {
+    if event.metric.is_empty() {
+        event.metric = args
+                    .event
+                    .clone()
+                    .ok_or("has no event name; name its column with --event-column, or give all rows one name with --event")?;
+    }
+
+    if args.period.replace && args.event.as_ref() != Some(&event.metric) {
+        return Err(
+            "is of another event than --event; --replace takes one event at a time".to_owned(),
+        );
+    }
+
+    if [&event.id, &event.unit, &event.metric]
+        .iter()
+        .any(|key| key.len() > MAX_KEY_BYTES)
+    {
+        return Err("has an id, user id or event name of more than 1,024 bytes".to_owned());
+    }
+
+    Ok(event)
+}
+
+/// Refuses a file in which no row has the number that a metric reads, because the metric would silently stay empty.
+fn check_has_numbers(
+    args: &LoadArgs,
+    terms: &v1::PrepareLoadResponse,
+    report: &Report,
+    table: &Table,
+) -> Result<(), Failure> {
+    let invalid = in_file(&args.file);
     let has_no_number = |reader: &&Reader| {
         reader.missing > 0 && reader.read == 0 && !reader.lacking_columns.is_empty()
     };
@@ -554,14 +586,7 @@ fn read(
             )));
     }
 
-    let is_emptied = args.period.allow_removal && report.unmatched().next().is_none();
-    if spool.events == 0 && (report.rows > report.guests || args.event.is_none()) && !is_emptied {
-        let mut failure = invalid("has no rows to load".to_owned());
-        failure.notes = report.warnings(args, terms, times);
-        return Err(failure);
-    }
-
-    Ok((spool, report))
+    Ok(())
 }
 
 #[inline(never)]
@@ -660,7 +685,8 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
             session,
             &args,
             &events,
-            (std::mem::take(&mut report.ids), &times),
+            std::mem::take(&mut report.ids),
+            &times,
         )
         .await?;
 

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use clap::Args;
 use featureops_datafile::values::{Zone, event_time};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::{timestamp, unix_ms, v1};
 use featureops_terminal::failure::Failure;
 use featureops_text::format::plural;
@@ -14,7 +15,6 @@ use tokio::time::Instant;
 
 /// How far a source's clock may be ahead.
 pub(super) const EARLY_MS: i64 = 5 * 60_000;
-const DAY_MS: i64 = 86_400_000;
 
 #[derive(Debug, Args)]
 pub(super) struct PeriodArgs {

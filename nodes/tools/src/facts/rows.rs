@@ -150,7 +150,7 @@ impl Columns {
             metric: self
                 .name(row, "metric", metric)?
                 .ok_or("has no metric; add the column or --metric")?,
-            unit: self.text(row, "unit")?.ok_or("has no unit")?,
+            unit: self.text(row, "unit")?.ok_or("has no user")?,
             value,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
@@ -164,7 +164,7 @@ impl Columns {
             experiment: self
                 .name(row, "experiment", experiment)?
                 .ok_or("has no experiment; add the column or --experiment")?,
-            unit: self.text(row, "unit")?.ok_or("has no unit")?,
+            unit: self.text(row, "unit")?.ok_or("has no user")?,
             variant: self.name(row, "variant", None)?.ok_or("has no variant")?,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
@@ -202,7 +202,7 @@ mod tests {
         }
         assert_eq!(first(r#"{"unit":"u"}"#).unwrap().value, None);
         assert_eq!(first("Unit;Value\nu;2,5\n").unwrap().value, Some(2.5));
-        assert_eq!(first("unit,value\nNULL,1\n").unwrap_err(), "has no unit");
+        assert_eq!(first("unit,value\nNULL,1\n").unwrap_err(), "has no user");
     }
 
     #[test]

@@ -246,7 +246,7 @@ impl Comparison {
 
             [
                 ("METRIC", Cell::new(&pair.metric)),
-                ("ARM", Cell::new(&pair.arm)),
+                ("VARIANT", Cell::new(&pair.arm)),
                 ("NUMBER", Cell::new(pair.what)),
                 ("NODE", Cell::number(show(pair.node))),
                 ("FILE", Cell::number(show(pair.file))),
@@ -274,7 +274,7 @@ impl Comparison {
         if self.agrees() {
             page.line(
                 Tone::Good,
-                format!("agrees: {} units, to 1e-6", count_text(self.units)),
+                format!("agrees: {} users, to 1e-6", count_text(self.units)),
             );
         }
     }
@@ -356,7 +356,7 @@ mod tests {
         assert!(comparison.agrees(), "{:?}", comparison.differences());
         let mut page = Page::new(false);
         comparison.describe(&mut page);
-        assert!(page.into_text().ends_with("agrees: 5 units, to 1e-6\n"));
+        assert!(page.into_text().ends_with("agrees: 5 users, to 1e-6\n"));
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub async fn assign(
         let variant = answer.variant.as_deref().unwrap_or_default();
         if experiment.arms.iter().all(|arm| arm.variant != variant) {
             return Err(Failure::refused(format!(
-                "the node served '{variant}' because {}, which is not an arm of the experiment",
+                "the node served '{variant}' because {}, which is not a variant of the experiment",
                 word_of(answer.reason().as_str_name(), "")
             ))
             .note("a targeting rule may match before the experiment, or the flag is tripped or disabled")

@@ -39,19 +39,19 @@ use super::facts::batch::{BATCH_EVENTS, Batch, Facts};
 use super::facts::sender::{self, Summary};
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example, arms assigned by the file:
+#[command(after_help = "Example, variants assigned by the file:
   featureops replay --file gates.csv --experiment gate --unit-column userid --arm-column version \\
     --arm gate_30=control --arm gate_40=later --outcome retention=retention_7 --outcome rounds=sum_gamerounds --create
 
-Without --arm-column the node assigns the arms. Columns of TRUE/FALSE, yes/no or 1/0 are proportions, other numbers are
+Without --arm-column the node assigns the variants. Columns of TRUE/FALSE, yes/no or 1/0 are proportions, other numbers are
 means. Rows of the same unit are combined: any success, or the sum of the values.")]
 pub struct ReplayArgs {
-    /// A CSV, JSON Lines, xlsx or Parquet file, or a folder of parts, with one or more rows per unit.
+    /// A CSV, JSON Lines, xlsx or Parquet file, or a folder of parts, with one or more rows per user.
     #[arg(long, value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
     table: TableArgs,
-    /// How to treat missing outcome values, as in `analyze` [default: skip].
+    /// Skip a row whose outcome is empty, or count its outcome as zero [default: skip].
     #[arg(long, value_enum)]
     missing: Option<Missing>,
     /// The experiment's key.
@@ -59,10 +59,10 @@ pub struct ReplayArgs {
     experiment: String,
     #[arg(long, value_name = "COLUMN")]
     unit_column: String,
-    /// Column with each unit's arm [default: the node assigns arms].
+    /// Column with each user's variant [default: the node assigns variants].
     #[arg(long, value_name = "COLUMN")]
     arm_column: Option<String>,
-    /// A value of the arm column and the variant it stands for; the first is control. Repeatable.
+    /// A value in --arm-column, and the variant that it stands for; the first is control. Repeatable.
     #[arg(long, value_name = "VALUE=VARIANT", requires = "arm_column")]
     arm: Vec<String>,
     /// A metric and the column it is read from; the first is primary. Repeatable.
@@ -117,7 +117,7 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
         Table::open(&args.file, &source::options(&args)).map_err(in_file(&args.file))?;
     let (mut source, grouped) = Source::read(&mut table, &args)?;
     progress(&format!(
-        "{}: {} rows, {} units",
+        "{}: {} rows, {} users",
         args.file.display(),
         source.report.rows,
         source.units
@@ -137,7 +137,7 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
     let before = calls::experiment_status(session, &args.experiment).await?;
     if before.exposed_units > 0 && !args.again {
         return Err(Failure::refused(format!(
-            "experiment {} already has {} units, so the results cannot be compared",
+            "experiment {} already has {} users, so the results cannot be compared",
             args.experiment, before.exposed_units
         ))
         .note("use another --experiment, or add --again to repeat the same replay"));
@@ -221,7 +221,7 @@ async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure>
 
     if status.thinned_units > 0 {
         failure = failure.note(
-            "the node dropped units to stay within its memory budget; see: featureops budget get",
+            "the node dropped users to stay within its memory budget; see: featureops budget get",
         );
     }
 

@@ -165,7 +165,9 @@ impl Source {
         }
 
         if args.arm_column.is_some() && source.arms.len() < 2 {
-            return Err(Failure::usage("the arm column has fewer than two arms"));
+            return Err(Failure::usage(
+                "the variant column has fewer than two variants",
+            ));
         }
         Ok((source, grouped))
     }
@@ -175,7 +177,7 @@ impl Source {
         let empty = counts.left_out;
         if empty > 0 {
             self.notes.push(format!(
-                "units without a value, left out: {empty} (--missing zero counts them as 0)"
+                "users without a value, left out: {empty} (--missing zero counts them as 0)"
             ));
         }
 
@@ -186,14 +188,14 @@ impl Source {
                 _ if gaps == 0 => {}
                 Some(Missing::Skip) => {
                     return Err(Failure::usage(format!(
-                        "{metric}: {gaps} units have no value; {advice}"
+                        "{metric}: {gaps} users have no value; {advice}"
                     )));
                 }
                 Some(Missing::Zero) => self.notes.push(format!(
-                    "{metric}: units without a value, counted as 0: {gaps}"
+                    "{metric}: users without a value, counted as 0: {gaps}"
                 )),
                 None => self.notes.push(format!(
-                    "{metric}: units without a value, counted as 0: {gaps}; {advice}"
+                    "{metric}: users without a value, counted as 0: {gaps}; {advice}"
                 )),
             }
         }
@@ -274,7 +276,7 @@ impl Source {
             None if mapping.is_empty() => value,
             None => {
                 return Err(format!(
-                    "arm '{value}' is not mapped; add --arm {value}=VARIANT"
+                    "variant '{value}' is not mapped; add --arm {value}=VARIANT"
                 ));
             }
         };
@@ -284,7 +286,7 @@ impl Source {
         }
         if self.arms.len() >= MAX_ARMS {
             return Err(format!(
-                "arm '{variant}' would be the {}th; an experiment has at most {MAX_ARMS}",
+                "variant '{variant}' would be the {}th; an experiment has at most {MAX_ARMS}",
                 MAX_ARMS + 1
             ));
         }
@@ -305,7 +307,7 @@ impl Source {
             .collect();
         if let Some(arm) = self.arms.iter().find(|arm| !theirs.contains(&arm.as_str())) {
             return Err(Failure::usage(format!(
-                "the experiment has no arm '{arm}'; {}",
+                "the experiment has no variant '{arm}'; {}",
                 suggestion(arm, &theirs)
             ))
             .note("map the file's value with --arm VALUE=VARIANT"));
@@ -398,7 +400,7 @@ pub mod tests {
             "line 3: user is empty",
             "line 4: column 'kept': 'perhaps'",
             "line 5: arm is empty",
-            "line 6: unit u1 is in another arm",
+            "line 6: user u1 is in another variant",
         ] {
             assert!(shown.contains(part), "{shown}");
         }

@@ -184,7 +184,7 @@ async fn create_flag(
             .collect(),
         default_variant: arms.first().cloned(),
         safe_variant: arms.first().cloned(),
-        description: format!("arms of the replay of {}", file_name(args)),
+        description: format!("variants of the replay of {}", file_name(args)),
         ..v1::Flag::default()
     };
 

@@ -97,7 +97,7 @@ impl Counts {
     fn add_conflict(&mut self, row: &Record) {
         self.conflicts += 1;
         let error = format!(
-            "{}unit {} is in another arm than before",
+            "{}user {} is in another variant than before",
             row.position, row.key
         );
         self.errors.insert(row.index, error);

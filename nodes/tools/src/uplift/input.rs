@@ -130,7 +130,7 @@ fn choose_arms<'a>(
 
     if names.len() < 2 {
         return Err(format!(
-            "needs a control arm and a treatment arm, but has {}",
+            "needs control and another variant, but has {}",
             if names.is_empty() { "none" } else { &listed }
         ));
     }
@@ -138,7 +138,7 @@ fn choose_arms<'a>(
     let find = |test: &dyn Fn(&str) -> bool| names.iter().copied().find(|name| test(name));
     let named = |wanted: &str| {
         find(&|name| name == arm_name(wanted))
-            .ok_or_else(|| format!("has no arm '{wanted}'; its arms are {listed}"))
+            .ok_or_else(|| format!("has no variant '{wanted}'; its variants are {listed}"))
     };
 
     let other = |known: &str| find(&|name| names.len() == 2 && name != known);
@@ -160,7 +160,9 @@ fn choose_arms<'a>(
                         .any(|start| name.to_lowercase().starts_with(start))
             })
         })
-        .ok_or_else(|| format!("has the arms {listed}; name the control arm with --control"))?;
+        .ok_or_else(|| {
+            format!("has the variants {listed}; name the control variant with --control")
+        })?;
 
     let variant = variant
         .or_else(|| other(control))
@@ -169,7 +171,7 @@ fn choose_arms<'a>(
         control,
         variant.ok_or_else(|| {
             format!(
-                "has the arms {listed}; name the one to compare with '{control}' with --variant"
+                "has the variants {listed}; name the one to compare with '{control}' with --variant"
             )
         })?,
     ])
@@ -235,7 +237,7 @@ pub fn read(args: &UpliftArgs) -> Result<(Data, Options), String> {
             .try_for_each(|(column, cells)| cells.push(row, *column))?;
         if arms.levels.len() > MAX_ARMS {
             return Err(format!(
-                "column '{}' has more than {MAX_ARMS} values; --treatment must name the arms",
+                "column '{}' has more than {MAX_ARMS} values; --treatment must name the variants",
                 args.treatment
             ));
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use featureops_proto::internal::names;
 use featureops_proto::v1::training_run::State;
 use featureops_proto::{Collection, v1};
 use featureops_terminal::calls::save_flag;
@@ -94,7 +95,7 @@ async fn apply(
 
     let mut flag = session
         .read(v1::GetFlagRequest {
-            name: format!("{parent}/flags/{}", uplift.flag),
+            name: names::child(parent, "flags", &uplift.flag),
         })
         .await?;
 

@@ -23,14 +23,14 @@ use crate::analyze::print_value;
 pub struct UpliftArgs {
     /// One row per user; `-` reads standard input.
     file: PathBuf,
-    /// The column with each user's arm.
+    /// The column with each user's variant.
     #[arg(long, value_name = "COLUMN")]
     treatment: String,
     /// The column with the outcome: 0/1 or any number.
     #[arg(long, value_name = "COLUMN")]
     outcome: String,
-    /// The control arm [default: one named like 0, false or control].
-    #[arg(long, value_name = "ARM")]
+    /// The control variant [default: one named like 0, false or control].
+    #[arg(long, value_name = "VARIANT")]
     control: Option<String>,
     /// Write `uplift`, `propensity`, `look_alike` and `targeted` for every row, in row order.
     #[arg(long, value_name = "OUT.csv")]
@@ -49,10 +49,10 @@ pub struct UpliftArgs {
 
 #[derive(Debug, Args)]
 struct ModelArgs {
-    /// The arm to compare with control, if there are several.
-    #[arg(long, value_name = "ARM")]
+    /// The variant to compare with control, if there are several.
+    #[arg(long, value_name = "VARIANT")]
     variant: Option<String>,
-    /// Attributes to learn from. Leave out any that the treatment can change [default: all].
+    /// Attributes to learn from. Leave out any that the variant can change [default: all].
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     features: Vec<String>,
     /// Attributes over which to check the targeting rule for fairness.

@@ -1,8 +1,8 @@
 //! The simulated shops: who enrolls when, and who converts how soon under each variant.
 
 use featureops_decision::chance::Chance;
+use featureops_proto::internal::units::DAY_MINUTES;
 
-const DAY_MINUTES: f64 = 1_440.0;
 /// The days on which the authors of the Upworthy archive found its assignment faulty, in unix seconds.
 const FAULTY_SECONDS: std::ops::Range<u64> = 1_372_118_400..1_389_398_400;
 
@@ -72,7 +72,7 @@ impl Scenario {
 
     /// The share of regulars among the users who enroll at this minute.
     fn regulars_at(&self, minute: u32) -> f64 {
-        let day = f64::from(minute) / DAY_MINUTES;
+        let day = f64::from(minute) / (DAY_MINUTES as f64);
         match self.regulars {
             Regulars::None => 0.0,
             Regulars::Fading => (-day / 5.0).exp(),
@@ -90,7 +90,7 @@ impl Scenario {
         let Some(days) = self.half_life_days else {
             return variant;
         };
-        let remaining = 0.5_f64.powf(f64::from(minute) / DAY_MINUTES / days);
+        let remaining = 0.5_f64.powf(f64::from(minute) / (DAY_MINUTES as f64) / days);
         Variant {
             rate: control_rate + (variant.rate - control_rate) * remaining,
             ..variant
@@ -103,7 +103,7 @@ impl Scenario {
         (rng.unit() < variant.rate * if is_regular { 3.0 } else { 1.0 }).then(|| {
             let is_late = !is_regular && rng.unit() < variant.late;
             (if is_late {
-                DAY_MINUTES * (1.0 + 5.99 * rng.unit())
+                (DAY_MINUTES as f64) * (1.0 + 5.99 * rng.unit())
             } else {
                 10.0 * rng.unit()
             }) as u32

@@ -9,6 +9,7 @@ use featureops_decision::confidence::{ratio, two_sided_radius};
 use featureops_decision::internal::result::judge;
 use featureops_decision::owner::{Action, Config, Event, Owner};
 use featureops_decision::replay::replay;
+use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self};
 use featureops_proto::v1::experiment::State;
@@ -64,7 +65,7 @@ fn is_significant_in_gbstats(
 }
 
 fn name(collection: &str) -> String {
-    format!("environments/{ENVIRONMENT}/{collection}/{ID}")
+    names::resource(ENVIRONMENT, collection, ID)
 }
 
 fn start(

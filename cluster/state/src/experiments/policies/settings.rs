@@ -370,38 +370,7 @@ fn check(given: &Experiment, settings: &BanditSettings) -> Result<(), Refusal> {
         "only gp has trials",
     )?;
 
-    for BanditParameter {
-        name,
-        min,
-        max,
-        integer,
-        ..
-    } in &settings.parameters
-    {
-        let valid = (1..=MAX_DIMENSION_BYTES).contains(&name.len()) && names.insert(name);
-        require(
-            valid,
-            "bandit.parameters",
-            name,
-            "name each parameter once, in 1 to 64 bytes",
-        )?;
-
-        let valid = max - min >= 1e-9 && *min >= -1e15 && *max <= 1e15;
-        require(
-            valid,
-            "bandit.parameters",
-            name,
-            "min must be below max, and both between -1e15 and 1e15",
-        )?;
-
-        let valid = !integer || (min.fract() == 0.0 && max.fract() == 0.0);
-        require(
-            valid,
-            "bandit.parameters",
-            name,
-            "an integer parameter needs whole bounds",
-        )?;
-    }
+    check_parameters(&settings.parameters, &mut names)?;
 
     let cold = settings.priors.is_empty() && !settings.warm_start;
     let fits = settings.is_contextual() || settings.is_search();
@@ -433,6 +402,47 @@ fn check(given: &Experiment, settings: &BanditSettings) -> Result<(), Refusal> {
             "bandit.priors",
             &prior.variant,
             "needs a lift from -10 to 10 and a positive standard deviation up to 10",
+        )?;
+    }
+
+    Ok(())
+}
+
+/// Checks the parameters of a search, and adds their names to those that are taken.
+fn check_parameters<'a>(
+    parameters: &'a [BanditParameter],
+    names: &mut BTreeSet<&'a String>,
+) -> Result<(), Refusal> {
+    for BanditParameter {
+        name,
+        min,
+        max,
+        integer,
+        ..
+    } in parameters
+    {
+        let valid = (1..=MAX_DIMENSION_BYTES).contains(&name.len()) && names.insert(name);
+        require(
+            valid,
+            "bandit.parameters",
+            name,
+            "name each parameter once, in 1 to 64 bytes",
+        )?;
+
+        let valid = max - min >= 1e-9 && *min >= -1e15 && *max <= 1e15;
+        require(
+            valid,
+            "bandit.parameters",
+            name,
+            "min must be below max, and both between -1e15 and 1e15",
+        )?;
+
+        let valid = !integer || (min.fract() == 0.0 && max.fract() == 0.0);
+        require(
+            valid,
+            "bandit.parameters",
+            name,
+            "an integer parameter needs whole bounds",
         )?;
     }
 

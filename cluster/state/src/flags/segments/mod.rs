@@ -13,6 +13,7 @@ mod units;
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::names;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::log::{FlagRecord, Refusal, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
@@ -333,7 +334,7 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn members_pin(&self, environment: &str, segment: &str) -> String {
-        self.pin(&format!("environments/{environment}/members/{segment}"))
+        self.pin(&names::resource(environment, "members", segment))
     }
 
     /// Whether a segment has the same conditions and the same list in two environments.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use featureops_analysis::run::{free_key, stem_of};
+use featureops_proto::internal::names;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::{EventSummary, Metric};
 use featureops_terminal::failure::Failure;
@@ -259,10 +260,10 @@ impl Catalog {
             stem => format!("{stem}-{}", options.suffix),
         };
 
-        wanted.name = format!(
-            "{}/metrics/{}",
-            self.parent,
-            free_key(&stem, |key| self.stored(key).is_some())
+        wanted.name = names::child(
+            &self.parent,
+            "metrics",
+            free_key(&stem, |key| self.stored(key).is_some()),
         );
 
         Ok((wanted, true))

@@ -48,7 +48,7 @@ prints the experiment, or the change request for a dry run and while approval is
 pub struct RunArgs {
     /// The flag's key.
     flag: String,
-    /// What decides the winner. Further ones are secondary.
+    /// The event that decides the winner. If you give several, the others are secondary metrics.
     #[arg(
         long,
         required_unless_present = "confirm",
@@ -68,10 +68,10 @@ pub struct RunArgs {
     /// Leave out the environment's default guardrails.
     #[arg(long)]
     no_default_guardrails: bool,
-    /// Move traffic to the leaders, drop hopeless variants, and ship the winner or end without one (autonomy A5).
+    /// Move traffic to the leaders, drop hopeless variants, and ship the winner or end without one.
     #[arg(long)]
     autopilot: bool,
-    /// Close enrollment after this time, and take one last look when all windows are complete. It cannot be changed later.
+    /// Stop enrolling users after this time, and make the final analysis once all of them have had time to convert. It cannot be changed later.
     #[arg(long, value_name = "SPAN", value_parser = parse_duration)]
     duration: Option<Duration>,
     /// Only for users who meet these conditions, as 'country = "DE"'. Others keep the default, also after a ship.
@@ -83,10 +83,10 @@ pub struct RunArgs {
     /// Repeat this experiment's design on new data, and stop it first if it still runs.
     #[arg(long, value_name = "EXPERIMENT", conflicts_with_all = ["metric", "secondary", "window"])]
     confirm: Option<String>,
-    /// For new metrics: how long after a user's first exposure their events count. A verdict waits for it [default: 7d].
+    /// For new metrics: how long after a user's first exposure their events count. A recommendation waits for it [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_window)]
     window: Option<Duration>,
-    /// The earliest automatic promotion. Under 7d, it also shortens the wait for a longer window [default: 7d].
+    /// The earliest time at which the autopilot ships a winner. Under 7d, it also shortens the wait for a longer window [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     min_duration: Option<Duration>,
     /// Exclude this holdout's users, in addition to global holdouts. Repeatable.
@@ -688,12 +688,12 @@ impl Plan<'_> {
 
         page.line(
             Tone::Plain,
-            format!("A verdict is first possible {when}, if enough users have enrolled."),
+            format!("A recommendation is first possible {when}, if enough users have enrolled."),
         );
 
         if self.experiment.duration_seconds > 0 {
             let duration = span_text(self.experiment.duration_seconds);
-            page.line(Tone::Plain, format!("Enrollment closes after {duration}, and a last look follows when all windows are complete. Before that, only a large effect gets a verdict."));
+            page.line(Tone::Plain, format!("Enrollment closes after {duration}, and a last look follows when all windows are complete. Before that, only a large effect gets a recommendation."));
         }
 
         if self.args.autopilot {

@@ -1,11 +1,15 @@
 //! The audit log, in sentences.
 
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::names as resource_names;
+use featureops_proto::internal::units::DAY_SECONDS;
+
 use crate::pages::prelude::*;
 
 /// By action. Those of records are made from the record's kind.
 const VERBS: &str = include_str!("audit.txt");
 const FLAGS_MAX: usize = 8;
-const DAY_SECONDS: i64 = 86_400;
 const LINKED: [&str; 8] = [
     "flags",
     "experiments",
@@ -42,7 +46,7 @@ pub async fn list(cx: &Context) -> Result<Markup> {
     let rows = page.records.iter().map(|record| {
         let environment = record
             .resource
-            .strip_prefix("environments/")
+            .strip_prefix(resource_names::ENVIRONMENTS)
             .and_then(|rest| rest.split('/').next());
 
         row![
@@ -76,7 +80,8 @@ pub async fn list(cx: &Context) -> Result<Markup> {
     })
 }
 
-fn verb(action: &str, collection: &str) -> String {
+fn verb(record: &v1::AuditRecord, collection: &str) -> String {
+    let action = record.action.as_str();
     let known = |name: &str| {
         VERBS
             .lines()
@@ -93,9 +98,9 @@ fn verb(action: &str, collection: &str) -> String {
         })
     };
 
-    known(action).unwrap_or_else(|| match action {
-        "record.put" => format!("saved {}", noun()),
-        "record.delete" => format!("deleted {}", noun()),
+    known(action).unwrap_or_else(|| match AuditAction::of(record) {
+        Some(AuditAction::RecordPut) => format!("saved {}", noun()),
+        Some(AuditAction::RecordDelete) => format!("deleted {}", noun()),
         _ if action.ends_with(".set") => format!("saved {}", noun()),
         _ if action.ends_with(".delete") => format!("deleted {}", noun()),
         _ => format!("recorded \"{}\" for", action.replace(['.', '_'], " ")),
@@ -119,7 +124,7 @@ fn sentence(record: &v1::AuditRecord) -> Markup {
     html! {
         @if !record.refused.is_empty() { (ui::badge(Tone::Bad, "Rejected")) " " }
         @if !record.title.is_empty() { strong { (record.title) } br; }
-        (text::author(record.principal.as_ref())) " " (verb(&record.action, collection)) " " (object)
+        (text::author(record.principal.as_ref())) " " (verb(record, collection)) " " (object)
     }
 }
 
@@ -141,59 +146,38 @@ fn detail(record: &v1::AuditRecord) -> Markup {
     if !record.refused.is_empty() {
         return html! { (ui::problem::Problem::of(&Status::invalid_argument(detail)).sentence) };
     }
-    let points = |text: &str| {
-        text.trim()
-            .parse()
-            .map_or_else(|_| text.to_owned(), text::share)
-    };
 
-    let readable = match record.action.as_str() {
+    let readable = match AuditAction::of(record) {
         // Their details have resource paths or the keys of generated variants. The linked pages say the same in words.
-        "flag.promote"
-        | "campaign.propose"
-        | "campaign.review"
-        | "campaign.start_round"
-        | "campaign.end_round" => None,
-        "record.put" | "record.delete" | "blob.put" | "oversight.set" => None,
-        "change.comment" => return html! { (record.detail) },
-        // The decision's name and its status.
-        "decision.submit" => {
-            let (name, status) = detail.split_once(' ').unwrap_or((&detail, ""));
-            let ["environments", environment, "decisions", number] =
-                Vec::from_iter(name.split('/'))[..]
-            else {
+        Some(
+            AuditAction::FlagPromote
+            | AuditAction::CampaignPropose
+            | AuditAction::CampaignReview
+            | AuditAction::CampaignStartRound
+            | AuditAction::CampaignEndRound,
+        ) => None,
+        Some(
+            AuditAction::RecordPut
+            | AuditAction::RecordDelete
+            | AuditAction::BlobPut
+            | AuditAction::OversightSet,
+        ) => None,
+        Some(AuditAction::ChangeComment) => return html! { (record.detail) },
+        Some(AuditAction::DecisionSubmit) => {
+            let Some(decision) = detail::read_decision(&detail) else {
                 return html! {};
             };
 
-            return html! { a href=(url_in(environment, &format!("decisions/{number}"), &[])) { "Decision " (number) } ", " (status.to_lowercase()) };
+            let page = url_in(
+                decision.environment,
+                &format!("decisions/{}", decision.number),
+                &[],
+            );
+            return html! { a href=(page) { "Decision " (decision.number) } ", " (decision.status.to_lowercase()) };
         }
-        "experiment.set_allocation" => detail.split_once("weights [").and_then(|(start, rest)| {
-            let (weights, end) = rest.split_once(']')?;
-            Some(format!(
-                "{start}to {}{end}",
-                weights
-                    .split(',')
-                    .map(points)
-                    .collect::<Vec<_>>()
-                    .join(", ")
-            ))
-        }),
-        "experiment.set_layer_share" | "holdout.set" => {
-            let words = detail
-                .replace(" basis points", "")
-                .replace("everywhere true", "in all experiments")
-                .replace(", everywhere false", "");
-
-            Some(
-                words
-                    .split(' ')
-                    .map(|word| {
-                        word.strip_suffix(',')
-                            .map_or_else(|| points(word), |word| points(word) + ",")
-                    })
-                    .collect::<Vec<_>>()
-                    .join(" "),
-            )
+        Some(AuditAction::ExperimentSetAllocation) => detail::show_allocation(&detail, text::share),
+        Some(AuditAction::ExperimentSetLayerShare | AuditAction::HoldoutSet) => {
+            Some(detail::show_shares(&detail, text::share))
         }
         _ => Some(detail),
     };

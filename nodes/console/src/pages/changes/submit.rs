@@ -203,14 +203,15 @@ pub fn panel(
     more: Markup,
 ) -> Markup {
     let title = html! { "Review changes to " (ui::environment(&cx.environment)) };
-    confirmation(cx, preview, (title, "Save changes"), can_schedule, more)
+    confirmation(cx, preview, title, "Save changes", can_schedule, more)
 }
 
 /// Like [`panel`], with another title and another label for the button.
 pub fn confirmation(
     cx: &Context,
     preview: &v1::ChangeRequest,
-    (title, label): (Markup, &str),
+    title: Markup,
+    label: &str,
     can_schedule: bool,
     more: Markup,
 ) -> Markup {

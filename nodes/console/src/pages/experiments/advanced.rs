@@ -1,5 +1,6 @@
 //! The advanced fields of an experiment's form: other metrics, audience, traffic and sample size.
 
+use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_text::draft::{set_arms, set_policy};
 use featureops_text::internal::result::planned_users;
 use featureops_text::window::days_to_verdict;
@@ -25,7 +26,6 @@ const POLICIES: [(&str, &str); 10] = [
 /// In basis points: the API's default cap on new variants, and none.
 const DEFAULT_CAP: u32 = 2_000;
 const NO_CAP: u32 = 10_000;
-const DAY_SECONDS: f64 = 86_400.0;
 /// A field that tells a form with these fields from the short one.
 pub const MARK: &str = "advanced";
 
@@ -78,7 +78,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Re
         (card("Audience", audience))
         (card("Variants and traffic", traffic_fields(cx, flag, draft)))
         (card("Sample size", html! {
-            (cx.field("duration", "Enroll for (days)").kind("number").initial(Some(draft.duration_seconds as f64 / DAY_SECONDS).filter(|days| *days > 0.0).map(|days| days.to_string()).unwrap_or_default()).example("No end").hint("With an end, one last look finds smaller effects than continuous looks do. It cannot be changed after the start."))
+            (cx.field("duration", "Enroll for (days)").kind("number").initial(Some(draft.duration_seconds as f64 / (DAY_SECONDS as f64)).filter(|days| *days > 0.0).map(|days| days.to_string()).unwrap_or_default()).example("No end").hint("With an end, one last look finds smaller effects than continuous looks do. It cannot be changed after the start."))
             p.muted { @match planned_users(draft) {
                 Some(users) => { (text::plural(users, "user")) " are planned. Enter a baseline to replace that with a new estimate." }
                 None => "Optional. The result is valid whenever you look, without a planned size.",
@@ -302,7 +302,7 @@ pub async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Ex
     draft.duration_seconds = cx
         .form
         .number("duration")?
-        .map_or(0, |days| (days * DAY_SECONDS).round() as i64);
+        .map_or(0, |days| (days * (DAY_SECONDS as f64)).round() as i64);
 
     draft.planned_units = sample_size(cx).await?.unwrap_or(draft.planned_units);
 

@@ -85,7 +85,7 @@ fn detectable(effect: &v1::DetectableEffect) -> Markup {
 /// When to expect a verdict.
 fn expectation(result: &v1::ExperimentResult) -> Markup {
     html! { @match (format::first_verdict_time(result), result.outlook.last()) {
-        (Some(time), _) => { "The first verdict is possible on " (text::moment(Some(time))) "." }
+        (Some(time), _) => { "The first recommendation is possible on " (text::moment(Some(time))) "." }
         (None, Some(effect)) => { (detectable(effect)) "." }
         (None, None) => {}
     } }

@@ -22,7 +22,7 @@ pub fn show(
     let scale = chart::scale(status.lifts.iter().flat_map(|lift| bounds(lift.difference)));
     let lifts = status.lifts.iter().map(|lift| {
         let (tone, reading) = match lift.proven {
-            _ if is_early => (Tone::Neutral, "Early reading"),
+            _ if is_early => (Tone::Neutral, "Early result"),
             true => (Tone::Good, "Better"),
             false => (Tone::Neutral, "Not proven"),
         };

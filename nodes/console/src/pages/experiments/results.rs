@@ -55,7 +55,7 @@ pub async fn show(
         (super::conclusion::show(cx, current.conclusion.as_ref()))
         (phases::show(cx, &analysis.earlier_phases))
         (card("Variants", html! {
-            @let best = if is_early { "Chance of being best, early reading" } else { "Chance of being best" };
+            @let best = if is_early { "Chance of being best, early result" } else { "Chance of being best" };
             (table(["Variant", "#Users", "#Assigned share", best].get(..3 + usize::from(is_bandit)).unwrap_or_default(), arms, ""))
             @if experiment.state() == State::Running && experiment.policy() != v1::experiment::Policy::Fixed { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !says(&result, reason)))) } }
             @if !current.last_decision.is_empty() { p { a href=(cx.url_with("activity", &[("q", &experiment.flag)])) { "See all decisions on this flag" } } }

@@ -110,7 +110,7 @@ async fn review(cx: &Context) -> Result<Markup> {
     Ok(cx.post(html! {
         @for key in selected(cx)? { (hidden(SELECTED, key)) }
         @for name in ["do", "tags"] { (hidden(name, cx.form.raw(name))) }
-        (change::confirmation(cx, &preview, (title, &format!("{label} flags")), false, more))
+        (change::confirmation(cx, &preview, title, &format!("{label} flags"), false, more))
     }))
 }
 

@@ -1,5 +1,6 @@
 //! Creating a flag.
 
+use featureops_proto::internal::names as resource_names;
 use v1::ValueType;
 
 use super::settings::{PURPOSES, parse_variants, submitted_variants, variant_fields};
@@ -36,7 +37,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }
         div.stack data-when="type" data-is="2 3 4" { (variant_fields(cx, variants, "The first is the default and the safe variant.")) }
         div.fields { (cx.field("owner", "Owner").example("payments")) (cx.field("tags", "Tags").example("web, checkout")) }
-        (crate::pages::teams::field(cx, &teams, ("Team", "Yours, if you are in one"), ""))
+        (crate::pages::teams::field(cx, &teams, "Team", "Yours, if you are in one", ""))
         (super::settings::client_field(cx, false))
         @if let others @ [_, ..] = editable_others(cx).as_slice() {
             (cx.checkbox("everywhere", "on", &format!("Also create it in {}", others.join(", ")), true))
@@ -63,7 +64,7 @@ fn editable_others(cx: &Context) -> Vec<&str> {
 async fn create_elsewhere(cx: &Context, flag: &v1::Flag) -> Vec<String> {
     let mut failures = Vec::new();
     for id in editable_others(cx) {
-        let name = format!("environments/{id}/flags/{}", key_of(&flag.name));
+        let name = resource_names::resource(id, "flags", key_of(&flag.name));
         let created = match check_free(cx, &name).await {
             Ok(()) => cx
                 .write(v1::SetFlagRequest {

@@ -309,7 +309,7 @@ async fn start(cx: &Context, name: String) -> Result<Outcome> {
     Ok(Outcome::Show(cx.post(html! {
         @for name in FIELDS { @if let Some(value) = cx.form.get(name) { (hidden(name, value)) } }
         @if let Some(conditions) = audience { (hidden("rollout_audience", &featureops_text::rule::describe_clause(conditions))) }
-        (change::confirmation(cx, &preview, (title, "Start rollout"), false, html! {}))
+        (change::confirmation(cx, &preview, title, "Start rollout", false, html! {}))
     })))
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::flag::{FIELDS, Kind as Field, definition, has_whole_floats};
+use featureops_proto::internal::names as resource_names;
 use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
 
@@ -163,7 +164,7 @@ pub async fn copy_labels(cx: &Context) -> Result<Outcome> {
         .iter()
         .filter(|id| **id != cx.environment)
     {
-        let name = format!("environments/{id}/flags/{}", cx.key());
+        let name = resource_names::resource(id, "flags", cx.key());
         if cx
             .optional(v1::GetFlagRequest { name: name.clone() })
             .await?

@@ -140,7 +140,7 @@ async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         html! { (label) " " (names::of_flag(flag)) " in " (ui::environment(&cx.environment)) };
     Ok(cx.post(html! {
         @for (name, value) in fields { (hidden(name, value)) }
-        (change::confirmation(cx, &preview, (title, label), true, html! { p.muted { (note) } }))
+        (change::confirmation(cx, &preview, title, label, true, html! { p.muted { (note) } }))
     }))
 }
 

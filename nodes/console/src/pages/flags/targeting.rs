@@ -80,7 +80,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             div.rule-line.caption { (sentences::line("", html! { "Who, first match wins" }, html! { "Gets" })) }
             (exceptions::fields(cx, flag).await?)
             @for (index, rule) in rules.iter().enumerate() {
-                (rule_line(cx, flag, rule, index, rule_fields(cx, (flag, &known, &lints), rule, (index, rules.len())), is_reached(&lints, index)))
+                (rule_line(cx, flag, rule, index, rule_fields(cx, flag, &known, &lints, rule, index, rules.len()), is_reached(&lints, index)))
             }
             @if has_logic {
                 (editable(cx, true, sentences::line("", html! { strong { "JsonLogic targeting" } }, html! {}),
@@ -301,9 +301,12 @@ fn rearrange(rules: &mut Vec<RuleForm>, flag: &v1::Flag, action: &str) -> Option
 
 fn rule_fields(
     cx: &Context,
-    (flag, known, lints): (&v1::Flag, &Known, &[lint::Finding]),
+    flag: &v1::Flag,
+    known: &Known,
+    lints: &[lint::Finding],
     rule: &RuleForm,
-    (index, total): (usize, usize),
+    index: usize,
+    total: usize,
 ) -> Markup {
     let name = |field: &str| format!("{}.{field}", prefix(index));
     let variants = flag.variants.keys().map(|variant| {

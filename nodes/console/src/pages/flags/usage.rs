@@ -1,9 +1,10 @@
 //! How often a flag is evaluated.
 
+use featureops_proto::internal::units::DAY_SECONDS;
+
 use crate::pages::prelude::*;
 
 const DAYS: u32 = 30;
-const DAY_SECONDS: i64 = 86_400;
 
 pub async fn show(cx: &Context) -> Result<Markup> {
     let usage = cx

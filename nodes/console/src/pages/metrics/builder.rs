@@ -1,5 +1,6 @@
 //! The form that defines or edits a metric.
 
+use featureops_proto::internal::units::DAY_SECONDS;
 use v1::metric::{Aggregation, Direction, Kind};
 
 use crate::pages::conditions::{self, ConditionForm, Known};
@@ -83,7 +84,6 @@ const WINDOWS: [(&str, &str); 11] = [
     (WHOLE_EXPERIMENT, "As long as the experiment"),
 ];
 const FILTER: &str = "rule.0";
-const DAY_SECONDS: f64 = 86_400.0;
 
 pub fn type_of(metric: &v1::Metric) -> &'static Type {
     TYPES
@@ -221,7 +221,7 @@ fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
         (only("sum count ratio", html! { (cx.field("cap_quantile", "Cap at a percentile").kind("number").initial(cap_percentile).example("99").hint("Instead of a fixed cap. It needs the event history.")) }))
         (only("quantile", html! { (cx.field("quantile", "Percentile").kind("number").initial((positive(metric.quantile, 0.95) * 1e6).round() / 1e4)) }))
         (only("funnel", html! { (cx.field("steps", "Steps").initial(metric.steps.join("\n")).hint("Events or metrics, one per line, in order.").area()) }))
-        (only("retention", html! { (cx.field("window_start_seconds", "Counts from day").kind("number").initial(positive(metric.window_start_seconds as f64 / DAY_SECONDS, 1.0))) }))
+        (only("retention", html! { (cx.field("window_start_seconds", "Counts from day").kind("number").initial(positive(metric.window_start_seconds as f64 / (DAY_SECONDS as f64), 1.0))) }))
         (only("ratio", html! { div.fields {
             (cx.field("numerator", "Numerator").initial(&metric.numerator).list("metrics"))
             (cx.field("denominator", "Denominator").initial(&metric.denominator).list("metrics"))
@@ -298,7 +298,7 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
             .map(str::to_owned)
             .collect(),
         window_start_seconds: number(is(&["retention"]), "window_start_seconds")?
-            .map_or(0, |days| (days * DAY_SECONDS).round() as i64),
+            .map_or(0, |days| (days * (DAY_SECONDS as f64)).round() as i64),
         numerator: text(is(&["ratio"]), "numerator"),
         denominator: text(is(&["ratio"]), "denominator"),
         ..stored

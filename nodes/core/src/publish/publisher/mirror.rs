@@ -19,7 +19,8 @@ impl Publisher {
         rules: &RelayRules,
         sets: &UserSets,
         has_changed: bool,
-        (position, log_time_ms): (u64, i64),
+        position: u64,
+        log_time_ms: i64,
     ) {
         let before = self.current.load();
         let mut registry = before.registry.clone();

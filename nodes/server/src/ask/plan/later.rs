@@ -185,7 +185,8 @@ impl Planner<'_> {
         &mut self,
         at: i64,
         description: String,
-        [before, after]: [&Flag; 2],
+        before: &Flag,
+        after: &Flag,
         is_end: bool,
         intent: Option<ScheduleIntent>,
     ) {
@@ -370,7 +371,8 @@ impl Planner<'_> {
         self.schedule_edit(
             start + (hours * 3_600.0).round() as i64,
             description,
-            [&temporary, &end],
+            &temporary,
+            &end,
             true,
             ending,
         );

@@ -172,44 +172,14 @@ pub fn build(
 
     if before.is_none() {
         let flag = planner.setup.flag.clone();
-        planner.write(
-            format!(
-                "Create {key}, serving \"{}\" by default",
-                flag.default_variant()
-            ),
-            flag,
+        let description = format!(
+            "Create {key}, serving \"{}\" by default",
+            flag.default_variant()
         );
+        planner.write(description, flag);
     }
 
-    // Guardrails come before traffic, so that an interrupted plan never leaves a rollout unguarded.
-    if intent.action == Action::Rollout
-        || intent.default_guardrails
-        || !intent.guardrails.is_empty()
-    {
-        planner.guard()?;
-    }
-
-    match intent.action {
-        _ if request.verb == Verb::SetValue => planner.set_value(&request.value, values)?,
-        _ if matches!(request.verb, Verb::AddValue | Verb::ScaleValue) => {
-            planner.adjust_value(values)?
-        }
-        _ if request.verb == Verb::Split => planner.split()?,
-        _ if request.verb == Verb::CancelSchedules => planner.cancel_schedules(),
-        _ if !matches!(request.verb, Verb::Flag | Verb::AddShare | Verb::ScaleShare) => {
-            planner.label()
-        }
-        Action::Create if intent.percent.is_none_or(|percent| percent == 0.0) => {}
-        Action::Create | Action::Enable | Action::Disable | Action::Rollout => {
-            planner.target(intent, values)?
-        }
-        Action::Kill => planner.kill(text)?,
-        Action::Resume => planner.resume(text)?,
-        Action::Pause => planner.pause()?,
-        Action::Revert => planner.revert(text)?,
-        Action::Archive => planner.archive(),
-        _ => {}
-    }
+    planner.add_steps(values, text)?;
 
     let Planner {
         setup,
@@ -257,11 +227,7 @@ pub fn build(
         notes.push(describe::notifications(caller, key));
     }
     if steps.is_empty() {
-        let state = if request.verb == Verb::CancelSchedules {
-            "has no scheduled change"
-        } else {
-            "is already in that state"
-        };
+        let state = unchanged_state(request.verb);
 
         return Ok(AskResponse {
             notes,
@@ -295,6 +261,56 @@ pub fn build(
         notes,
         ..AskResponse::default()
     })
+}
+
+impl Planner<'_> {
+    /// Adds the steps that the request asks for. `text` is the sentence, which some steps record as their reason.
+    fn add_steps(&mut self, values: &Values, text: &str) -> Result<(), String> {
+        let Self {
+            intent, request, ..
+        } = *self;
+
+        // Guardrails come before traffic, so that an interrupted plan never leaves a rollout unguarded.
+        if intent.action == Action::Rollout
+            || intent.default_guardrails
+            || !intent.guardrails.is_empty()
+        {
+            self.guard()?;
+        }
+
+        match intent.action {
+            _ if request.verb == Verb::SetValue => self.set_value(&request.value, values)?,
+            _ if matches!(request.verb, Verb::AddValue | Verb::ScaleValue) => {
+                self.adjust_value(values)?
+            }
+            _ if request.verb == Verb::Split => self.split()?,
+            _ if request.verb == Verb::CancelSchedules => self.cancel_schedules(),
+            _ if !matches!(request.verb, Verb::Flag | Verb::AddShare | Verb::ScaleShare) => {
+                self.label()
+            }
+            Action::Create if intent.percent.is_none_or(|percent| percent == 0.0) => {}
+            Action::Create | Action::Enable | Action::Disable | Action::Rollout => {
+                self.target(intent, values)?
+            }
+            Action::Kill => self.kill(text)?,
+            Action::Resume => self.resume(text)?,
+            Action::Pause => self.pause()?,
+            Action::Revert => self.revert(text)?,
+            Action::Archive => self.archive(),
+            _ => {}
+        }
+
+        Ok(())
+    }
+}
+
+/// Why a request needs no step.
+fn unchanged_state(verb: Verb) -> &'static str {
+    if verb == Verb::CancelSchedules {
+        "has no scheduled change"
+    } else {
+        "is already in that state"
+    }
 }
 
 impl Planner<'_> {

@@ -15,6 +15,7 @@ use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::edit_flag_request::{Edit, Share};
 use featureops_proto::v1::{self, Flag, ScheduleIntent};
+use featureops_text::format::key_of;
 use featureops_text::format::share_text;
 use prost_types::value::Kind;
 
@@ -332,8 +333,10 @@ impl Planner<'_> {
         };
 
         let target = Target::new(
-            (&editable, &past),
-            (self.request, &wanted),
+            &editable,
+            &past,
+            self.request,
+            &wanted,
             values,
             &mut self.notes,
         )?;
@@ -372,13 +375,9 @@ impl Planner<'_> {
                 }
 
                 match intent.start {
-                    Some(_) => self.schedule_edit(
-                        start,
-                        description.to_owned(),
-                        [&flag, &next],
-                        false,
-                        None,
-                    ),
+                    Some(_) => {
+                        self.schedule_edit(start, description.to_owned(), &flag, &next, false, None)
+                    }
                     None => self.write_if_changed(description.to_owned(), next.clone()),
                 }
 
@@ -455,19 +454,7 @@ impl Planner<'_> {
             false => self.stages(intent, target, target.current_share(&flag, start))?,
         };
 
-        if flag.disabled
-            && !target.turns_off
-            && !target.is_for_all()
-            && self
-                .setup
-                .schedules
-                .iter()
-                .any(|schedule| later::turns_on(schedule) && seconds(schedule) >= start)
-        {
-            return Err(format!(
-                "{key} is off until a scheduled time, and serving these users before then would remove its other rules. Turn it back on first, or ask again afterwards."
-            ));
-        }
+        self.refuse_before_scheduled_start(&flag, target, start)?;
 
         // "Back on at 5%" brings the other rules back too.
         let restores = comes_back && intent.audience.is_empty() && !intent.everyone;
@@ -482,27 +469,7 @@ impl Planner<'_> {
             Ok,
         )?;
 
-        let moves_nobody = || {
-            lint::partition(&flag, &next)
-                .iter()
-                .all(|part| part.before == part.after)
-        };
-
-        if stages == [0]
-            && intent.action == Action::Enable
-            && self.request.is_zero_share
-            && moves_nobody()
-        {
-            return Err(format!(
-                "The share of {key} is 0% already, and its other rules serve some users. To stop those too, say \"turn off {key}\"."
-            ));
-        }
-
-        if lifted.is_some() && moves_nobody() {
-            return Err(format!(
-                "Without that exclusion, the other rules of {key} would still give these users nothing. Say \"enable {key} for ...\"."
-            ));
-        }
+        self.refuse_idle_change(intent, &flag, &next, &stages, lifted.is_some())?;
 
         self.avoid_scheduled_ids(&flag, &mut next);
         let is_rollout = intent.action == Action::Rollout;
@@ -517,18 +484,8 @@ impl Planner<'_> {
             },
         });
 
-        for needed in flag.prerequisites.iter().filter(|_| !target.turns_off) {
-            let Some(other) = self.caller.flag(&needed.flag) else {
-                continue;
-            };
-            if grant::check(self.caller.grant(), &self.caller.environment, &needed.flag).is_ok() {
-                let variants = needed.variants.join(" or ");
-                let serving = crate::ask::describe::serving(&other);
-                self.notes.push(format!(
-                    "The shares hold only for users who get {variants} from {}, which serves: {serving}.",
-                    needed.flag
-                ));
-            }
+        if !target.turns_off {
+            self.note_prerequisites(&flag);
         }
 
         self.notes.extend(
@@ -558,10 +515,7 @@ impl Planner<'_> {
                 later::keep_order(target, &flag, &mut next);
             }
             let description = match stages.len() {
-                1 if lifted.is_some() => {
-                    "Lift the exclusion, so that the flag's other rules serve these users again"
-                        .to_owned()
-                }
+                1 if lifted.is_some() => LIFT_DESCRIPTION.to_owned(),
                 1 => format!("Serve {}", target.describe(*share)),
                 count => format!(
                     "Stage {} of {count}: serve {}",
@@ -577,7 +531,8 @@ impl Planner<'_> {
                 self.schedule_edit(
                     start + (interval * index as f64).round() as i64,
                     description,
-                    [&flag, &next],
+                    &flag,
+                    &next,
                     false,
                     last_stage.clone(),
                 );
@@ -593,16 +548,87 @@ impl Planner<'_> {
             );
         }
 
-        self.outcome = Some((
-            flag,
-            if target.turns_off {
-                String::new()
-            } else {
-                target.variant.clone()
-            },
-        ));
+        let variant = (!target.turns_off).then(|| target.variant.clone());
+        self.outcome = Some((flag, variant.unwrap_or_default()));
 
         Ok(cancelled)
+    }
+
+    /// Refuses to serve some users while the flag waits for a scheduled start, because that would delete its rules.
+    fn refuse_before_scheduled_start(
+        &self,
+        flag: &Flag,
+        target: &Target,
+        start: i64,
+    ) -> Result<(), String> {
+        let key = key_of(&flag.name);
+        if flag.disabled
+            && !target.turns_off
+            && !target.is_for_all()
+            && self
+                .setup
+                .schedules
+                .iter()
+                .any(|schedule| later::turns_on(schedule) && seconds(schedule) >= start)
+        {
+            return Err(format!(
+                "{key} is off until a scheduled time, and serving these users before then would remove its other rules. Turn it back on first, or ask again afterwards."
+            ));
+        }
+
+        Ok(())
+    }
+
+    /// Refuses a share of 0% or a lifted exclusion that would change nothing for any user.
+    fn refuse_idle_change(
+        &self,
+        intent: &Intent,
+        flag: &Flag,
+        next: &Flag,
+        stages: &[u32],
+        lifts_exclusion: bool,
+    ) -> Result<(), String> {
+        let key = &intent.flag;
+        let moves_nobody = || {
+            lint::partition(flag, next)
+                .iter()
+                .all(|part| part.before == part.after)
+        };
+
+        if stages == [0]
+            && intent.action == Action::Enable
+            && self.request.is_zero_share
+            && moves_nobody()
+        {
+            return Err(format!(
+                "The share of {key} is 0% already, and its other rules serve some users. To stop those too, say \"turn off {key}\"."
+            ));
+        }
+
+        if lifts_exclusion && moves_nobody() {
+            return Err(format!(
+                "Without that exclusion, the other rules of {key} would still give these users nothing. Say \"enable {key} for ...\"."
+            ));
+        }
+
+        Ok(())
+    }
+
+    /// Notes that a share applies only to users who meet the flag's prerequisites.
+    fn note_prerequisites(&mut self, flag: &Flag) {
+        for needed in &flag.prerequisites {
+            let Some(other) = self.caller.flag(&needed.flag) else {
+                continue;
+            };
+            if grant::check(self.caller.grant(), &self.caller.environment, &needed.flag).is_ok() {
+                let variants = needed.variants.join(" or ");
+                let serving = crate::ask::describe::serving(&other);
+                self.notes.push(format!(
+                    "The shares hold only for users who get {variants} from {}, which serves: {serving}.",
+                    needed.flag
+                ));
+            }
+        }
     }
 
     /// Whether a rollout can do what is asked. A later start, an end and several audiences take schedules.
@@ -706,3 +732,6 @@ impl Planner<'_> {
         Ok(())
     }
 }
+
+const LIFT_DESCRIPTION: &str =
+    "Lift the exclusion, so that the flag's other rules serve these users again";

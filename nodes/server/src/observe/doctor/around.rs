@@ -3,11 +3,12 @@
 //! None of these makes a node unready, but each degrades it now or later.
 
 use featureops_cluster::{Health, Surveyed};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::BackupRecord;
 use featureops_serving::host::Host;
 
-use super::{DAY_MS, Finding};
+use super::Finding;
 
 /// A median sync longer than this makes every write wait, in milliseconds.
 const SYNC_MS_MAX: u64 = 100;

@@ -1,12 +1,13 @@
 //! Warns before something is full: a collection, the disk, or the history while experiments need its files.
 
 use featureops_automation::history::parts;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::unix_ms;
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_text::format::{count_text, key_of};
 
-use super::{DAY_MS, Finding};
+use super::Finding;
 
 /// The share of a limit from which it is near.
 const NEAR: f64 = 0.8;

@@ -1,10 +1,11 @@
 //! Checks the node's certificates: whether they are in use, their names and their expiry.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp_if_set;
 use featureops_serving::transport::tls::Tls;
 use featureops_serving::transport::tls::peers::PeerTls;
 
-use super::{DAY_MS, Finding};
+use super::Finding;
 
 /// Days that a certificate should still be good for.
 pub(super) const DAYS_MIN: i64 = 14;

@@ -31,7 +31,7 @@ fn guardrails(state: &State, host: &Host) -> Option<Finding> {
     );
     let is_recent = lost.outcomes > 0 && state.log_time_ms() - lost.last_ms < RECENT_MS;
     faults.extend(
-        is_recent.then(|| format!("this node was too busy to sum {} outcomes", lost.outcomes)),
+        is_recent.then(|| format!("this node was too busy to sum {} events", lost.outcomes)),
     );
     Some(Finding::advice(
         "guardrails",

@@ -1,5 +1,6 @@
 //! Warns before a token that is in use expires.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::Token;
 use featureops_proto::v1::token::Role;
@@ -7,7 +8,7 @@ use featureops_serving::host::Host;
 use featureops_text::format::key_of;
 
 use super::certificates::{DAYS_MIN, ends_text};
-use super::{DAY_MS, Finding, some_of};
+use super::{Finding, some_of};
 
 /// Covers a weekly job.
 const RECENT_USE_MS: i64 = 8 * DAY_MS;

@@ -12,6 +12,7 @@ use featureops_core::{Write, offload, refusal};
 use featureops_history::format::Table;
 use featureops_history::plan::PRE_PERIOD_MS;
 use featureops_history::replaced::{Earlier, Rows};
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::replacement::Rows as Named;
 use featureops_proto::v1::{
     BeginReplacementRequest, BeginReplacementResponse, CommitReplacementRequest, ReplacedPeriod,
@@ -21,7 +22,6 @@ use featureops_proto::{REPLACING_LOAD_IDS, timestamp, unix_ms};
 use featureops_serving::history;
 use featureops_serving::host::Host;
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use featureops_state::loads::{REPLACING_LEVEL, exposures_id, record_id, with_period};
 use featureops_state::store::{ABSENT, put_record};
 use featureops_text::format::{count_text, plural};
@@ -253,7 +253,7 @@ fn check_rows(
 
     let Some((moved, first_ms, last_ms)) =
         host.history
-            .moved_rows(&state, &target.rows(), (load, sent), &target.period)?
+            .moved_rows(&state, &target.rows(), load, sent, &target.period)?
     else {
         return Ok(());
     };

@@ -14,13 +14,13 @@ use featureops_history::tables::changes::{Changes, Comparison};
 use featureops_history::tables::coverage::needed_properties;
 use featureops_history::tables::layouts::{self, MAX_LAYOUT_BYTES, has_property};
 use featureops_history::tables::settling;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{
     AddedRows, CommitReplacementRequest, LoadedEvent, Metric, ReplacedRows, TableLayout,
     TablePeriod,
 };
 use featureops_serving::host::Host;
 use featureops_state::State;
-use featureops_state::learning::DAY_MS;
 use featureops_state::loads::{TABLES_LEVEL, record_id};
 use featureops_state::store::{ABSENT, put_record};
 use prost::Message as _;

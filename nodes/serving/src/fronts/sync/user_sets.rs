@@ -153,7 +153,8 @@ fn sources(
 fn sets_of(
     published: &Published,
     environment: &str,
-    (owner, source): (&Owner, &Source),
+    owner: &Owner,
+    source: &Source,
     client_hashes: &ClientHashes,
 ) -> Option<Vec<(String, UserSet)>> {
     match (owner, source) {
@@ -210,7 +211,7 @@ async fn make(host: &Arc<Host>, environment: &str) -> Result<Arc<MadeByOwner>, S
                 .filter(|made| size <= room && made.stands_for(&source, now_ms));
             let made = kept.cloned().unwrap_or_else(|| Made {
                 sets: match size <= room {
-                    true => sets_of(&published, &id, (&owner, &source), &client_hashes)
+                    true => sets_of(&published, &id, &owner, &source, &client_hashes)
                         .ok_or(Obstacle::NoClientHashes),
                     false => Err(Obstacle::TooLarge),
                 },

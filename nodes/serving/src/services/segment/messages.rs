@@ -319,28 +319,7 @@ impl<'a> Converted<'a> {
         };
 
         for metric in &mapped {
-            let kind = self
-                .registry
-                .metric(self.environment, metric)
-                .map(|known| known.kind);
-
-            if kind.is_none() && intake.is_available() {
-                return Err(detail(Verdict::UnknownMetric.into()).to_owned());
-            }
-
-            // A mapped event converts whatever its amount.
-            let value = outcome
-                .value
-                .filter(|_| kind != Some(metric::Kind::Proportion));
-            self.push(
-                Outcome {
-                    metric: (*metric).to_owned(),
-                    value,
-                    ..outcome.clone()
-                },
-                arrival.index,
-                id,
-            );
+            self.push_mapped(metric, &outcome, arrival, id)?;
         }
 
         // A metric with the event's name counts it only if the event is not mapped, but a definition always does.
@@ -356,6 +335,41 @@ impl<'a> Converted<'a> {
         }
 
         Ok(is_used)
+    }
+
+    /// Adds an event under the name of a metric that the topic maps it to.
+    fn push_mapped(
+        &mut self,
+        metric: &str,
+        outcome: &Outcome,
+        arrival: Arrival,
+        id: u64,
+    ) -> Result<(), String> {
+        let intake = self.registry.intake();
+        let kind = self
+            .registry
+            .metric(self.environment, metric)
+            .map(|known| known.kind);
+
+        if kind.is_none() && intake.is_available() {
+            return Err(detail(Verdict::UnknownMetric.into()).to_owned());
+        }
+
+        // A mapped event converts whatever its amount.
+        let value = outcome
+            .value
+            .filter(|_| kind != Some(metric::Kind::Proportion));
+        self.push(
+            Outcome {
+                metric: metric.to_owned(),
+                value,
+                ..outcome.clone()
+            },
+            arrival.index,
+            id,
+        );
+
+        Ok(())
     }
 
     /// `None` if the message names no known experiment. It is then an event like any other.

@@ -24,7 +24,8 @@ pub(super) async fn check_overlap(
     session: &Session,
     args: &LoadArgs,
     events: &[String],
-    (ids, times): (Vec<u64>, &Times),
+    ids: Vec<u64>,
+    times: &Times,
 ) -> Result<(), Failure> {
     let Some((first_ms, last_ms)) = times.span.filter(|_| !args.allow_overlap) else {
         return Ok(());
