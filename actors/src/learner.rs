@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// It is long, because a run may have to wait for a language model.
 const HANG_DEADLINE: Duration = Duration::from_secs(300);
 
-/// CPU-bound training. Its argument returns true once the run is cancelled.
+/// The computation of one training run. It is given a function that returns true once the run is cancelled.
 pub type Fit<T> = Box<dyn FnOnce(&dyn Fn() -> bool) -> T + Send>;
 
 /// Why training returned no result.
@@ -36,11 +36,12 @@ pub enum Failure {
 
 /// The model that one learner trains, and how its runs are claimed and recorded. The node implements it.
 pub trait Subject: Send + Sync + 'static {
-    /// The right to record one run's result.
+    /// A token that shows that this learner started a run. It is needed to record the run's result.
     type Claim: Send;
     type Output: Send + 'static;
 
-    /// Claims a run if one is due on this node.
+    /// Starts a training run if one is due on this node. Returns the token for recording its result, and the
+    /// computation.
     fn claim(&self) -> impl Future<Output = Option<(Self::Claim, Fit<Self::Output>)>> + Send;
 
     /// Records the result of the claimed run, or why it failed.
@@ -51,7 +52,7 @@ pub trait Subject: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send;
 }
 
-/// The task of a learner that runs at most one piece of work on `compute` at a time.
+/// Creates the supervised task that trains one model. It runs one training at a time, on the `compute` threads.
 pub fn task<S: Subject>(kind: &'static str, subject: S, compute: Arc<dyn Compute>) -> Task {
     let shared = Arc::new(Shared {
         subject,

@@ -17,7 +17,7 @@ use crate::mind::Mind;
 use crate::ports::{Answer, Ports, Proposal, Submission, chance_of};
 use crate::supervisor::{Task, crash, idle};
 
-/// How long a proposal may go unanswered before it counts as unknown.
+/// How long the actor waits for the log to answer a decision. After that, it treats the decision's fate as unknown.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before an unanswered decision is submitted again, so that the actor does not spin while the cluster
 /// has no quorum.
@@ -31,7 +31,8 @@ pub(crate) struct Notices {
 }
 
 impl Notices {
-    /// Wakes the actor. Returns false if an earlier notice was still pending.
+    /// Tells the experiment's actor that there are new data. Returns false if the actor had not yet picked up the
+    /// previous notice.
     pub(crate) fn send(&self) -> bool {
         let is_first = !self.pending.swap(true, Ordering::AcqRel);
         if is_first {

@@ -42,7 +42,7 @@ pub(crate) struct Waiting {
     answer: oneshot::Sender<Answer>,
 }
 
-/// The entry point for event batches.
+/// The queue through which batches of events reach the Raft log.
 #[derive(Clone)]
 pub(crate) struct EventQueue {
     queue: mpsc::Sender<Waiting>,
@@ -132,7 +132,7 @@ impl Gathered {
             || self.batches.len() >= events_max
     }
 
-    /// Whether adding this batch keeps the command within the state machine's limits.
+    /// Whether this batch still fits into the log entry that is being collected.
     fn has_room_for(&self, waiting: &Waiting, events_max: usize) -> bool {
         self.events.saturating_add(waiting.events()) <= events_max
     }
@@ -182,8 +182,9 @@ async fn write<F: Fold>(proposer: Proposer<F>, mut gathered: Gathered) {
     );
 }
 
-/// Forwards local batches to the leader, and returns peers' batches to their senders. Returns what this node
-/// must write itself because it has become the leader.
+/// On a follower, passes the collected batches on. This node's own batches go to the leader. Batches that a peer
+/// forwarded here are refused, so that the peer can find the leader. Returns the batches that this node must write
+/// itself, because it has become the leader meanwhile.
 async fn forward<F: Fold>(proposer: &Proposer<F>, gathered: Gathered) -> Option<Gathered> {
     let Gathered {
         batches,
@@ -269,7 +270,8 @@ fn split(position: u64, reply: Reply, count: usize) -> Result<Vec<BatchReply>, P
     }
 }
 
-/// Waits, with a timeout, until log time is current enough to validate events.
+/// Waits until the leader has brought the cluster's clock up to date, or until a timeout. With an old clock, current
+/// events would be refused as lying in the future.
 async fn caught_up<F: Fold>(
     proposer: &Proposer<F>,
     log_time: &mut watch::Receiver<LogTime>,

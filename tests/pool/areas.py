@@ -33,7 +33,7 @@ CONSOLE_TESTS = ["everyday", "editing", "targeting", "changes", "teams", "timeli
 GUARDRAIL_SCENARIOS = ["releases", "missing_data", "fast_ramp", "suggestions", "browsers", "browsers_in_experiments"]
 
 AREAS = {
-    "rust": Area(scripts={"workspace": "cargo test --workspace --no-fail-fast"}),
+    "rust": Area(scripts={"workspace": program("harness.saved_outputs", "cargo test --workspace --no-fail-fast")}),
     "lint": Area(
         scripts={name: f".ci/lint {name}" for name in ("rust", "python", "types", "typescript", "shell", "workflows")},
     ),

@@ -51,11 +51,14 @@ pub fn within(mut command: Command, timeout: Duration) -> Output {
         std::thread::sleep(POLL);
     };
 
-    Output {
+    let output = Output {
         status,
         stdout: out.join().unwrap(),
         stderr: err.join().unwrap(),
-    }
+    };
+
+    featureops_testkit::suggestions::keep_output(&command, &output);
+    output
 }
 
 /// Commands to the node of a site.

@@ -46,7 +46,8 @@ pub struct Config {
     /// How long the actor waits before it repeats a decision that was not applied, such as a proposal that nobody has
     /// answered.
     pub repropose_after_ms: i64,
-    /// By how many basis points a proposal must differ from the waiting one to replace it earlier.
+    /// A new proposal replaces the one that waits for a person ahead of time only if their shares differ by at least
+    /// this much, in hundredths of a percent.
     pub material_basis_points: u32,
     /// How long the actor makes no traffic increases after the log has refused one for a lasting reason.
     pub refusal_pause_ms: i64,
@@ -63,7 +64,7 @@ impl Default for Config {
     }
 }
 
-/// The experiment and everything around it at one frozen position of the log.
+/// A copy of everything that a decision about one experiment needs, taken at one position of the log.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct FrozenView {
     /// The flag, as the decision's record names it.
@@ -78,8 +79,8 @@ pub struct FrozenView {
     pub runs: Vec<v1::Run>,
     /// The flag's default variant, which is recorded so that shipping a winner can be reverted.
     pub default_variant: String,
-    /// How far the system may increase traffic by itself.
-    /// It is the strictest of the settings for the environment, the flag and the action.
+    /// The autonomy level for increasing traffic: whether the system may do so by itself, or must ask. It is the
+    /// strictest of the settings for the environment, the flag and the action.
     pub growth: AutonomyLevel,
     /// The autonomy level for reducing traffic and rolling back.
     pub protection: AutonomyLevel,
@@ -89,11 +90,12 @@ pub struct FrozenView {
     pub frozen_until_ms: i64,
     /// Log time of the flag's last autonomous decision; 0 for none.
     pub last_decision_ms: i64,
-    /// Latest decisions of this experiment: at least the last of each action, in any order.
+    /// The experiment's latest decisions, in any order. They include the last decision of each kind.
     pub recent: Vec<Recent>,
     /// The epoch of this owner's assignment. The log refuses decisions from an earlier epoch.
     pub epoch: u64,
-    /// The highest sequence number of a decision that the log has seen in this epoch, or 0.
+    /// The owner numbers its decisions. This is the highest number that the log has received from the current owner, or
+    /// 0.
     pub last_sequence: u64,
 }
 
@@ -159,7 +161,8 @@ struct InFlight {
 pub struct Owner {
     config: Config,
     in_flight: Option<InFlight>,
-    /// The log position of the last answer. Data that were frozen at or before it are outdated.
+    /// The log position at which the last decision was answered. Data that were copied at or before that position do
+    /// not show the decision's effect, so the owner ignores them.
     settled_position: u64,
     /// The epoch and sequence number of the last accepted decision.
     /// The owner waits until its data include that decision.
@@ -194,8 +197,8 @@ impl Owner {
         }
     }
 
-    /// Reacts to one event, and returns at most one `Submit`.
-    /// `now_ms` is the node's clock, which only dates notes: the rules use log time.
+    /// Reacts to one event, such as new data, and returns what the actor must do. That includes at most one decision.
+    /// `now_ms` is used only to date notes: decisions use the cluster's clock.
     pub fn step(&mut self, event: Event, now_ms: i64, rng: &mut Chance) -> Vec<Action> {
         match event {
             Event::Frozen(view) => self.look(&view, now_ms, rng),
@@ -378,7 +381,7 @@ impl Owner {
         }))
     }
 
-    /// The reallocation that the experiment's bandit wants.
+    /// The decision to change the variants' shares of traffic, if the experiment's bandit calls for one.
     fn reallocate(&self, view: &FrozenView, judged: &Judgement) -> Result<v1::Decision, Wait> {
         // A bandit reads the ledger, which must not lack more events of one variant than of another.
         if missed_events(&view.inputs).is_some_and(|note| note.blocks) {
@@ -631,7 +634,8 @@ impl Owner {
         (!self.is_promotion_known(view, &decision)).then_some((decision, status))
     }
 
-    /// Whether a person has rejected this variant's promotion in this generation.
+    /// Whether a person has already rejected shipping this variant, since the experiment started or last resumed after
+    /// a kill switch.
     fn was_rejected(view: &FrozenView, decision: &v1::Decision) -> bool {
         view.recent.iter().any(|recent| {
             (recent.action, recent.status) == (Kind::Promote, Status::Rejected)
@@ -659,7 +663,8 @@ impl Owner {
         Ok(status)
     }
 
-    /// Whether a nearly equal action is still waiting, or was recorded a moment ago.
+    /// Whether this decision would repeat a nearly equal one that still waits for a person, or that was recorded a
+    /// moment ago.
     fn is_repeated(&self, view: &FrozenView, decision: &v1::Decision, statuses: &[Status]) -> bool {
         view.recent.iter().any(|recent| {
             recent.action == decision.action()
@@ -673,7 +678,7 @@ impl Owner {
         })
     }
 
-    /// Whether this step of a ramp was already proposed, refused or recorded under the current shares.
+    /// Whether this traffic increase was already proposed, refused or recorded since the shares last changed.
     fn is_step_known(view: &FrozenView, decision: &v1::Decision) -> bool {
         view.recent.iter().any(|recent| {
             recent.action == decision.action()
@@ -707,7 +712,8 @@ enum Wait {
 }
 
 impl Wait {
-    /// Why a ramp waits. Waiting for time or for users is normal, and gets no note.
+    /// Converts the reasons why a gradual traffic increase is waiting into a note for the node's log output. Waiting
+    /// for time or for more users is normal, and gets no note.
     fn ramp(waits: &[ramp::Wait]) -> Self {
         match waits.iter().find(|wait| wait.stands_in_the_way()) {
             Some(wait) => Self::Because(wait.text()),
@@ -730,8 +736,8 @@ fn is_closed(view: &FrozenView) -> bool {
         .is_some_and(|optimizer| optimizer.enrollment_closed)
 }
 
-/// The status that a decision gets at an autonomy level.
-/// `applies` is the lowest level that applies it without a person. `None` means that it is not even recorded.
+/// Whether a decision is applied, proposed or only recorded, given the flag's autonomy level. `applies` is the lowest
+/// level at which it needs no approval. `None` means that it is not even recorded.
 fn status_of(level: AutonomyLevel, applies: AutonomyLevel) -> Option<Status> {
     match level {
         AutonomyLevel::Unspecified | AutonomyLevel::A0Off => None,
@@ -761,7 +767,8 @@ fn reduces_exposure(decision: &v1::Decision) -> bool {
         .is_none_or(|state| state.model.is_none())
 }
 
-/// Completes a policy's decision with the names, the seed, the time, its author and the means to revert it.
+/// Fills in the rest of a decision's record: the flag and experiment, the random seed, the time, the author, and what
+/// is needed to revert it.
 fn complete(view: &FrozenView, decision: v1::Decision, seed: u64) -> v1::Decision {
     let inverse = v1::Inverse {
         runs: view.runs.clone(),

@@ -47,8 +47,8 @@ use crate::inputs::{
 use crate::moments::metric_of;
 use crate::sums::{self, followed, users, users_of};
 
-/// The check of a winner among the newest third of the users needs a group of about that size.
-/// The group's share of all users may differ from a third by this much.
+/// A winner is checked once more among the newest third of the users. Users are stored in groups, so an exact third
+/// cannot be cut. The share that is cut may differ from a third by this much.
 const THIRD_TOLERANCE: f64 = 0.12;
 /// Two variants count as evenly split if the smaller one has at least this fraction of their users.
 const EQUAL_SHARE_MIN: f64 = 0.45;
@@ -76,7 +76,8 @@ pub struct Judgement {
     pub stopped_loads: Vec<String>,
     /// The guardrails that cannot be decided yet, because the uploaded files do not reach the end of their window.
     pub awaited_loads: Vec<String>,
-    /// For each variant, the positions of the other metrics that are significantly worse, also in an early result.
+    /// For each variant, the positions of the secondary and guardrail metrics that it makes significantly worse. This
+    /// is filled in even before the result is old enough for a recommendation.
     pub(crate) harmed: Vec<Vec<usize>>,
     board: Scorecard,
     sums: Vec<MetricSums>,
@@ -243,8 +244,8 @@ pub(crate) fn judge(
     })
 }
 
-/// For a guardrail that too few users have been followed for: its metric, and for how many minutes a user must be
-/// followed.
+/// If too few users have been followed long enough to judge this guardrail, returns its metric, and for how many
+/// minutes a user must be followed.
 fn open_guardrail(sums: &MetricSums, follow_up: FollowUp) -> Option<(&ResultMetric, u32)> {
     let metric = sums
         .metric
@@ -332,7 +333,8 @@ impl Judgement {
             .map(|row| row.metric.metric.as_str())
     }
 
-    /// The metrics whose events have not all been loaded yet. Automatic decisions wait for them.
+    /// The metrics whose events are uploaded as files, and for which a file is still missing. Automatic decisions wait
+    /// for them.
     #[doc(hidden)]
     pub fn incomplete_metrics(&self) -> impl Iterator<Item = &ResultMetric> {
         self.sums
@@ -447,8 +449,8 @@ impl Judgement {
             .map(|row| &row.result)
     }
 
-    /// Whether a ramp must not increase traffic, because its variant may harm a guardrail or is worse among all
-    /// users so far.
+    /// Whether a gradual traffic increase must wait, because the new variant may harm a guardrail or looks worse among
+    /// all users so far.
     #[must_use]
     pub fn holds_ramp(&self) -> bool {
         let is_worse = |row: Row| {
@@ -511,8 +513,8 @@ impl Judgement {
             .collect()
     }
 
-    /// Whether the autopilot should prefer other variants to this one, because it may harm another metric.
-    /// Suspicion is enough, so that traffic does not swing back and forth as significance comes and goes.
+    /// Whether the autopilot should prefer other variants to this one, because it may harm another metric. The harm
+    /// need not be significant, so that traffic does not swing back and forth when it is borderline.
     pub(crate) fn yields_to_others(&self, inputs: &v1::DecisionInputs, arm: usize) -> bool {
         let is_sound = |other: usize| {
             !(is_dropped(inputs, other)
@@ -545,8 +547,8 @@ impl Judgement {
         )
     }
 
-    /// The primary metric's results among the users who have had time to convert.
-    /// `None` unless the variants convert at different speeds, which biases the results among all users.
+    /// The primary metric's results among only the users who have had time to convert. It is given if one variant makes
+    /// users convert sooner, because that variant would look too good among all users. Otherwise it is `None`.
     pub(crate) fn unbiased(&self) -> Option<Row> {
         let Scorecard {
             variants,
@@ -584,9 +586,8 @@ impl Judgement {
         ))
     }
 
-    /// Two figures that a bandit uses to favor a variant early: the evidence that it beats control, and its probability
-    /// of being best.
-    /// Both are 0 while the first result is more than `within_ms` away.
+    /// Returns two figures with which a bandit can favor a variant before the first result: the evidence that it beats
+    /// control, and its probability of being best. Both are 0 while the first result is more than `within_ms` away.
     pub(crate) fn early_lead(&self, arm: usize, now_ms: i64, within_ms: i64) -> (f64, f64) {
         let is_far = self
             .board
@@ -610,8 +611,9 @@ impl Judgement {
         verdicts::chance_of_best(row, arm, &rivals.collect::<Vec<_>>())
     }
 
-    /// The variant's lead over control among the newest third of the users: the smaller side's size, and the lead
-    /// in standard errors. `None` if no such third can be cut, or its traffic was split unevenly.
+    /// Checks whether the variant still leads control among the newest third of the users. Returns the number of those
+    /// users in the smaller of the two variants, and the lead in standard errors. `None` if no such third can be cut,
+    /// or if its traffic was split unevenly.
     pub(crate) fn lead_among_newest_third(&self, arm: usize) -> Option<(u64, f64)> {
         let primary = &self.board.primary;
         let mut groups = followed(primary, self.board.counted.minutes);

@@ -77,7 +77,8 @@ impl Forest {
         })
     }
 
-    /// Returns the log-odds, and reports each split's feature and its change to them.
+    /// Predicts one case, in log-odds. For each split that the case passes, `report` gets the feature and how much the
+    /// split changed the prediction.
     pub fn log_odds(&self, features: &[f64], mut report: impl FnMut(usize, f64)) -> f64 {
         let mut sum = self.base;
         for mut node in &self.trees {

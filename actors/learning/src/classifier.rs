@@ -37,7 +37,7 @@ impl Algorithm {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Factor {
     pub name: String,
-    /// In log-odds; positive raises the probability.
+    /// How much the feature changes the prediction, in log-odds. A positive value raises the probability.
     pub contribution: f64,
     pub description: String,
 }
@@ -162,7 +162,7 @@ pub(crate) struct Classifier {
     pub scope: Option<Scope>,
 }
 
-/// Limits where a trained stale-flag classifier may overrule the built-in weights.
+/// The cases in which a trained stale-flag model may give another answer than the built-in model.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Scope {
     /// Whether the trained model may take a flag off the stale-flag report although the built-in model would report it.
@@ -189,7 +189,8 @@ impl Classifier {
         }
     }
 
-    /// The plain rule that a model must beat: every case gets the share of positive examples.
+    /// A classifier that ignores the features, and always predicts the share of positive examples. A trained model must
+    /// beat it.
     pub fn base_rate(task: &Task, rate: f64, examples: usize) -> Self {
         let no_weights = vec![0.0; task.features.len()];
         let constant = Linear {

@@ -17,10 +17,11 @@ const MAX_ROUNDS: usize = 20;
 const TOLERANCE: f64 = 0.1;
 /// With more rows than this, the solver first fits a sample of about this size, and starts from that result.
 const WARM_START_ROWS: usize = 5_000;
-/// The standard deviation of a weight around its prior, in log-odds.
+/// How far a weight is expected to lie from its built-in value: one standard deviation, in log-odds.
 const PRIOR_DEVIATION: f64 = 2.5;
 const MAX_NEWTON_STEPS: usize = 50;
-/// The most that one step may change any example's log-odds. Full steps overshoot where the prior is far off.
+/// The most that one step of the solver may change any example's log-odds. Without this limit, the solver overshoots
+/// when the built-in weights are far off.
 const MAX_STEP: f64 = 2.0;
 
 /// Log-odds as a linear function of the features, in their original units.
@@ -178,7 +179,7 @@ fn warm_start(rows: &Array2<f64>, labels: &[bool], cancel: Cancel) -> Option<Lin
 /// The training examples as a matrix, with each feature centered and scaled so that the solver converges quickly.
 /// The last column is constant.
 struct Design {
-    /// Column-major, because linfa's gradient reads whole columns.
+    /// The examples' features. They are stored column by column, because linfa reads whole columns.
     matrix: Array2<f64>,
     means: Array1<f64>,
     scales: Array1<f64>,

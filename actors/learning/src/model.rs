@@ -163,7 +163,7 @@ impl Model {
         self.algorithm() == Algorithm::Prior
     }
 
-    /// How many examples the probability was fitted on.
+    /// How many examples the model was trained on.
     pub fn examples(&self) -> usize {
         self.classifier().0.examples
     }

@@ -39,7 +39,8 @@ pub struct Training {
 }
 
 impl Training {
-    /// Ends a run, and makes `model` the one to serve if any of its parts differs from the serving `champion`.
+    /// Completes a run's result. It names `model` as the new serving model, unless that equals the current one,
+    /// `champion`.
     pub(crate) fn finish(mut self, champion: &Model, model: &Model) -> Result<Self, Error> {
         if model != champion {
             self.promoted = Some(Model::from_bytes(model.kind(), &model.to_bytes())?);

@@ -28,7 +28,8 @@ const CHEAP_FILES: usize = 1_000;
 const LOOK_BACK_MS: i64 = 17 * 86_400_000;
 /// How long a status request waits for other queries of the history to finish.
 const TURN_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a status waits for fresh sums in all. It then shows the stored ones, before its caller gives up.
+/// The longest time that a status request waits for up-to-date sums. It then shows the stored sums, so that the caller
+/// gets an answer before its own timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The ids of the warnings on a result that are also printed after a file of events is uploaded.
@@ -42,11 +43,13 @@ pub(crate) const ABOUT_LOADS: [&str; 4] = [
 /// Why an experiment's sums are refreshed from the history, which decides how much work is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// A status request. It scans only if something has changed, and only if that is cheap.
+    /// Someone asks for the experiment's status. The history is read only if it has new events, and only if it is small
+    /// enough to read quickly.
     Status,
     /// The periodic refresh. It scans the history if something has changed, however large that scan is.
     Routine,
-    /// A full analysis. It reads the files again, and searches for notable segments.
+    /// Someone asks for a full analysis. The history is always read, and is also searched for groups of users in which
+    /// the effect differs.
     Analysis,
     /// An automatic decision to ship or roll back follows, so the sums are stored even if they are unchanged.
     Decision,
@@ -66,7 +69,7 @@ fn is_finished(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
             && !corrections::has_unread_rows(state, phase, sums))
 }
 
-/// Whether an ended experiment's summary can be written: its sums were read after the end, or are final.
+/// Whether an ended experiment's sums include all events up to its end, so that its summary can be written.
 pub(crate) fn is_settled(
     state: &State,
     environment: &str,
@@ -100,7 +103,7 @@ fn is_cheap(state: &State, phases: &[JudgedPhase]) -> bool {
         })
 }
 
-/// Scans the history once for these phases and stores their sums.
+/// Reads the event history once, computes the sums of each of these experiment phases, and stores them.
 async fn refresh(
     automation: &Arc<Automation>,
     phases: Vec<JudgedPhase>,
@@ -241,7 +244,8 @@ pub async fn load_warnings(
     })
 }
 
-/// Makes an experiment's result include every event that this node has applied. Returns whether it does.
+/// Brings an experiment's sums up to date for a full analysis. Returns whether they now include every event that this
+/// node has applied.
 pub async fn refresh_for_analysis(
     automation: &Arc<Automation>,
     environment: &str,
@@ -259,7 +263,7 @@ pub async fn refresh_for_analysis(
     })
 }
 
-/// Makes an experiment's result include every applied event, unless the stored sums have them already.
+/// Brings an experiment's sums up to date for a query. It does nothing if they already include every applied event.
 pub(crate) async fn refresh_for_query(automation: &Arc<Automation>, environment: &str, id: &str) {
     refresh_experiment(automation, environment, id, Need::Routine).await;
 }

@@ -11,8 +11,8 @@ use crate::murmur::Murmur3;
 /// The number of buckets that users are hashed into. Each bucket is 0.01% of the users.
 pub const BUCKETS: u32 = 10_000;
 
-/// Finishes the hash of a user's id, and returns their bucket, from 0 to 9,999.
-/// `seed` is the hash's state after the flag's key.
+/// Hashes a user's id into a bucket, from 0 to 9,999. The flag's key has been hashed already, and `seed` is the hash's
+/// state after that.
 pub(crate) fn bucket_after(generation: Generation, seed: Murmur3, unit: &str) -> u16 {
     spread(generation.hash_of_unit(seed, unit))
 }
@@ -23,7 +23,8 @@ pub fn bucket_of(flag_key: &str, unit: &str) -> u16 {
     bucket_of_version(FractionalVersion::FractionalVersion2, flag_key, unit)
 }
 
-/// A user's bucket for a flag, from 0 to 9,999, as this version of flagd's `fractional` computes it.
+/// A user's bucket for a flag, from 0 to 9,999. flagd has changed how its `fractional` operator hashes, and `version`
+/// says which way to use.
 #[must_use]
 pub fn bucket_of_version(version: FractionalVersion, flag_key: &str, unit: &str) -> u16 {
     let generation = Generation::of(version);

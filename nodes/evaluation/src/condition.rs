@@ -43,11 +43,12 @@ pub(crate) enum Test {
     EndsWith(Box<str>),
     Contains(Scalar),
     Ordered(Operator, Bound),
-    /// Holds if any of two or more tests with the same operator holds.
+    /// Several tests with the same operator. The condition holds if any of them does.
     Any(Box<[Test]>),
     Exists,
     NotExists,
-    /// Tests whether the user is in any of these segments, or in none if negated. [`crate::segment`] evaluates it.
+    /// Tests whether the user is in any of these segments. If the condition is negated, the user must be in none of
+    /// them. [`crate::segment`] evaluates it.
     InSegment(Box<[Box<str>]>),
     NotInSegment(Box<[Box<str>]>),
     /// A test that needs the whole context and not one attribute, so [`crate::evaluate`] runs it directly.
@@ -97,8 +98,8 @@ impl Scalar {
     }
 }
 
-/// The values of `IN` by type. Strings are searched by their contiguous hashes, because a binary search over
-/// a thousand strings would touch ten cache lines.
+/// The values that an `IN` condition lists, grouped by type. A string is looked up by its hash, which is faster than
+/// comparing strings in a long list.
 #[derive(Debug, Default)]
 pub(crate) struct Set {
     /// The hashes of the strings, sorted for binary search.

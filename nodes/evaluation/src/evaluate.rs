@@ -70,7 +70,7 @@ pub struct Assignment {
     pub experiment: u32,
     /// The variant's position in the experiment. Control is 0.
     pub arm: u16,
-    /// The experiment's current generation. A new one begins when the experiment resumes after a kill switch.
+    /// The experiment's generation, a number that rises each time the experiment resumes after a kill switch.
     pub generation: u32,
     /// The version of the experiment's current traffic split.
     pub allocation_version: u32,
@@ -125,14 +125,14 @@ pub fn flag_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
     find_bucket(flag, context, &mut Untraced)
 }
 
-/// Whether the flag has a rollout that counts its users.
+/// Whether the flag has a rollout that records which users got which variant, to compare business metrics per user.
 #[must_use]
 pub const fn counts_users(flag: &CompiledFlag) -> bool {
     flag.rollout_measurement.is_some()
 }
 
-/// If a rollout's percentage gave this user the variant `served`, returns the assignment under which the user is
-/// counted for that rollout.
+/// Returns the record that a rollout gave this user the variant `served`. `None` if something else chose the variant,
+/// such as a targeting rule.
 #[inline]
 #[must_use]
 pub fn rollout_exposure<'s>(
@@ -274,7 +274,7 @@ pub(crate) fn has_type(value: &Value, expected: ValueType) -> bool {
         }
 }
 
-/// A variant's type in flagd's protocols, which have neither null nor lists.
+/// The type of a variant's value as flagd's protocols report it. Those protocols have no type for null or for lists.
 pub(crate) fn type_of(value: &Value) -> ValueType {
     use prost_types::value::Kind;
     match value.kind {
@@ -304,7 +304,8 @@ impl<'s> Now<'s> {
     }
 }
 
-/// Takes a flag through all steps of an evaluation. `trace` hears each step, which is how `flag explain` works.
+/// Runs all steps of one flag's evaluation. Each step is reported to `trace`, from which `flag explain` builds its
+/// explanation.
 pub(crate) fn walk<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
@@ -326,7 +327,8 @@ pub(crate) fn walk<'s>(
     }
 }
 
-/// The answer if something takes precedence over the prerequisites: the flag's state, rules that are too old, or a user's override.
+/// The first steps of an evaluation, which can settle it before any prerequisite is checked: the flag is off or killed,
+/// this node's rules are too old, or the user has an override. `None` means that none applies.
 pub(crate) fn before_prerequisites<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
@@ -389,7 +391,8 @@ pub(crate) fn before_prerequisites<'s>(
     Some(serve(flag, Some(variant), Reason::TargetingMatch, trace))
 }
 
-/// Serves the first rule that matches. Without one, the flag's targeting decides, then its experiment, and then its default.
+/// The last steps of an evaluation, once the prerequisites are met. The first rule that matches chooses the variant. If
+/// none matches, the flag's flagd targeting is tried, then its experiment, and then its default variant.
 pub(crate) fn after_prerequisites<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
@@ -539,10 +542,10 @@ pub(crate) const KEPT: usize = 8;
 enum Matching<'s> {
     Rule(&'s Rule),
     None,
-    /// The compiled rules and their conditions do not line up.
-    /// Nothing matches, because a rule without conditions would match everyone.
+    /// The compiled flag is damaged: it has fewer conditions than its rules need. No rule is served, because a rule
+    /// without its conditions would match everyone.
     Miscounted,
-    /// A segment's list cannot be read here, so any rule could be the first.
+    /// A rule depends on a list of users that this process cannot read, so the first matching rule is unknown.
     Unreadable,
 }
 
@@ -665,7 +668,8 @@ pub(crate) fn bucket_step(bucket: Option<u16>) -> featureops_proto::v1::ExplainS
     }
 }
 
-/// Hashes the user's targeting key with the flag's key, and reports the resulting bucket to `trace`.
+/// Hashes the user's targeting key with the flag's key, which decides the user's bucket. The bucket is reported to
+/// `trace`, for `flag explain`.
 pub(crate) fn find_hash(
     flag: &CompiledFlag,
     context: &Context<'_>,

@@ -9,7 +9,7 @@ use prost_types::Struct;
 use crate::host::Host;
 use crate::relay::answers::Kept;
 
-/// What one request asks: the environment's view, and the user's context.
+/// One request's inputs: the flags of its environment, and the user's context.
 #[derive(Clone, Copy)]
 pub struct Question<'a> {
     pub host: &'a Host,
@@ -45,7 +45,8 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// Records the exposure, link and holdouts that a read of one flag implies.
+    /// Records what follows from evaluating one flag: that the user saw an experiment's variant, that a visitor has
+    /// signed in, and which holdouts applied.
     #[inline]
     pub fn report(&self, flag: &CompiledFlag, answer: &Answer<'_>) {
         match self.host.connectors.relay() {
@@ -56,7 +57,8 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// Records the exposure, link and holdouts of one flag, when a client evaluates all flags at once.
+    /// Like `report`, for a request that evaluates all flags at once. Most experiments do not count that as an
+    /// exposure, because the user may never see the flag.
     #[inline]
     pub fn report_in_bulk(&self, flag: &CompiledFlag, answer: &Answer<'_>) {
         match self.host.connectors.relay() {

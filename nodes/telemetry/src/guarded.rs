@@ -31,8 +31,8 @@ pub const TRACE_KINDS: [&AggregateKind; 2] = [&ROUTE_LOGS, &INCOMPLETE_TRACES];
 const MIN_LATENCY_MS: f64 = 0.1;
 /// The most pairs of a service and a route that are tracked in one environment.
 const MAX_ROUTES: usize = 200;
-/// A histogram bucket counts as narrow if its upper bound is at most this multiple of its lower one.
-/// Wider buckets are stored with the sender's own bounds, because no single value can stand for them.
+/// A service may send latencies as a histogram. If a bucket's upper bound is at most this multiple of its lower bound,
+/// one value stands for the whole bucket. For a wider bucket, both bounds are stored.
 const NARROW: f64 = 1.2;
 
 /// A flag and the variant that it served.
@@ -40,11 +40,12 @@ const NARROW: f64 = 1.2;
 pub struct Tag {
     pub flag: String,
     pub variant: String,
-    /// Whether a percentage split chose the variant, so that its users were randomized.
+    /// Whether a percentage split chose the variant. Only then are the variants' users comparable, because they were
+    /// assigned at random.
     pub is_split: bool,
     /// Whether the telemetry gave the evaluation's reason.
     pub has_reason: bool,
-    /// The hash of the attribute that the flag splits by, if that is not the targeting key.
+    /// If the flag splits by an attribute such as the account, instead of by user: the hash of that attribute's value.
     pub group: Option<u64>,
     /// Whether one of the flag's guardrails reads requests.
     pub is_guarded: bool,
@@ -54,10 +55,10 @@ pub struct Tag {
 #[derive(Clone)]
 pub struct Part<'a> {
     pub metric: String,
-    /// The value for the metric's overall totals. `None` if the limit on metric names is reached.
+    /// The value as it is added to the metric's sums over all traffic. `None` if there is no room for another metric
+    /// name.
     pub value: Option<Value<'a>>,
-    /// The guardrails that read this value, each with the value as it reads it.
-    /// A guardrail whose filter rejects the point is not listed.
+    /// The guardrails whose filters accept this span or log line, each with the value that it reads.
     pub watched: Vec<(Arc<Watch>, Value<'a>)>,
     /// The service and the route, if this value comes from the span of a whole request or job.
     pub route: Option<[String; 2]>,
@@ -67,8 +68,8 @@ pub struct Part<'a> {
 }
 
 impl Part<'_> {
-    /// The hash of the account, or other unit, that a flag groups its events by. The span that read the flag may name it,
-    /// or the point itself.
+    /// For a flag that splits by an attribute such as the account: the hash of this request's account. It is taken from
+    /// the span that evaluated the flag, or else from this span or log line.
     fn unit(&self, need: &Need, of_evaluation: Option<u64>) -> Option<u64> {
         let attribute = need.unit_attribute.as_ref()?;
         let of_point = self.units.iter().find(|(name, _)| name == attribute);
@@ -85,7 +86,7 @@ pub struct Point<'a> {
     pub time_ms: i64,
     pub segment: Vec<(String, String)>,
     pub parts: Vec<Part<'a>>,
-    /// For a log line: its template, and whether it is an error.
+    /// For a log line: its text without the variable parts, such as numbers and ids, and whether it is an error.
     pub log: Option<(String, bool)>,
     pub failure: Option<Failure>,
 }
@@ -94,9 +95,10 @@ pub struct Point<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Write {
     New,
-    /// Adds a point to further variants, and not again to all traffic.
+    /// The span or log line was counted before. It is now added for flags that were found later, and not again to the
+    /// sums over all traffic.
     LateFlags,
-    /// Takes back a point that was written as new.
+    /// Subtracts a span or log line that was counted before, so that a corrected one can replace it.
     Retraction,
 }
 
@@ -111,13 +113,13 @@ struct Observation<'a> {
     weight: f64,
 }
 
-/// Whether a guardrail's subscription takes every point of its metric, unchanged.
+/// Whether a guardrail reads every value of its metric as it is, with no filter and no conversion.
 pub fn is_unfiltered(watch: &Watch) -> bool {
     watch.rule.filters.is_empty() && watch.rule.error_statuses.is_empty()
 }
 
-/// Rounds a histogram bucket's bound outwards, unless it has at most two digits.
-/// Senders report ever-changing bounds, and each distinct one would otherwise be stored separately.
+/// Rounds a histogram bucket's bound away from the bucket's middle, unless it has at most two digits. Some senders
+/// change their bounds all the time, and each distinct bound would otherwise need its own storage.
 fn outward(bound: f64, is_upper: bool) -> f64 {
     if bound <= 0.0 || format!("{bound:.1e}").parse() == Ok(bound) {
         return bound.max(0.0);
@@ -126,9 +128,8 @@ fn outward(bound: f64, is_upper: bool) -> f64 {
     f64::from_bits((below + u64::from(is_upper && below << 51 != bound.to_bits())) << 51)
 }
 
-/// Builds one row of stored sums.
-/// Users are hashed into a few groups, and the row has a count and a sum for each group after the values in `head`.
-/// Only this user's group is filled.
+/// Builds one row of stored sums for one event. The row begins with the values in `head`. A count and a sum follow for
+/// each of a few groups, into which users are hashed. Only this user's group is filled.
 fn by_user(head: &[f64], user: Option<u64>, sums: [f64; 2]) -> Vec<f64> {
     let mut values = [head, &[0.0; 2 * CLUSTERS]].concat();
     let start = user.map(|user| head.len() + 2 * (user as usize % CLUSTERS));
@@ -295,9 +296,8 @@ impl Buffer {
         has_room
     }
 
-    /// For a flag that splits accounts: also groups failures by user, and counts the requests that name no account.
-    ///
-    /// A variant that crashes for all users of its only account must still be stopped.
+    /// For a flag that splits by account: also counts failures by user, and counts the requests that name no account.
+    /// The count by user lets the guard stop a variant that crashes for everyone in its only account.
     fn add_member(
         &mut self,
         labels: [&str; 5],
@@ -325,7 +325,8 @@ impl Buffer {
         user.is_none() || self.add(&BY_USER, &labels, time_ms, &values)
     }
 
-    /// Adds `traces` to the count of those that have read these flags and have no server span yet.
+    /// Adds `traces` to the count of unfinished requests for these flags. A request is unfinished if it has evaluated a
+    /// flag, and its server span has not arrived, as happens after a crash.
     pub fn count_unfinished(&mut self, environment: &str, tags: &[Tag], time_ms: i64, traces: f64) {
         for tag in tags.iter().filter(|tag| tag.is_guarded) {
             let labels = [environment, &tag.flag, &tag.variant, NO_SERVER_SPAN];
@@ -335,8 +336,8 @@ impl Buffer {
         }
     }
 
-    /// Counts a request for its user, under a guarded variant.
-    /// The user's id is stored only if they send many requests.
+    /// Counts one request towards its user's total, for a flag that has guardrails. Only the users who send many
+    /// requests are stored by id.
     pub fn note_user(
         &mut self,
         environment: &str,

@@ -20,7 +20,8 @@ const SLOTS_PER_PERIOD: i64 = 12;
 /// These are their lengths in slots: 15 seconds, and 1, 4, 16 and 60 minutes.
 const WINDOW_SLOTS: [i64; 5] = [3, 12, 48, 192, KEPT_SLOTS];
 const KEPT_SLOTS: i64 = 60 * SLOTS_PER_PERIOD;
-/// For this many periods after a change of the share, slow requests may be a cold start.
+/// For this many periods after a variant's share changes, slow requests are judged leniently, because the variant's
+/// caches may still be cold.
 const COLD_PERIODS: i64 = 3;
 /// The most harmed users that one guardrail remembers, which bounds its memory.
 /// At this limit, it forgets the users whose harm is oldest.
@@ -39,7 +40,7 @@ pub struct Request<'a> {
     pub weight: f64,
 }
 
-/// A time window in which too many of the harmed users are in one variant.
+/// A recent span of time in which one variant has more of the harmed users than chance would explain.
 #[non_exhaustive]
 pub struct Finding {
     pub environment: String,
@@ -132,7 +133,7 @@ impl Windows {
         self.slots.entry((slot, arm)).or_default().harmed_users += 1;
     }
 
-    /// For each time slot, from the newest back: the sums of control and of one variant, from that slot until now.
+    /// Returns running totals of control and of one variant: for the newest time slot, for the newest two, and so on.
     fn since_each_slot(&self, arm: usize) -> Vec<(i64, Sums, Sums)> {
         let mut all: Vec<(i64, Sums, Sums)> = Vec::new();
         let mut control = Sums::default();
@@ -160,7 +161,7 @@ struct Counter {
     latencies: RouteLatencies,
     latest_ms: i64,
     has_new_harm: bool,
-    /// The earliest time at which harm that continues is reported again.
+    /// If the harm continues, it is not reported again before this time.
     next_report_ms: i64,
 }
 

@@ -227,8 +227,8 @@ fn line(record: &LogRecord) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Records a request's log lines.
-/// Equal lines at the same time can be distinct events, so only a repeated request counts as a duplicate.
+/// Records the log lines of one OTLP request. Two equal lines with the same time both count, because they can be
+/// distinct events. Only a whole request that is sent again is ignored.
 pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, request_id: u64) {
     let mut id = request_id;
     for group in &request.resource_logs {

@@ -9,10 +9,11 @@ use crate::session::{Dropped, MAX_FLAGS, failures};
 /// Traces are kept in two batches of this length, an older and a newer one.
 /// Each trace therefore stays for one to two minutes.
 const GENERATION_MS: i64 = 60_000;
-/// The most flags and points that are remembered for the traces of one minute.
+/// The limit on memory for the traces of one minute, as a number of flag evaluations, spans and log lines.
 const MAX_ITEMS: usize = 50_000;
 const MAX_POINTS_PER_TRACE: usize = 64;
-/// Exporters send a batch every five seconds, so traces that go sooner than this may be incomplete.
+/// A trace that is dropped from memory sooner than this is reported as possibly incomplete. Exporters send spans only
+/// every five seconds, so more of them could still arrive.
 const MIN_KEPT_MS: i64 = 10_000;
 
 /// A trace seen as one request. It lasts as long as its longest server span, and fails if any server span does.
@@ -27,7 +28,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Combines two server spans of one trace. The request stays in the period of the span that arrived first.
+    /// Combines two server spans of one trace into one request. The request keeps the time of the span that arrived
+    /// first.
     fn joined(&self, other: &Self) -> Self {
         let mut joined = if other.rank > self.rank { other } else { self }.clone();
         joined.point.time_ms = self.point.time_ms;
@@ -48,9 +50,11 @@ impl Request {
 pub struct Trace {
     tags: Vec<Tag>,
     user: Option<u64>,
-    /// The trace's points so far, each with the flags that it has already been counted for.
+    /// The spans and log lines of the trace that have arrived so far. Each comes with the flags for which it has
+    /// already been counted.
     points: Vec<(Point<'static>, Vec<String>)>,
-    /// When the trace was counted as unfinished. It is set while the span of the whole request has not arrived.
+    /// The time at which the trace was counted as unfinished, because the span of its whole request had not arrived.
+    /// `None` once that span has arrived.
     unfinished_ms: Option<i64>,
     is_finished: bool,
     request: Option<Request>,
@@ -98,7 +102,7 @@ pub struct Traced {
     pub request: Option<Request>,
     pub tags: Vec<Tag>,
     pub user: Option<u64>,
-    /// Whether flags that other spans of the trace have read also count for this point.
+    /// Whether this span or log line also counts for the flags that were evaluated in other spans of its trace.
     pub inherits: bool,
     /// Whether this is the span of a whole request or job, which ends after the spans within it.
     pub is_outermost: bool,
@@ -109,7 +113,7 @@ fn is_in(tags: &[Tag], tag: &Tag) -> bool {
 }
 
 impl Trace {
-    /// A trace for a point that has no trace id. No later span can join it.
+    /// Creates a trace for a single span or log line that has no trace id. Nothing else can be added to it.
     pub fn finished() -> Self {
         Self {
             is_finished: true,
@@ -117,8 +121,9 @@ impl Trace {
         }
     }
 
-    /// Adds a span or a log line to the sums. If it reveals a new flag or a longer request, the trace's earlier
-    /// spans are counted again under that knowledge.
+    /// Adds a span or a log line to the guardrails' sums. A trace's spans arrive in any order, so this one may show
+    /// that the request also used another flag, or took longer. What was already counted for the trace is then
+    /// corrected.
     pub fn add(
         &mut self,
         buffer: &mut Buffer,

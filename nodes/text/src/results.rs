@@ -84,9 +84,9 @@ mod tests {
     #[test]
     fn an_early_reading_replaces_only_an_undecided_verdict() {
         assert_eq!(verdict_text("KEEP_RUNNING", false), "keep running");
-        assert_eq!(verdict_text("keep_running", true), "early reading");
-        assert_eq!(verdict_text("iterate", true), "early reading");
-        assert_eq!(verdict_text("kill", true), "kill (early reading)");
+        assert_eq!(verdict_text("keep_running", true), "early result");
+        assert_eq!(verdict_text("iterate", true), "early result");
+        assert_eq!(verdict_text("kill", true), "kill (early result)");
     }
 
     #[test]

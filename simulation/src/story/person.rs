@@ -81,11 +81,15 @@ impl<'a> Person<'a> {
                 .run(arguments, &surroundings),
         );
 
-        Output {
+        let output = Output {
             exit_code: exit as u8,
             stdout: surroundings.stdout.text(),
             stderr: surroundings.stderr.text(),
-        }
+        };
+
+        featureops_testkit::suggestions::keep(line, &output.stdout);
+        featureops_testkit::suggestions::keep(line, &output.stderr);
+        output
     }
 
     /// Runs a command that must succeed, and returns its standard output.

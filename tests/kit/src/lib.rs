@@ -1,6 +1,7 @@
 //! Test tiers and prerequisites, shared by every crate's tests.
 
 pub mod modules;
+pub mod suggestions;
 
 use std::fmt::Display;
 use std::io::Write as _;

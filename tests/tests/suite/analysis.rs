@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::process::{Command, Output};
 
+use featureops_testkit::suggestions::CheckedOutput as _;
 use featureops_tests::binary;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -28,7 +29,7 @@ impl Desk {
         Command::new(binary::featureops())
             .args(arguments)
             .current_dir(self.folder.path())
-            .output()
+            .checked_output()
             .unwrap()
     }
 

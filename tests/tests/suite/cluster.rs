@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use featureops_proto::v1::EvaluateRequest;
 use featureops_testkit::count as tier;
+use featureops_testkit::suggestions::CheckedOutput as _;
 use featureops_tests::chance::Chance;
 use featureops_tests::client::Client;
 use featureops_tests::load::{ENVIRONMENT, EXPERIMENT, Known, Load, prepare};
@@ -281,7 +282,7 @@ fn a_node_in_a_minority_evaluates_reads_with_a_word_of_warning_and_writes_nothin
                 "--server",
                 &format!("http://127.0.0.1:{}", trio.site(3).port),
             ])
-            .output()
+            .checked_output()
             .unwrap();
 
         let warned =

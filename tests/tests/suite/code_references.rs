@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
+use featureops_testkit::suggestions::CheckedOutput as _;
 use featureops_tests::binary::featureops;
 use featureops_tests::runtime;
 use featureops_tests::site::Site;
@@ -23,7 +24,7 @@ fn run(folder: &Path, line: &str) -> String {
         Command::new(program)
             .args(arguments.split(' '))
             .current_dir(folder)
-            .output()
+            .checked_output()
             .unwrap(),
     )
 }
@@ -45,7 +46,7 @@ fn stale(folder: &Path, token: &str, line: &str) -> Output {
         "FEATUREOPS_SERVER",
         format!("http://127.0.0.1:{}", Site::new().port),
     );
-    command.env("GITHUB_TOKEN", token).output().unwrap()
+    command.env("GITHUB_TOKEN", token).checked_output().unwrap()
 }
 
 fn repository() -> tempfile::TempDir {
@@ -122,7 +123,7 @@ fn follows_the_server_the_settings_and_the_projects_check() {
         command
     };
 
-    let output = |line: &str| served(line).output().unwrap();
+    let output = |line: &str| served(line).checked_output().unwrap();
     for key in ["banner", "tips"] {
         stdout(output(&format!(
             "flag set {key} --type boolean --variant on=true --variant off=false --default on --safe off"
@@ -154,7 +155,7 @@ fn follows_the_server_the_settings_and_the_projects_check() {
     let verified = |check| {
         served("stale remove web --flag banner --verify")
             .arg(check)
-            .output()
+            .checked_output()
             .unwrap()
     };
 
@@ -220,7 +221,11 @@ fn gitea(home: &Path, line: &str) -> Command {
 #[test]
 #[ignore = "run by .ci/long"]
 fn opens_a_pull_request_on_gitea() {
-    if Command::new("gitea").arg("--version").output().is_err() {
+    if Command::new("gitea")
+        .arg("--version")
+        .checked_output()
+        .is_err()
+    {
         return featureops_testkit::skip("gitea");
     }
     let home = tempfile::tempdir().unwrap();
@@ -240,7 +245,7 @@ fn opens_a_pull_request_on_gitea() {
     );
 
     std::fs::write(home.join("app.ini"), config).unwrap();
-    let admin = |line| stdout(gitea(home, line).output().unwrap());
+    let admin = |line| stdout(gitea(home, line).checked_output().unwrap());
     admin("migrate");
     admin(
         "admin user create --username shop --random-password --email shop@example.com --must-change-password=false",
@@ -284,7 +289,7 @@ fn opens_a_pull_request_on_gitea() {
     let flag = "flag set banner --type boolean --variant on=true --variant off=false --default on --safe off";
     stdout(
         cli(root, &format!("{flag} --server http://{node}"))
-            .output()
+            .checked_output()
             .unwrap(),
     );
 

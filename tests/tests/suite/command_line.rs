@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use featureops_testkit::suggestions::CheckedOutput as _;
 use featureops_tests::line::{Line, text};
 use featureops_tests::load::{Load, prepare};
 use featureops_tests::site::Site;
@@ -31,7 +32,7 @@ fn the_version_names_the_commit_and_the_feature_level() {
     let printed = |option| {
         let output = std::process::Command::new(featureops_tests::binary::featureops())
             .arg(option)
-            .output()
+            .checked_output()
             .unwrap();
 
         assert!(output.status.success());
@@ -282,7 +283,7 @@ fn what_is_wrong_in_the_settings_is_said_before_anything_starts() {
         for (name, value) in variables {
             command.env(name, value);
         }
-        let ended = command.output().unwrap();
+        let ended = command.checked_output().unwrap();
         let err = text(&ended.stderr);
         assert_eq!(ended.status.code(), Some(2), "{arguments:?}: {err}");
         assert!(err.contains(word), "{arguments:?}: no '{word}' in {err}");
@@ -330,7 +331,7 @@ fn only_loopback_is_listened_on() {
         .command()
         .args(["serve", "--listen", "0.0.0.0:0"])
         .env("FEATUREOPS_DATA", &site.data)
-        .output()
+        .checked_output()
         .unwrap();
     assert!(!ended.status.success());
     assert!(
@@ -382,7 +383,7 @@ fn sigterm_drains() {
             .command()
             .args(["serve", "--listen", "127.0.0.1:0"])
             .env("FEATUREOPS_DATA", &site.data)
-            .output()
+            .checked_output()
             .unwrap();
 
         assert!(!second.status.success());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use featureops_testkit::suggestions::CheckedOutput as _;
 use featureops_tests::line::Line;
 use featureops_tests::load::{EXPERIMENT, prepare};
 use featureops_tests::site::Site;
@@ -145,7 +146,7 @@ fn standard_variables_are_honoured() {
                 "list",
             ]);
 
-            let ended = command.output().unwrap();
+            let ended = command.checked_output().unwrap();
             assert_eq!(ended.status.code(), Some(code), "{ended:?}");
             assert_eq!(
                 String::from_utf8_lossy(&ended.stderr).contains("is not known"),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use featureops_proto::v1;
+use featureops_testkit::suggestions::CheckedOutput as _;
 use featureops_tests::authority::{Authority, has_openssl};
 use featureops_tests::line::text;
 use featureops_tests::several::Several;
@@ -234,7 +235,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
                 .command()
                 .args(["doctor", "--server", &server])
                 .args(root)
-                .output()
+                .checked_output()
                 .unwrap();
 
             format!("{}{}", text(&ended.stdout), text(&ended.stderr))
@@ -349,7 +350,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
                 &format!("127.0.0.1:{}", ports[0]),
             ])
             .stdin(std::process::Stdio::null())
-            .output()
+            .checked_output()
             .unwrap();
 
         drop(ended);
@@ -431,7 +432,7 @@ fn what_cannot_be_is_said_at_the_start_and_before_a_token_is_sent() {
             .args(["serve", "--listen", "127.0.0.1:0", "--data"])
             .arg(&site.data)
             .args(arguments)
-            .output()
+            .checked_output()
             .unwrap();
 
         assert!(!ended.status.success(), "{arguments:?}");
@@ -461,7 +462,7 @@ fn what_cannot_be_is_said_at_the_start_and_before_a_token_is_sent() {
         "fo_0123",
     ];
 
-    let ended = site.command().args(list).output().unwrap();
+    let ended = site.command().args(list).checked_output().unwrap();
     assert_eq!(ended.status.code(), Some(2), "{}", text(&ended.stderr));
     assert!(
         text(&ended.stderr).contains("--insecure-token"),
@@ -473,7 +474,7 @@ fn what_cannot_be_is_said_at_the_start_and_before_a_token_is_sent() {
         .command()
         .args(list)
         .arg("--insecure-token")
-        .output()
+        .checked_output()
         .unwrap();
 
     assert_ne!(ended.status.code(), Some(2), "{}", text(&ended.stderr));

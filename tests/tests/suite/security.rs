@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use featureops_client::{Event, Facts, Fate, Settings, Token};
+use featureops_testkit::suggestions::CheckedOutput as _;
 use featureops_tests::authority::{Authority, has_openssl};
 use featureops_tests::line::{Line, text};
 use featureops_tests::site::Site;
@@ -260,7 +261,7 @@ impl Secured {
         site.command()
             .args(["--server", &self.url])
             .args(arguments)
-            .output()
+            .checked_output()
             .unwrap()
     }
 
@@ -555,7 +556,7 @@ fn what_cannot_be_used_is_said_at_the_start() {
             .args(["serve", "--data"])
             .arg(&site.data)
             .args(arguments)
-            .output()
+            .checked_output()
             .unwrap();
 
         assert!(!ended.status.success(), "{arguments:?}");

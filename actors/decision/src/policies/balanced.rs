@@ -62,7 +62,8 @@ fn chances(evidence: &Evidence<'_>, arms: &[usize]) -> Vec<f64> {
         .unwrap_or_else(|| vec![1.0 / arms.len() as f64; arms.len()])
 }
 
-/// Computes each variant's share of traffic. The variants in `suspects` may do harm, and are held back.
+/// Computes each variant's share of traffic. `suspects` are the variants that may harm another metric, and they get
+/// less traffic.
 fn shares(evidence: &Evidence<'_>, suspects: &[usize]) -> Vec<f64> {
     let inputs = evidence.inputs;
     let remaining =
@@ -107,8 +108,8 @@ fn shares(evidence: &Evidence<'_>, suspects: &[usize]) -> Vec<f64> {
     shares.into_iter().enumerate().map(scaled).collect()
 }
 
-/// A variant that is dropped or brought back now, with its chance of being best among counted users and among all
-/// users.
+/// A variant that loses all its traffic now, or that gets traffic again. It comes with two chances that the variant is
+/// best: among the users who have been followed long enough, and among all users.
 struct Change {
     arm: usize,
     chances: [f64; 2],

@@ -43,7 +43,7 @@ pub struct Assessment {
     pub verdicts: Vec<(String, Verdict)>,
 }
 
-/// The harm in a metric that left its seasonal baseline soon after the flag changed, and has stayed away from it.
+/// Reports harm for a metric that left its normal level soon after the flag changed, and has not returned to it.
 fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Harm> {
     let reading = seasonal::against_baseline(baseline, inputs.period_ms)?;
     let onset_ms = unix_ms(reading.onset_time.as_ref()?);
@@ -65,17 +65,16 @@ fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Ha
         .then(|| Harm::rollback(reading, "only timing links the shift to the flag", false))
 }
 
-/// Whether a person's rejection of a proposal covers this finding.
-/// It covers the same metric and variant, until the harm has doubled.
+/// Whether a person has already rejected a proposal about this harm. A rejection covers the same metric and variant,
+/// until the harm has doubled.
 fn is_excused(reading: &GuardReading, rejected: &GuardReading) -> bool {
     let harm = |reading: &GuardReading| (reading.value - reading.expected).abs();
     (&reading.rule, &reading.variant) == (&rejected.rule, &rejected.variant)
         && harm(reading) <= 2.0 * harm(rejected)
 }
 
-/// Turns serious harm that the gate found into a finding.
-/// Such a finding only lowers the variant's share, because the gate looks at its sums many times and so has more false
-/// alarms.
+/// Reports the harm that the gate found while it checked for a traffic increase. This can reduce the variant's share,
+/// but never rolls it back, because the gate has more false alarms than the other tests.
 fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
     let onset_ms = inputs
         .change_ms
@@ -206,7 +205,7 @@ impl Assessment {
         self.verdicts.iter().flat_map(|(_, verdict)| &verdict.harms)
     }
 
-    /// Whether a trend may soon cross a limit.
+    /// Whether a metric is getting worse fast enough that it may soon cross its limit.
     #[doc(hidden)]
     #[must_use]
     pub fn is_rising(&self) -> bool {
@@ -222,7 +221,8 @@ impl Assessment {
             .reduce(f64::max)
     }
 
-    /// The absolute limits that control crosses too, so that the flag is not their cause.
+    /// The guardrails whose absolute limit is crossed by control as well as by the variant. The flag is then not the
+    /// cause.
     #[must_use]
     pub fn shared_breaches(&self) -> Vec<GuardReading> {
         self.verdicts
@@ -232,8 +232,8 @@ impl Assessment {
             .collect()
     }
 
-    /// The figures of each comparison: since the onset of harm if there is any, otherwise over the whole window.
-    /// A single route is listed only if it shows harm.
+    /// The figures that show how each variant compares with control on each guardrail. They cover the time since the
+    /// harm began, or all judged periods if there is no harm. A single route is listed only if it shows harm.
     #[must_use]
     pub fn readings(&self, inputs: &GuardInputs) -> Vec<GuardReading> {
         let compared = inputs
@@ -438,7 +438,7 @@ pub fn is_held(progress: &GuardProgress) -> bool {
     progress.held_ms != 0 || progress.action() > GuardAction::Hold
 }
 
-/// A decision, and its reason as text if no finding explains it.
+/// A decision of the guard. The text is its reason, and is used if no test result explains the decision.
 type Step = (GuardDecision, String);
 
 fn without_findings(inputs: &GuardInputs, action: GuardAction, coverage: &GuardCoverage) -> Step {
@@ -503,7 +503,7 @@ fn is_waiting(coverage: &GuardCoverage) -> bool {
     coverage.problem() == Problem::Waiting && on_missing(coverage) != OnMissing::Ignore
 }
 
-/// The guardrail whose problem, such as missing data, keeps a rollout at its stage without any harm.
+/// The guardrail that keeps a rollout waiting for a reason other than harm, such as missing data.
 #[doc(hidden)]
 #[must_use]
 pub fn obstacle(inputs: &GuardInputs) -> Option<&GuardCoverage> {
@@ -552,8 +552,8 @@ fn advance(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step> {
     Some((decision, rollout_notice::advance(stage, inputs)))
 }
 
-/// The guard's possible decisions, most important first.
-/// A reduction that may wait for a person is followed by a pause of traffic increases.
+/// Lists what the guard could do now, most important first. If a traffic reduction may have to wait for approval, a
+/// pause of traffic increases is listed after it.
 fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
     let opted_in = |coverage: &&GuardCoverage| {
         coverage.problem() == Problem::NoData && on_missing(coverage) == OnMissing::RollBack
@@ -687,8 +687,8 @@ pub(crate) fn recompute(inputs: GuardInputs, like: &GuardDecision) -> Option<Dec
     record(inputs, step)
 }
 
-/// Removes from the inputs what a decision does not rest on, to keep its record small.
-/// With `others`, some healthy series stay, to show the normal noise.
+/// Removes the data that a decision does not depend on from its inputs, to keep its record small. With `others`, the
+/// data of some healthy metrics stay, so that a reader can see the normal noise.
 fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardInputs {
     let is_named = |rule: &_| guard.findings.iter().any(|finding| finding.rule == *rule);
     let mut order: Vec<(usize, &GuardSeries)> = inputs.series.iter().enumerate().collect();

@@ -28,13 +28,13 @@ const ALPHAS: [(GuardAction, f64); 2] =
 const MIN_USER_Z: f64 = 3.5;
 /// A difference of this many standard errors, counting each user as one observation, is harm without any further test.
 const CERTAIN_USER_Z: f64 = 7.0;
-/// A variant's share can change while the metric drifts, which distorts a comparison of totals.
-/// If that explains more than this fraction of a difference, the totals are not trusted.
+/// If a variant's share changes while the metric drifts, the variant's mean covers other times than control's. If that
+/// explains more than this fraction of their difference, the difference is not trusted.
 const CONFOUNDED: f64 = 0.25;
 /// The evidence that is assigned to harm that is beyond doubt. It is above every threshold.
 const CERTAIN: f64 = 30.0;
-/// The most that is subtracted from the evidence because the flag has been unchanged for long.
-/// Without the subtraction, false alarms would add up over weeks.
+/// The longer a flag has been unchanged, the more evidence of harm is needed, because false alarms would otherwise add
+/// up over weeks. This is the largest amount by which that requirement rises.
 const MAX_AGE_DISCOUNT: f64 = 8.0;
 /// An error rate is tested in two ways, which gives it two chances of a false alarm.
 /// This much is subtracted from the second test's evidence to make up for that.
@@ -43,13 +43,13 @@ const SECOND_TEST_COST: f64 = 1.0;
 /// unknown.
 const TOTAL_FAILURE_USERS: f64 = 4.0;
 const TOTAL_FAILURE_REQUESTS: f64 = 8.0;
-/// From this failure rate on, control may be in an outage.
+/// If control fails at least this share of its requests, the whole service may be in an outage.
 const OUTAGE_FAILURE_RATE: f64 = 0.1;
 /// With fewer events than this in a period, means are noisy.
 /// The guard then also counts in how many periods the variant was worse.
 const SPARSE_EVENTS: f64 = 10.0;
-/// If this many heavy users keep failing in the variant, that is harm.
-/// Fewer are harm only if chance would hardly put them all in the variant.
+/// Harm is reported if at least this many users with many requests keep failing in the variant. Fewer are reported only
+/// if it is very unlikely that chance put them all in the variant.
 const CLEAR_FAILING_USERS: u32 = 4;
 const MAX_FAILING_CHANCE: f64 = 0.05;
 
@@ -91,8 +91,8 @@ fn total_failure(counts: &[exact::Counts], knows_users: bool) -> Option<usize> {
     })
 }
 
-/// Whether control has also failed in the last periods, on the guardrail's route or over all requests.
-/// Service-wide metrics would show that only later.
+/// Whether control's requests have also been failing in the last periods, on the guardrail's route or overall. This
+/// shows an outage of the whole service sooner than the service-wide metrics do.
 fn control_fails_too(inputs: &GuardInputs, rule: &GuardRule) -> bool {
     let whole = GuardRule {
         service: String::new(),
@@ -125,8 +125,8 @@ fn control_fails_too(inputs: &GuardInputs, rule: &GuardRule) -> bool {
         && related.filter_map(counts).any(is_failing)
 }
 
-/// A sequential sign test of whether the variant is much worse period after period.
-/// A harmless variant is worse in at most half of them.
+/// Tests whether the variant is much worse than control in too many periods (a sequential sign test). A harmless
+/// variant is worse in at most half of them.
 fn sign_test(series: &GuardSeries) -> Option<(f64, usize)> {
     let is_sparse =
         series.periods.first()?.events_since < SPARSE_EVENTS * series.periods.len() as f64;
@@ -207,7 +207,7 @@ fn plain_harm(
     })
 }
 
-/// The finding that several large users keep failing in the variant, if they do.
+/// Reports harm if several users with many requests keep failing in the variant. Otherwise it returns `None`.
 fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> {
     // Large users may be slow in any variant, but none simply fails.
     let is_rate = !series.periods.first()?.counts.is_empty();
@@ -340,7 +340,8 @@ fn is_confounded(series: &GuardSeries, onset: i64) -> bool {
         })
 }
 
-/// Runs each test that suits the series, and returns the harm with the strongest evidence.
+/// Runs each statistical test that suits this metric's data, and returns the finding of harm that has the strongest
+/// evidence.
 fn strongest(
     inputs: &GuardInputs,
     series: &GuardSeries,

@@ -15,11 +15,11 @@ use crate::flags::Change;
 use crate::guards::rollouts::{PER_USER_LEVEL, RELEASE_LEVEL, at_share, next_stage};
 use crate::state::Key;
 
-/// For how many periods the whole service's metrics must be normal before a rollout that stepped back tries the higher
-/// share again.
+/// After the guard has reduced a rollout's traffic, the service's metrics must be normal for this many periods before
+/// the higher share is tried again.
 const NORMAL_PERIODS: i64 = 15;
-/// A rollout that is resumed after more than this many periods measures its baseline again, because the last hour is
-/// then free of its harm.
+/// If a rollout is resumed after more than this many periods, the metrics' normal levels are measured again. By then,
+/// the last hour's data no longer include the rollout's harm.
 const STALE_BASELINE_PERIODS: i64 = 240;
 
 /// A fresh course, the guard's record of a rollout's progress.
@@ -40,8 +40,8 @@ impl State {
         self.rollout_mut(flag)?.course.as_mut()
     }
 
-    /// Whether a guard's decision changes a rollout's course, as a step back or a retry does, or undoes the
-    /// rollout.
+    /// Whether a guard's decision changes the progress of a rollout: it reduces the rollout's share, tries a share
+    /// again, or undoes the rollout.
     pub(super) fn is_about_course(&self, decision: &Decision) -> bool {
         self.feature_level() >= crate::guards::rollouts::COURSE_LEVEL
             && decision
@@ -50,7 +50,8 @@ impl State {
                 .is_some_and(|guard| guard.turn != 0 || guard.undo)
     }
 
-    /// Checks a decision about a rollout's course, and returns the flag's new definition if it changes.
+    /// Checks that a guard's decision about a rollout can be applied. Returns the flag's new definition, if the
+    /// decision changes it.
     pub(super) fn check_course(
         &self,
         flag: &Key,
@@ -251,7 +252,8 @@ impl State {
         }
     }
 
-    /// Reopens a completed rollout that is undone within the day after its completion.
+    /// Marks a completed rollout as running again. This is done when a rollout is undone within a day of its
+    /// completion.
     fn reopen_completed(&mut self, flag: &Key) {
         let rollout = self
             .flag_mut(flag)
@@ -305,8 +307,8 @@ impl State {
         true
     }
 
-    /// The earlier decision that undid the flag's rollout, if a new alarm is about the same harm: it has the same
-    /// source, or comes within an hour.
+    /// Finds the decision that has already undone the flag's rollout for the same harm as a new alarm. The harm counts
+    /// as the same if the alarm has the same source, or comes within an hour.
     pub(super) fn undo_covering_alarm(
         &self,
         flag: &Key,
@@ -386,8 +388,8 @@ impl State {
         }
     }
 
-    /// Clears the guard's objections when a person continues a rollout.
-    /// If service-wide metrics are abnormal, they become the new baseline.
+    /// Lifts the guard's pause when a person tells a rollout to continue. If the service's metrics are abnormal at that
+    /// time, their current levels count as normal from then on.
     pub(super) fn overrule_course(&mut self, now_ms: i64, flag: &Key) {
         let Some(course) = self.course_mut(flag) else {
             return;
@@ -404,8 +406,8 @@ impl State {
         self.note_share_reached(now_ms, flag);
     }
 
-    /// Resets a rollout's pauses and retries when a person resumes the flag after a rollback.
-    /// A recent baseline is kept, because a new one would be measured on the harmed traffic.
+    /// Resets a rollout's pauses and retries when a person resumes the flag after a rollback. The metrics' normal
+    /// levels are kept if they are recent, because new ones would be measured on the harmed traffic.
     pub(super) fn restart_course(&mut self, now_ms: i64, flag: &Key) {
         let stale_ms = now_ms - STALE_BASELINE_PERIODS * self.telemetry_period_ms();
         if let Some(Rollout {

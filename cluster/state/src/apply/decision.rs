@@ -243,8 +243,8 @@ impl State {
         Ok(self.decision_done(number, status == Status::Applied, vec![record.number]))
     }
 
-    /// Checks that a decision was computed from the sums that were frozen at its log position, and under the
-    /// experiment's current limits.
+    /// Checks that a decision used the right inputs: the experiment's sums as they were at the log position that the
+    /// decision names, and the experiment's current limits.
     fn check_inputs(&self, record: &ExperimentRecord, decision: &Decision) -> Result<(), Refusal> {
         let Some(given) = &decision.inputs else {
             return invalid("decision.inputs", "", "missing");
@@ -570,7 +570,7 @@ fn check_size(decision: &Decision) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Refuses a split that takes control below its floor, or that changes the holdout's share.
+/// Refuses a traffic split that gives control less than its guaranteed minimum, or that changes the holdout's share.
 fn check_reserved_shares(
     record: &ExperimentRecord,
     definition: &Experiment,

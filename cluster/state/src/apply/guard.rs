@@ -40,10 +40,10 @@ struct Step {
 /// How a decision changes the guard's pause of traffic increases.
 enum Hold {
     Unchanged,
-    /// A pause begins. The rules are the timed ramps that it stops.
+    /// Traffic increases are paused. The rules are those whose share was rising on a timer, and now stands still.
     Begins(Vec<Rule>),
     Ends,
-    /// The decision is about a rollout, which keeps its own record of whether it is paused.
+    /// The decision is about a rollout. A rollout stores its own pauses, so the flag's pause does not change.
     Course,
 }
 
@@ -627,8 +627,8 @@ impl State {
         Ok(())
     }
 
-    /// Ends the guard's pause and discards its evidence, so that it does not repeat what a person has just
-    /// overruled.
+    /// Ends the guard's pause of traffic increases, and discards the data that it has seen so far. Otherwise it would
+    /// at once repeat the decision that a person has just overruled.
     pub(super) fn reset_guard(&mut self, ctx: &Context, flag: &Key) {
         let has_progress = self
             .flags

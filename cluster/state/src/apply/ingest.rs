@@ -30,7 +30,8 @@ use crate::state::Route;
 pub const MAX_EVENTS: usize = 4_096;
 /// How far ahead of log time an event may lie, in minutes.
 const EARLY_MINUTES: u32 = 5;
-/// The interval at which the leader advances log time. An event's own time may be this much ahead of it.
+/// How often the leader advances the cluster's clock, in milliseconds. An event that has just happened can therefore be
+/// this much ahead of that clock.
 const TICK_MS: i64 = 500;
 /// How long an exposure may take to travel from an evaluation to the log. It normally takes far less.
 const EXPOSURE_DELAY_MS: i64 = 2_000;
@@ -245,7 +246,8 @@ impl State {
         (events > MAX_EVENTS).then_some(events)
     }
 
-    /// Applies everything in a batch except its metric events, which must follow the exposures.
+    /// Applies the first part of a batch: its exposures and sign-in links. Its metric events are applied afterwards,
+    /// because they count only for users who are already exposed.
     pub(super) fn exposures(&mut self, batch: &mut Batch) -> Verdicts {
         self.drop_erased_rows(batch);
         self.drop_repeated_messages(batch);
@@ -416,8 +418,8 @@ impl State {
         }
     }
 
-    /// Records an exposure, and counts the user's events that arrived before it.
-    /// `event` is `None` if only a receipt shows the exposure.
+    /// Records an exposure, and counts the user's events that arrived before it. `event` is `None` if no exposure was
+    /// sent, and the user's variant is known from the receipt on one of their events.
     fn expose(
         &mut self,
         number: u32,
@@ -555,8 +557,8 @@ impl State {
         }
     }
 
-    /// Counts the events that arrived before their user was enrolled, and that have waited under `id`.
-    /// Each counts only for the experiments that were running when it arrived.
+    /// Counts the events of the user `id` that arrived before the user was enrolled, and have waited since. Each counts
+    /// only for the experiments that were running when it arrived.
     pub(super) fn join_waiting(&mut self, number: u32, id: u64, unit: u64, has_enrolled: bool) {
         if !self.waiting.has(id) {
             return;
@@ -853,8 +855,8 @@ impl State {
         verdict
     }
 
-    /// Updates how many per-user sums the whole cluster holds, after one experiment's number went from `before` to
-    /// `now`.
+    /// Keeps the cluster's count of stored per-user sums up to date, which limits their memory. One experiment's number
+    /// of sums has changed from `before` to `now`.
     pub(super) fn sums_changed(&mut self, experiment: u32, before: u64, now: u64) {
         self.entries = self.entries - before + now;
         if now > before && now > self.budgets().experiment_sums {
@@ -869,7 +871,8 @@ impl State {
         verdict
     }
 
-    /// Counts an event that matched no enrolled user, in every experiment that uses its metric.
+    /// Notes an event whose user is in no experiment. Every experiment that uses the event's metric adds it to its
+    /// count of unmatched events.
     pub(super) fn count_unjoined(&mut self, metric: u32, verdict: Verdict) {
         for route in self.routes.get(&metric).into_iter().flatten() {
             if let Some(ledger) = self.ledgers.get_mut(&route.experiment) {

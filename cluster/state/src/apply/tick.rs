@@ -22,7 +22,8 @@ use crate::state::{Frozen, key};
 const FREEZES: usize = 4;
 /// How long an experiment's actor waits after one decision before it considers the next.
 const PACE_MS: i64 = 1_500;
-/// The most waiting events that expire in one clock tick.
+/// An event waits for a while if its user is not enrolled yet. One clock tick discards at most this many of the events
+/// that have waited too long.
 const EXPIRED_A_TICK: usize = 65_536;
 
 impl State {
@@ -80,7 +81,7 @@ impl State {
         }
     }
 
-    /// Closes the finished minutes in every experiment's time series, once log time has entered a new minute.
+    /// When a new minute begins, marks the earlier minutes of every experiment's charts as complete.
     fn seal(&mut self, before_ms: i64) {
         let minute = self.clock.minute();
         if before_ms / 60_000 == self.clock.now_ms() / 60_000 {
@@ -105,8 +106,8 @@ impl State {
         }
     }
 
-    /// Stops counting a metric for an ended experiment, once the last user's window and the allowance for late events
-    /// have passed.
+    /// Stops counting a metric of an ended experiment once no more of its events can count. That is when the last
+    /// user's window has passed, and also the time allowed for events to arrive late.
     pub(crate) fn close_windows(&mut self, now_ms: i64) {
         while let Some(&(until_ms, metric, number)) = self.ended.first()
             && until_ms <= now_ms

@@ -18,7 +18,7 @@ use crate::state::Key;
 
 const MAX_REASON_BYTES: usize = 4_096;
 
-/// Whether the reason of an alarm's decision names this source.
+/// Whether a decision was caused by an alarm from this external source, judging by the decision's recorded reason.
 pub(super) fn is_from(reason: &str, source: &str) -> bool {
     reason.starts_with(&format!("{source}: "))
 }
@@ -170,8 +170,8 @@ impl State {
         Ok(())
     }
 
-    /// The record of an identical alarm that is pending or less than a minute old. A repeating monitor must
-    /// not evict the flag's other decisions.
+    /// Finds the decision for an identical alarm that still waits for approval, or that is less than a minute old. It
+    /// is reused, so that a monitor that repeats itself cannot fill the flag's list of decisions.
     fn same_alarm(&self, key: &Key, c: &TripFlag, now_ms: i64) -> Option<String> {
         const NOTED_MS: i64 = 60_000;
         let mut alarms = self.decisions.of_flag(key).filter(|(_, decision)| {
@@ -355,7 +355,7 @@ impl State {
         Ok(())
     }
 
-    /// What the reply to a flag's write needs: the experiments to check afterwards, the flag's version, and its
+    /// Collects what is needed to answer a change of this flag: the numbers of its experiments, its version, and its
     /// etag.
     fn flag_facts(&self, key: &Key) -> (Vec<u32>, u64, String) {
         match self.flags.get(key) {

@@ -28,7 +28,7 @@ use super::strata::{Change, Strata};
 /// small part.
 pub const SHARDS: usize = 256;
 
-/// A user's enrollment in their first variant, which is kept when they cross over to another.
+/// What is kept about a user's first variant, once the user has been seen in a second one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Side {
     /// The variant that the user saw first.
@@ -43,14 +43,14 @@ pub struct Side {
     pub twice: bool,
 }
 
-/// The rows and sums of one part of the hash space.
+/// One part of the table of users. The hash of a user's id decides which part holds them.
 #[derive(Debug, Clone, Default)]
 pub struct Shard {
     /// One row for each user.
     pub rows: Rows,
     /// For each metric that sums values, a table of each user's sum.
     pub entries: Vec<Entries>,
-    /// The first enrollment of each user who has crossed over to another variant.
+    /// For each user who was seen in a second variant, what is kept about their first one.
     pub side: BTreeMap<u64, Side>,
 }
 
@@ -63,7 +63,7 @@ pub enum Exposed {
     Crossed(Crossing),
     /// The user was already recorded in this variant.
     Repeated,
-    /// The user was known in this variant only from a receipt, and this is the missing exposure.
+    /// The user's variant was already known from the receipt on an event. Now their exposure has arrived too.
     Found,
     /// The user has changed variants more than once.
     CrossedTwice,
@@ -71,7 +71,7 @@ pub enum Exposed {
     Thinned,
 }
 
-/// Where a user who crossed over came from.
+/// The earlier variant of a user who has now been seen in another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Crossing {
     /// The variant that the user saw first.
@@ -101,19 +101,22 @@ pub struct Ledger {
     /// How many per-user sums the ledger holds for metrics with a cap on their value.
     /// These are never dropped to save memory.
     pub capped: u64,
-    /// The limit on `capped`. Beyond it, a new capped sum gets [`Verdict::NoRoom`].
+    /// The most per-user sums that metrics with a cap may hold. Beyond it, an event that needs a new sum is refused
+    /// with [`Verdict::NoRoom`].
     pub capped_most: u64,
     /// The limit on links from visitors to users. Beyond it, a new link is lost.
     pub links_most: u64,
     /// For each covariate, the number of users whose first exposure lacked it.
     pub missing: Vec<u64>,
-    /// How many shards still count. Thinning lowers it when the ledger is full.
+    /// How many of the table's shards are in use. When the table is full, whole shards are dropped, so that the
+    /// experiment continues with a random sample of its users.
     pub kept: usize,
-    /// The number of users that thinning has removed.
+    /// The number of users who were dropped from the table because it was full.
     pub thinned: u64,
     /// The number of users who were seen in two variants.
     pub crossed: u64,
-    /// Whether each user counts only for the variant of their first exposure. `crossed` then stays 0.
+    /// Whether a user who sees a second variant still counts for their first one. Such users are then counted in
+    /// `switched`, and not in `crossed`.
     pub first_exposure: bool,
     /// The number of users who later saw another variant, but still count for their first one.
     pub switched: u64,
@@ -121,7 +124,8 @@ pub struct Ledger {
     pub monitor: Monitor,
     /// Counts of events for the data-quality warnings. Experiments that began under older rules have none.
     pub counts: Option<EventCounts>,
-    /// How many minutes of enrollment a new cohort of users spans.
+    /// Users who enroll at about the same time form a group, called a cohort. This is the length of a new cohort, in
+    /// minutes.
     pub(super) cohort_minutes: u32,
     /// The experiment's earlier phases, oldest first. A new phase restarts the count of results.
     pub phases: Arc<Vec<PhaseRecord>>,
@@ -131,7 +135,7 @@ pub struct Ledger {
     pub marks: Marks,
     /// Exposures rejected because the ledger was full.
     pub lost: u64,
-    /// How many events got each verdict, such as counted or late.
+    /// For each fate of an event, such as counted or too late, how many events had it.
     pub verdicts: BTreeMap<i32, u64>,
     /// Whether anything has changed since the sums were last frozen for decisions.
     pub dirty: bool,
@@ -208,13 +212,13 @@ impl Ledger {
         })
     }
 
-    /// Whether the user is in a shard that still counts, so that thinning has not removed them.
+    /// Whether the user belongs to the sample that the experiment counts. That is everyone until the table is full.
     pub fn keeps(&self, unit: u64) -> bool {
         shard_of(unit) < self.kept
     }
 
-    /// The room that recording this exposure would take: the number of new rows, and of new records of a change of
-    /// variant.
+    /// How much the table would grow if this exposure were recorded: the number of new users, and the number of new
+    /// records of a change of variant.
     pub fn takes(&self, unit: u64, arm: u8) -> (u64, u64) {
         match self.row(unit) {
             None => (1, 0),
@@ -232,12 +236,12 @@ impl Ledger {
             .clamp(1, MAX_MINUTE)
     }
 
-    /// Counts one event under its verdict.
+    /// Adds one event to the count for its fate, such as counted or too late.
     pub fn count(&mut self, verdict: Verdict) {
         self.count_all(verdict, 1);
     }
 
-    /// Counts a verdict for several events.
+    /// Adds several events to the count for their fate, such as counted or too late.
     pub fn count_all(&mut self, verdict: Verdict, events: u64) {
         *self.verdicts.entry(verdict as i32).or_default() += events;
         self.dirty = true;
@@ -255,7 +259,7 @@ impl Ledger {
             .is_some_and(|shard| shard.rows.may_have(key_of(unit)))
     }
 
-    /// The user's enrollment in their first variant, if they have crossed over.
+    /// What is kept about the user's first variant. `None` unless they have been seen in a second one.
     pub fn side(&self, unit: u64) -> Option<Side> {
         self.shards
             .get(shard_of(unit))?
@@ -264,8 +268,9 @@ impl Ledger {
             .copied()
     }
 
-    /// Records that the user saw the variant. `minute` counts from the ledger's base.
-    /// `marked` is the log time, given if only a receipt shows the exposure.
+    /// Records that the user saw the variant. `minute` is the exposure's time, in minutes since the ledger began.
+    /// `marked` is given if the exposure is only inferred from a receipt, and is the time at which that receipt
+    /// arrived.
     pub fn expose(
         &mut self,
         unit: u64,
@@ -334,8 +339,8 @@ impl Ledger {
         self.change_strata(|strata| strata.open(generation, minute));
     }
 
-    /// Which of this minute's cohorts a new user joins.
-    /// A cohort is a group of users who enrolled at about the same time. One is opened if there is none.
+    /// Chooses the cohort of a user who enrolls in this minute, and opens one if there is none. A cohort is a group of
+    /// users who enrolled at about the same time.
     fn cohort_part(&mut self, minute: u32) -> u8 {
         self.strata.part_at(minute).unwrap_or_else(|| {
             // A phase's ledger holds one generation only.

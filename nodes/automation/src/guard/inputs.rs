@@ -37,7 +37,8 @@ use crate::learning::millis;
 
 /// How many of a flag's newest decisions are examined.
 const MAX_DECISIONS: usize = 16;
-/// For how many periods stored counts of harmed users stay valid. Harm that continues renews them once a period.
+/// For how many periods a stored report of harmed users stays valid. While the harm continues, a new report is stored
+/// every period.
 const HARMED_USERS_PERIODS: i64 = 3;
 
 /// How many distinct users a flag, or one variant, had in this hour and the last.
@@ -68,7 +69,8 @@ pub fn count_users(core: &Core, plan: &GuardPlan, inputs: &mut GuardInputs) {
     });
 }
 
-/// Counts the other flags that have changed since 15 periods before `time_ms`.
+/// Counts the other flags that have changed since shortly before `time_ms` (15 periods before it). They could also be
+/// the cause of a problem that began then.
 fn concurrent_changes(core: &Core, plan: &GuardPlan, inputs: &GuardInputs, time_ms: i64) -> u32 {
     let from_ms = time_ms - HORIZON * inputs.period_ms;
     let changes = core
@@ -80,7 +82,8 @@ fn concurrent_changes(core: &Core, plan: &GuardPlan, inputs: &GuardInputs, time_
         .count() as u32
 }
 
-/// Starts a judgement: it returns the window of periods, the flag's guardrails, and inputs that have no data yet.
+/// Prepares one judgement of a flag. Returns the span of time to be judged, the flag's guardrails, and the inputs,
+/// whose data the caller still has to fill in.
 fn begin<'a>(core: &'a Core, plan: &'a GuardPlan) -> (Window<'a>, Vec<GuardRule>, GuardInputs) {
     let mut window = Window::last(core, &plan.environment, plan.window_periods.into());
     window.first = window.first.max(plan.reset_ms / window.period_ms + 1);
@@ -249,7 +252,8 @@ fn situation(
     situation
 }
 
-/// Reads one guardrail's data for a judgement. It also returns what only trusted senders have reported.
+/// Reads the data that one guardrail is judged on. The second value has only what trusted senders have reported, which
+/// leaves out browsers unless the guardrail trusts them.
 fn evidence_of(
     window: &Window<'_>,
     plan: &GuardPlan,
@@ -328,9 +332,9 @@ fn evidence_of(
 pub struct Assessed {
     pub inputs: GuardInputs,
     pub assessment: Assessment,
-    /// The gate's updated sums, if they need to be stored.
+    /// The sums that the gate uses to allow the next traffic increase. `None` if they have not changed.
     pub gate: Option<GateSums>,
-    /// The rollout's updated baseline, if it needs to be stored.
+    /// The metrics' normal levels from before the rollout. `None` if they have not changed.
     pub baseline: Option<RolloutBaseline>,
 }
 
@@ -381,7 +385,7 @@ fn harmed_users(window: &Window<'_>, plan: &GuardPlan) -> Option<HarmedUsers> {
     Some(counts)
 }
 
-/// Adds the circumstances, other than its metrics, that keep a rollout from advancing.
+/// Adds to the inputs the reasons, other than its metrics, for which a rollout must wait at its stage.
 fn add_surroundings(window: &Window<'_>, plan: &GuardPlan, inputs: &mut GuardInputs) {
     let Some((stage, course)) = inputs
         .stage
@@ -627,8 +631,8 @@ fn add_hints(core: &Core, plan: &GuardPlan, situation: &Situation, inputs: &mut 
     }
 }
 
-/// Whether a metric may be compared with its baseline.
-/// That needs a guardrail without a control group, and periods that no known event disturbs.
+/// Whether a metric can be compared with its normal level. That is done only for a guardrail without a control group,
+/// and only for periods that no known event, such as another incident, has disturbed.
 fn is_usable(
     baseline: &GuardBaseline,
     inputs: &GuardInputs,
@@ -651,7 +655,8 @@ fn is_usable(
     is_clean && is_uncontrolled(&baseline.rule)
 }
 
-/// Runs the policy. If all traffic got worse, it runs again with the other changes of that time, which may be to blame.
+/// Runs the guard's rules. If the whole service got worse, it runs them again with the other flag changes of that time,
+/// because one of those may be the cause.
 fn judge(core: &Core, plan: &GuardPlan, inputs: &mut GuardInputs) -> protect::Assessment {
     let assessment = protect::assess(inputs);
     let shifts = assessment

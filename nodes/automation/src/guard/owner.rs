@@ -42,8 +42,8 @@ const WORKERS: usize = 2;
 /// Limits how often a flag is judged within one period.
 /// The pause is this many milliseconds, times the number of guarded flags on the node.
 const PACE_MS: u64 = 40;
-/// If a metric shifts after the flag's own change, the policy gets this many periods to decide before an incident
-/// is opened without it.
+/// An incident is opened when a metric leaves its normal level. If that happens just after the flag changed, the
+/// incident waits this many periods, so that the guard can act first.
 const DECISION_PERIODS: i64 = 8;
 
 /// A cache of whether each metric has left its baseline, with the period for which that was checked.
@@ -64,7 +64,7 @@ pub struct Owners {
 #[derive(Default)]
 pub struct Seen {
     plan: Option<Arc<GuardPlan>>,
-    /// The end of the complete periods at the time of the last judgement.
+    /// How far the data were complete at the last judgement: the end of the last finished period.
     complete: i64,
     /// How many events the current period had at the last judgement.
     events: f64,
@@ -82,7 +82,7 @@ pub struct Seen {
 struct Judgement {
     decision: Option<Decision>,
     coverage: Vec<GuardCoverage>,
-    /// Metrics that got worse without a decision that explains it. They can open an incident.
+    /// The metrics that got worse although the guard made no decision about them. They can open an incident.
     shifted: Vec<GuardReading>,
     /// The points that still have to be written to the metrics' history, as series id, time and value.
     unsaved: Vec<(String, i64, f64)>,
@@ -91,8 +91,8 @@ struct Judgement {
     baseline: Option<RolloutBaseline>,
 }
 
-/// Whether two plans of a flag are the same for the guard.
-/// It ignores a timed ramp's shares, which move every second.
+/// Whether a flag's settings are unchanged as far as its guardrails are concerned. The shares of a timed ramp are
+/// ignored, because they move every second.
 fn is_unchanged(old: &GuardPlan, new: &GuardPlan) -> bool {
     let settings = |plan: &GuardPlan| {
         (
@@ -152,8 +152,8 @@ fn urgent_events(state: &State, plan: &GuardPlan, urgent: &[&GuardRule], since_m
         .sum()
 }
 
-/// Checks each guardrail's metric over all traffic against its seasonal baseline, and returns the baselines that it
-/// has left.
+/// Compares each guardrail's metric, over all traffic, with its normal level for this time of day. Returns the normal
+/// levels of the metrics that have left them.
 fn scan(
     window: &Window<'_>,
     plan: &GuardPlan,
@@ -334,8 +334,9 @@ impl Owners {
         }
     }
 
-    /// The epoch that this process must put on its decisions about the flag.
-    /// If another process still guards the flag, this one takes over for the next check.
+    /// Returns the epoch with which this process must mark its decisions about the flag, so that the log accepts them.
+    /// If another process is still recorded as the flag's guard, this one takes over, and can decide from the next
+    /// check on.
     async fn epoch(&self, (environment, flag): &FlagKey) -> Result<Option<u64>, Status> {
         let health = self.core.replica.health();
         let local_owner = GuardOwner {
@@ -430,8 +431,8 @@ impl Owners {
         events.is_some_and(|events| std::mem::replace(&mut seen.events, events) != events) || is_due
     }
 
-    /// Collects a judgement's points for the metrics' history and its settled forecasts, and writes both once a
-    /// period.
+    /// Saves two things from a judgement: the metrics' new values, and the forecasts whose outcome is now known. They
+    /// are written to the log once a period.
     async fn keep(
         &self,
         environment: &str,

@@ -30,7 +30,7 @@ use super::stale::{Evidence, WEEKLY, action_of, announcement, flag_type};
 use super::{experiments, flags, impact, key_of, millis, record_id, versions};
 use crate::webhooks;
 
-/// The most examples that one collection stores. The rest wait for the next collection.
+/// The most training examples that are stored at once. The rest are stored the next time that examples are collected.
 pub const MAX_COLLECTED: usize = 500;
 /// A flag change counts as a success if nobody undoes it within this time.
 const WATCH_MS: i64 = DAY_MS;
@@ -73,7 +73,8 @@ struct Collector<'a> {
 struct Finished {
     id: String,
     flags: [Flag; 2],
-    /// The shares that the change went through. It is empty if everybody got it at once.
+    /// The shares of users that a gradual change reached, one after another. It is empty if everybody got the change at
+    /// once.
     stages: Vec<f64>,
     start_ms: i64,
     end_ms: i64,

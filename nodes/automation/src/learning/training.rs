@@ -101,10 +101,11 @@ struct Trainer {
     collected_ms: AtomicI64,
 }
 
-/// The right to record one run's result.
+/// A token that shows that this learner started a run. It is needed to record the run's result.
 struct Claim {
     record: v1::Model,
-    /// Saving the result fails if the record no longer has this etag.
+    /// The version tag of the model's record when the run began. The result is not saved if the record has changed
+    /// since.
     etag: String,
     /// The version that served when the run began.
     champion: u32,
@@ -385,7 +386,8 @@ fn review_orders(comparison: Comparison) -> v1::ReviewOrders {
     }
 }
 
-/// Rejects a result that other nodes could not load, or whose comparison is meaningless.
+/// Checks a training result before it is saved. The run fails if other nodes could not load its new model, or if a
+/// score is not a finite number.
 fn checked(kind: Kind, training: Training) -> Trained {
     if let Some(model) = &training.promoted {
         Model::from_bytes(kind, &model.to_bytes())?;

@@ -144,7 +144,7 @@ mod tests {
         table(&mut page, &[phase]);
         let text = page.into_text();
         assert_eq!(
-            text.matches("above +10.0%  early reading").count(),
+            text.matches("above +10.0%  early result").count(),
             2,
             "{text}"
         );

@@ -99,8 +99,9 @@ const fn fingerprint(packed: u128) -> u64 {
 
 type Set = HashSet<u128, BuildHasherDefault<Uniform>>;
 
-/// The cache of recorded exposures, in a younger and an older half, and the exposures that are on their way.
-/// Dropping the older half bounds the memory, and keeps active users.
+/// The exposures that this node need not send again: those that the log has recorded, and those on their way. The
+/// recorded ones are kept in a newer and an older set. The older set is dropped when the newer one is full, which
+/// bounds the memory.
 #[derive(Default)]
 struct Sets {
     young: Set,
@@ -109,8 +110,8 @@ struct Sets {
 }
 
 struct Shard {
-    /// A lock-free set of the exposures that were seen again recently, so that a user's further evaluations skip the
-    /// lock.
+    /// The exposures that were repeated recently. This set needs no lock, so a user's further evaluations can check it
+    /// quickly.
     repeated: RecentHashes,
     sets: Mutex<Sets>,
 }
@@ -123,7 +124,8 @@ impl Shard {
         }
     }
 
-    /// Marks the exposure as pending, unless it is known or pending already.
+    /// Notes that the exposure is on its way to the log, unless it is on its way or recorded already. Returns whether
+    /// the caller must send it.
     fn claim(&self, exposed: u128, half: usize) -> bool {
         if self.repeated.contains(fingerprint(exposed)) {
             return false;
@@ -170,14 +172,14 @@ pub(crate) enum Implied {
     HoldoutSlot(HoldoutSlotFact),
 }
 
-/// The facts about a user that an exposure carries.
+/// What an exposure says about its user, besides the variant that they saw.
 #[derive(Debug, Clone, Default)]
 pub struct Told {
-    /// Values of the experiment's dimensions.
+    /// The user's values for the attributes by which the result is broken down, such as the country.
     pub dimensions: Vec<String>,
     /// Values of the experiment's covariates.
     pub covariates: Vec<CovariateFact>,
-    /// The probability of the variant served.
+    /// The probability that the user would get this variant, in hundredths of a percent.
     pub propensity_basis_points: u32,
     /// The attributes that a contextual bandit learns from.
     pub context: Option<ContextExposure>,
@@ -215,11 +217,13 @@ pub struct Exposures {
     queue: mpsc::Sender<Waiting>,
     waiting: AtomicUsize,
     idle: watch::Sender<bool>,
-    /// For each experiment, the number of exposures that were dropped and that no batch has reported as lost yet.
+    /// For each experiment, the number of dropped exposures that the log has not been told about yet. The next batch
+    /// reports them, so that the result can warn of the loss.
     untold: Mutex<BTreeMap<u32, u64>>,
     /// The error code with which the log refused the newest batch. It is empty if the batch was accepted.
     refused: Mutex<String>,
-    /// Counts the erasures of users. A batch that was in flight during one must not mark its users as recorded.
+    /// How many users have been erased. If this rises while a batch is on its way, the batch's users are not cached as
+    /// recorded, because one of them may have been erased.
     forgotten: AtomicU64,
     /// The id of the key with which the user ids were hashed.
     unit_key_id: AtomicU64,
@@ -233,7 +237,7 @@ enum End {
     Held,
     /// The log did not count the exposure, and has recorded why.
     Judged,
-    /// A kill switch, a stop or a resume has ended the exposure's generation, so it can no longer count.
+    /// The exposure came too late to count: the experiment was stopped, killed or resumed in the meantime.
     Closed,
     /// It never reached the log.
     Dropped,
@@ -252,7 +256,8 @@ pub struct Sender {
 }
 
 impl Exposures {
-    /// A queue with room for `cache_max` known and `queue_max` waiting exposures.
+    /// Creates the queue. It holds up to `queue_max` exposures that wait for the log, and remembers up to `cache_max`
+    /// that are already recorded.
     #[must_use]
     pub fn new(
         cache_max: usize,
@@ -312,8 +317,8 @@ impl Exposures {
         });
     }
 
-    /// Queues an exposure or a link for the log, unless the cache shows that it was already recorded.
-    /// Records that differ only in `other`, a hash of any further ids, count as different.
+    /// Queues an exposure or a sign-in link for the log, unless it was already recorded. `other` is a hash of any
+    /// further ids in the record, so that a second link of the same user is not taken for a repeat.
     pub(crate) fn imply_with(
         &self,
         environment: &str,
@@ -369,8 +374,8 @@ impl Exposures {
         }
     }
 
-    /// Empties the cache after a snapshot was installed, because the snapshot may contain erasures.
-    /// Each active user is then sent once more.
+    /// Forgets which exposures are recorded, so that each active user's exposure is sent once more. It is called after
+    /// a snapshot was installed, because users may have been erased in that snapshot.
     pub fn forget_all(&self) {
         self.forgotten.fetch_add(1, Ordering::AcqRel);
         for shard in &self.shards {
@@ -434,12 +439,13 @@ impl Exposures {
 }
 
 impl Sender {
-    /// Sends until every queue handle is dropped.
+    /// Sends queued exposures to the log, until the queue has been dropped.
     pub async fn run(mut self) {
         self.resume().await;
     }
 
-    /// Sends queued exposures, and continues where an interrupted call stopped.
+    /// Sends queued exposures to the log. If an earlier call was interrupted, this one first finishes that call's
+    /// batch.
     pub(crate) async fn resume(&mut self) {
         while !self.gathered.is_empty() || self.gather().await {
             // One environment a batch; the rest of the round follows with the next sequence.
@@ -534,8 +540,8 @@ impl Sender {
     }
 }
 
-/// Classifies the log's verdict on an exposure.
-/// Unless the log has recorded the user in this variant, the next evaluation may queue it again.
+/// Turns the log's answer about an exposure into what the cache must do. Unless the log has recorded the user in this
+/// variant, the user's next evaluation may queue the exposure again.
 fn end_of(verdict: Verdict) -> End {
     match verdict {
         Verdict::Counted | Verdict::Repeated | Verdict::CrossedTwice | Verdict::Thinned => {

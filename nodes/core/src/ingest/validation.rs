@@ -51,7 +51,8 @@ pub struct Door<'a> {
     pub unit_key: &'a UnitKey,
     /// Counts the values of covariates that are no valid numbers.
     pub unusable: &'a AtomicU64,
-    /// The node's clock. A receipt stores only the low bits of its minute, and this clock supplies the rest.
+    /// The node's clock, in unix milliseconds. It is needed to read a receipt's time, of which the receipt stores only
+    /// the last digits.
     pub now_ms: i64,
 }
 
@@ -90,7 +91,8 @@ impl Door<'_> {
         Ok(admitted)
     }
 
-    /// Checks the batch as a whole, and returns its environment and a batch without events.
+    /// Checks what applies to the whole batch, such as its size. Returns its environment, and an empty batch for the
+    /// valid events to be added to.
     pub(super) fn begin<'b>(
         &self,
         batch: &'b FactBatch,
@@ -467,7 +469,7 @@ pub fn unix_minute(unix_ms: i64) -> u32 {
     u32::try_from(unix_ms.div_euclid(60_000)).unwrap_or(0)
 }
 
-/// What a verdict means to whoever sent the event, with the fix where there is one.
+/// The sentence that tells a sender why an event was not counted, with the fix where there is one.
 #[must_use]
 pub fn detail(verdict: i32) -> &'static str {
     match Verdict::try_from(verdict).unwrap_or_default() {

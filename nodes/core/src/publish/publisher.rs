@@ -34,9 +34,10 @@ use tokio::time::Instant;
 use crate::publish::registry::Registry;
 use crate::publish::{fingerprint, membership};
 
-/// Time between publications when no writer is waiting.
+/// The usual pause between two updates of the snapshot that evaluations read.
 pub const INTERVAL: Duration = Duration::from_millis(10);
-/// The shortest pause between two publications of the flags, which applies while a writer waits to see its change.
+/// The shortest pause between two updates of the snapshot. It applies while someone waits for their change to take
+/// effect.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const PAUSE_PER_PUBLICATION: u32 = 3;
 /// The most changed resources that are tracked by name. Beyond this, reading everything again is cheaper.
@@ -93,7 +94,7 @@ impl Dirty {
     }
 }
 
-/// What one read of the state has collected for a publication.
+/// The changed resources that were read from the state for the next snapshot.
 #[derive(Default)]
 struct Seen {
     flags: Vec<CompiledFlag>,
@@ -122,7 +123,7 @@ pub struct Publisher {
     hurry: Notify,
     position: watch::Sender<u64>,
     revision: watch::Sender<u64>,
-    /// How many milliseconds the latest publication came after the first change in it.
+    /// How many milliseconds the oldest change in the latest snapshot waited before evaluations could see it.
     lag_ms: AtomicU64,
     publications: AtomicU64,
     not_compiled: AtomicU64,
@@ -254,9 +255,8 @@ impl Publisher {
         }
     }
 
-    /// Pauses between publications. If a writer is waiting, the pause shrinks to a few times the last
-    /// publication's duration, so that a stream of writes leaves most of the CPU to evaluations, however many
-    /// flags there are.
+    /// Pauses between two updates of the snapshot. If a writer waits for its change, the pause is only a few times as
+    /// long as the last update took. Even a stream of writes thus leaves most of the CPU to evaluations.
     async fn pause(&self, taken: Duration) {
         let least = (taken * PAUSE_PER_PUBLICATION).clamp(INTERVAL_MIN, INTERVAL);
         tokio::time::sleep(least).await;
@@ -341,13 +341,13 @@ impl Publisher {
         self.announce(revision);
     }
 
-    /// How many milliseconds the latest publication came after the first change in it.
+    /// How many milliseconds the oldest change in the latest snapshot waited before evaluations could see it.
     #[must_use]
     pub fn lag_ms(&self) -> u64 {
         self.lag_ms.load(Ordering::Relaxed)
     }
 
-    /// The number of publications since the node started.
+    /// How often the snapshot has been updated since the node started.
     #[must_use]
     pub fn publications(&self) -> u64 {
         self.publications.load(Ordering::Relaxed)
@@ -360,7 +360,7 @@ impl Publisher {
     }
 }
 
-/// Registers a waiting writer until it is dropped.
+/// Marks that a writer is waiting for its change to be published. Dropping this value removes the mark.
 struct Waiting<'a>(&'a Publisher);
 
 impl<'a> Waiting<'a> {

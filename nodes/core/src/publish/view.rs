@@ -19,8 +19,8 @@ use crate::ingest::validation::unix_minute;
 use crate::ingest::{covariates, dimensions};
 use crate::publish::publisher::Published;
 
-/// The number of an experiment, with the key of the holdout that keeps a user out of it.
-/// The key is `None` if no holdout does.
+/// Whether a user is kept out of one experiment: the experiment's number, and the key of the holdout that keeps them
+/// out. The key is `None` if the user may take part.
 type Side<'f> = (u32, Option<&'f str>);
 
 fn slot_record((holdout, slot): (&str, u16), user_hash: u64) -> HoldoutSlotFact {
@@ -64,7 +64,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A view of another environment, with the same flags and the same time.
+    /// The same request's view of another environment. It uses the same snapshot of the flags, and the same time.
     #[must_use]
     pub const fn of(&self, environment: &'a str) -> Self {
         Self {
@@ -85,7 +85,7 @@ impl<'a> View<'a> {
         self.environment
     }
 
-    /// The time that evaluations see.
+    /// The time, in unix milliseconds, with which this request's time-dependent rules are evaluated.
     #[must_use]
     pub const fn now_ms(&self) -> i64 {
         self.now_ms
@@ -124,7 +124,7 @@ impl<'a> View<'a> {
         crate::replication::freshness::is_current(self.core, self.published.snapshot.log_time_ms())
     }
 
-    /// How many milliseconds old the state is that this view answers from.
+    /// How far this node's copy of the flags may be behind the cluster, in milliseconds.
     #[must_use]
     pub fn state_age_ms(&self) -> i64 {
         self.published.snapshot.age_ms(self.now_ms)
@@ -385,8 +385,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Queues what one flag implies when a client evaluates all flags at once.
-    /// It records an exposure only if the flag's experiment is set to count such bulk evaluations.
+    /// Queues the records for one flag, when a client evaluates all flags at once. The user may never see this flag, so
+    /// an exposure is recorded only if the flag's experiment is set to count such evaluations.
     pub fn report_in_bulk(
         &self,
         flag: &CompiledFlag,
@@ -420,14 +420,15 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Builds the row for the event history that says that a holdout kept this user out of the flag's experiment.
+    /// Builds a row for the event history. The row says that a holdout kept this user out of the flag's experiment.
     #[must_use]
     pub fn held_out(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<HeldOutFact> {
         let side = self.side_in_experiment(flag, context)?;
         Some(self.row_of(side, self.user_hash(context)?, context))
     }
 
-    /// Adds to `out` which holdouts applied in an evaluation that a client made by itself at `time_ms`.
+    /// Works out which holdouts applied when a client evaluated the flag by itself at `time_ms`, and adds them to
+    /// `out`.
     pub fn note_holdouts(
         &self,
         flag: &CompiledFlag,

@@ -126,8 +126,8 @@ pub(super) fn counts(context: &Context<'_>, trace: &mut impl Trace) -> bool {
     counts
 }
 
-/// Whether the user may enter the experiment. Once its enrollment is closed, only enrolled users may.
-/// It also refuses a signed-in user whom a holdout, or another experiment of the same layer, has taken.
+/// Whether the user may enter the experiment. Once enrollment is closed, only users who are already enrolled may. A
+/// signed-in user is also refused if they are in a holdout, or in another experiment that excludes this one.
 fn may_enter(
     flag: &CompiledFlag,
     allocation: &Allocation,

@@ -43,7 +43,7 @@ const KEY_BYTES_MAX: usize = 128;
 #[derive(Clone)]
 pub struct Evaluations(pub Arc<Host>);
 
-/// Converts an evaluation to its gRPC response.
+/// Builds the gRPC response for one evaluated flag.
 pub(super) fn response(
     host: &Host,
     view: &View<'_>,
@@ -67,7 +67,7 @@ pub(super) fn response(
     }
 }
 
-/// Converts an answer to its gRPC response. In a relay, the answer may have come from a node.
+/// Builds the gRPC response for one flag. A relay may have evaluated the flag itself, or have asked a node.
 fn response_to(question: &Question<'_>, flag: &str, answer: &Answer<'_>) -> EvaluateResponse {
     let mut response = response(
         question.host,
@@ -93,7 +93,7 @@ fn echo(flag: &str) -> String {
     }
 }
 
-/// Limits the context's size, which bounds the work of an evaluation.
+/// Rejects a user context that is too large, so that no evaluation can take long.
 fn bounded(context: Option<&Struct>) -> Result<(), Status> {
     let bytes = context.map_or(0, Struct::encoded_len);
     if bytes > MAX_CONTEXT_BYTES {

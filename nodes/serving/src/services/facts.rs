@@ -29,7 +29,7 @@ use tonic_types::StatusExt as _;
 use crate::host::Host;
 use crate::transport::budget::Account;
 
-/// The most refused batches that the response to a stream lists.
+/// A client can send many batches in one stream. The final response lists at most this many of the refused ones.
 const REFUSED_MAX: usize = 100;
 
 /// The gRPC service that receives exposures and metric events.
@@ -189,7 +189,8 @@ impl Facts {
     }
 }
 
-/// The positions of the sent events that at least one metric reads. It is empty if no event feeds several metrics.
+/// One event can feed several metrics. Returns the positions, in the request, of the events that feed at least one. The
+/// list is empty if no event of the batch feeds several metrics.
 fn read_by_some_metric(batch: &Batch, sent_events: usize) -> BTreeSet<u32> {
     let origin = |index: u32| match (index as usize).checked_sub(sent_events) {
         Some(further) => batch.origins.get(further).copied(),

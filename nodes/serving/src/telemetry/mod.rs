@@ -36,7 +36,7 @@ pub struct Telemetry {
     collector: Collector,
     /// Requests are decoded one at a time, so telemetry takes at most one core.
     decoder: Arc<Semaphore>,
-    /// One writer for each group of aggregates: guarded, other, by service, detailed, and from traces.
+    /// The writers that send sums to the log. There is one for each kind of sums, such as the sums by route.
     writers: Mutex<Vec<AggregateWriter>>,
     warned_minute: AtomicI64,
 }

@@ -273,8 +273,8 @@ fn compression(name: Option<&str>) -> Result<Compression, &'static str> {
     }
 }
 
-/// The encoding that a request's content type names.
-/// A web page cannot send either accepted type to another site without a CORS check.
+/// Reads from the content type whether a telemetry request is JSON or protobuf. Other types are refused, because a web
+/// page could send those to this node without the browser asking for permission.
 fn http_format(signal: Signal, headers: &HeaderMap) -> Result<Format, &'static str> {
     let content_type = text(headers, "content-type").unwrap_or_default();
     let json = match content_type.split(';').next().map(str::trim) {
@@ -367,8 +367,7 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
     }
 }
 
-/// Receives telemetry over gRPC.
-/// It unwraps the frame itself, so that the message stays compressed while it waits for the decoder.
+/// Receives telemetry over gRPC. The message is kept compressed while it waits for the decoder, which saves memory.
 async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<Vec<u8>, Status> {
     let declared =
         compression(text(request.headers(), "grpc-encoding")).map_err(Status::unimplemented)?;

@@ -26,7 +26,7 @@ struct Relayed {
     snappy: bool,
     #[prost(string, optional, tag = "6")]
     environment: Option<String>,
-    /// Whether the token is limited to `allowed`.
+    /// Whether the sender's token works only in the environments listed in `allowed`.
     #[prost(bool, tag = "7")]
     limited: bool,
     #[prost(string, repeated, tag = "8")]

@@ -115,7 +115,7 @@ impl Chosen {
             _ if !is_plain(metric) => format!("see: featureops metric get {}", self.key()),
             Kind::Count => format!("'{event}' events per user"),
             Kind::Mean => format!("{value} of '{event}' events, summed per user"),
-            _ => format!("share of users with a '{event}' event"),
+            _ => format!("share of users with the event '{event}'"),
         };
 
         format!(
@@ -331,7 +331,7 @@ mod tests {
                 "purchase",
                 Role::Primary,
                 "purchase",
-                "share of users with a 'purchase' event; higher",
+                "share of users with the event 'purchase'; higher",
             ),
             (
                 "purchase:revenue",
@@ -349,7 +349,7 @@ mod tests {
                 "page:view",
                 Role::Secondary,
                 "page:view",
-                "share of users with a 'page:view' event; higher",
+                "share of users with the event 'page:view'; higher",
             ),
             (
                 "error:count,limit=2%",
@@ -361,7 +361,7 @@ mod tests {
                 "purchase:lower",
                 Role::Secondary,
                 "purchase-2",
-                "share of users with a 'purchase' event; lower",
+                "share of users with the event 'purchase'; lower",
             ),
         ];
 

@@ -292,7 +292,7 @@ mod tests {
         for shown in [
             "12.48%</span><small class=\"detail\">160 of 1,282 users",
             "+10.0% to +42.0%",
-            ">Early reading<",
+            ">Early result<",
             ">-50%<",
             ">+50%<",
             "&lt;b&gt;",
