@@ -78,8 +78,8 @@ pub(crate) fn compete(
 pub(crate) type Veto<'a> =
     &'a dyn Fn(&Classifier, &mut Classifier, [&[Example]; 2]) -> Option<String>;
 
-/// Trains new models, and replaces the serving `champion` with the best one that clearly beats it.
-/// Before that, `veto` can reject a winner, or limit the cases in which it may overrule the built-in model.
+/// Trains new models, and replaces the serving `champion` with the best one that clearly beats it. That winner must
+/// first pass the check `veto`, which can reject it or restrict it to some cases.
 pub(crate) fn compete_unless(
     veto: Veto,
     task: &Task,

@@ -25,7 +25,8 @@ pub fn keep(source: &str, output: &str) {
     let path = Path::new(&folder).join(format!("{:016x}", hasher.finish()));
 
     let content = format!("{}\n{output}", source.replace('\n', " "));
-    std::fs::write(path, content).expect("SUGGESTIONS_FOLDER should name a writable folder");
+    let written = std::fs::write(&path, content);
+    assert!(written.is_ok(), "{}: {written:?}", path.display());
 }
 
 /// Saves both outputs of a process that has ended, if its program is `featureops`.

@@ -28,7 +28,8 @@ use super::strata::{Change, Strata};
 /// small part.
 pub const SHARDS: usize = 256;
 
-/// What is kept about a user's first variant, once the user has been seen in a second one.
+/// Which variant a user saw first, when, and which conversions they had in it. It is kept once the user has been seen
+/// in a second variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Side {
     /// The variant that the user saw first.

@@ -514,11 +514,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Queues one record for each experiment, saying whether a holdout kept this user out of it.
-    ///
-    /// A user is normally recorded once.
-    /// With `is_shipped`, which says that the winner has shipped, they are recorded once more.
-    /// The holdout's result needs that, because it counts only the users who came back after the launch.
+    /// Queues a record of whether a holdout kept this user out, for each experiment in `sides`. Each user is recorded
+    /// once per experiment. After that experiment's winner has shipped (`is_shipped`), they are recorded once more,
+    /// because the holdout's result counts only the users who came back after that.
     fn report_sides<'f>(
         &self,
         sides: impl IntoIterator<Item = Side<'f>>,
