@@ -6,13 +6,12 @@ The Rust tests save each output that may hold a suggestion in the folder that SU
 `harness.suggestions` checks what this program has collected when it exits.
 """
 
-import os
 import shutil
 import subprocess
 import sys
 
 from harness import suggestions
-from harness.variables import ROOT
+from harness.variables import ROOT, RUN_VARIABLES
 
 FOLDER = ROOT / "target/suggestions"
 
@@ -20,7 +19,7 @@ FOLDER = ROOT / "target/suggestions"
 def main(command: list[str]) -> int:
     shutil.rmtree(FOLDER, ignore_errors=True)
     FOLDER.mkdir(parents=True)
-    ended = subprocess.run(command, env={**os.environ, "SUGGESTIONS_FOLDER": str(FOLDER)}, check=False)
+    ended = subprocess.run(command, env={**RUN_VARIABLES, "SUGGESTIONS_FOLDER": str(FOLDER)}, check=False)
 
     for path in sorted(FOLDER.iterdir()):
         source, _, output = path.read_text(errors="replace").partition("\n")

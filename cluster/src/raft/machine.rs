@@ -131,8 +131,7 @@ impl<F: Fold> Machine<F> {
         shared: Arc<Shared<F>>,
         sink: Arc<dyn EffectSink<F>>,
         snapshots: Snapshots,
-        marks: Arc<dyn Marks>,
-        lane: LogLane,
+        (marks, lane): (Arc<dyn Marks>, LogLane),
         environment: Environment,
     ) -> Self {
         Self {

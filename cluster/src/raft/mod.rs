@@ -152,8 +152,7 @@ pub fn open_stores<F: Fold>(
         Arc::clone(&shared),
         sink,
         snapshots,
-        Arc::clone(&marks),
-        log_lane.clone(),
+        (Arc::clone(&marks), log_lane.clone()),
         environment.clone(),
     );
 

@@ -467,9 +467,9 @@ Why
 on converts better than off.
 
 Traffic
-ARM  BEFORE  DECIDED  APPLIED
-off     75%      60%      60%
-on      25%      40%      40%
+VARIANT  BEFORE  DECIDED  APPLIED
+off         75%      60%      60%
+on          25%      40%      40%
 
 Numbers
 NAME                     VALUE
@@ -524,10 +524,10 @@ check it:     featureops decision explain 12; featureops decision replay 12
         );
         assert!(
             text.contains(
-                "kept, proportion (primary)\nARM  UNITS  TOTAL  MEAN\noff    100     10   0.1\n"
+                "kept, proportion (primary)\nVARIANT  USERS  TOTAL  MEAN\noff        100     10   0.1\n"
             ),
             "{text}"
         );
-        assert!(text.contains("on     200     30  0.15\n"), "{text}");
+        assert!(text.contains("on         200     30  0.15\n"), "{text}");
     }
 }

@@ -115,7 +115,7 @@ fn metrics() -> Outcome<Vec<MetricPlan>> {
     ];
     Ok(all
         .iter()
-        .map(|metric| MetricPlan::new(metric, &[], None, &|_| None))
+        .map(|metric| MetricPlan::new(metric, (&[], None), &|_| None))
         .collect::<Result<_, _>>()?)
 }
 

@@ -104,11 +104,9 @@ fn signed_in(source: &Source, environment: &str) -> Result<(IdMap<i64>, i64)> {
 /// The query was cancelled.
 pub fn explore(
     source: &Source,
-    environment: &str,
-    since_ms: i64,
+    (environment, since_ms): (&str, i64),
     goal: &Measure,
-    events: &[String],
-    is_given: bool,
+    (events, is_given): (&[String], bool),
 ) -> Result<Behavior> {
     let (users, mask) = signed_in(source, environment)?;
     let people = Mutex::new(People {

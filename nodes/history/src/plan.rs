@@ -244,8 +244,7 @@ impl MetricPlan {
     /// A part is missing or of the wrong kind, or the cap does not apply.
     pub fn new(
         metric: &Metric,
-        event_filter: &[Condition],
-        cap: Option<f64>,
+        (event_filter, cap): (&[Condition], Option<f64>),
         find: &dyn Fn(&str) -> Option<Metric>,
     ) -> Result<Self> {
         let key = id_of(&metric.name, Collection::Metrics).to_owned();

@@ -13,7 +13,7 @@ use featureops_proto::v1::metric::Kind;
 use records::{Event, Record, START, encode, event, exposure, link, metric, mix, plan, source};
 
 fn orders() -> Vec<MetricPlan> {
-    vec![MetricPlan::new(&metric("order", Kind::Mean), &[], None, &|_| None).unwrap()]
+    vec![MetricPlan::new(&metric("order", Kind::Mean), (&[], None), &|_| None).unwrap()]
 }
 
 fn a_file_with_many_names_is_erased_and_queried_in_one_pass() {

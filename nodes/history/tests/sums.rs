@@ -91,7 +91,7 @@ fn definition(key: &str) -> Option<Metric> {
 
 fn plan_of(experiment: u32, keys: &[&str]) -> Plan {
     let plan_of =
-        |key: &&str| MetricPlan::new(&definition(key).unwrap(), &[], None, &definition).unwrap();
+        |key: &&str| MetricPlan::new(&definition(key).unwrap(), (&[], None), &definition).unwrap();
     plan(experiment, keys.iter().map(plan_of).collect())
 }
 

@@ -428,7 +428,7 @@ fn what_is_wrong_with_a_file_is_said_by_name() {
     desk.refuses("one variant only", &shop_with(&one, &paid));
     let empty = desk.file("empty.csv", "arm,paid\na,1\na,0\nb,\n");
     desk.refuses(
-        "arm 'b' has no user with a value",
+        "variant 'b' has no user with a value",
         &shop_with(&empty, &paid),
     );
 

@@ -122,7 +122,7 @@ impl Release {
 
             // This step of `segment test` is display text, not stored data, and has been reworded.
             let answer = answer.replace(
-                "in it: the user is on its list",
+                "in it: the unit is on its list",
                 "member: the user is on the list",
             );
 

@@ -133,7 +133,7 @@ impl<'a> Population<'a> {
     pub fn measure(&self, metric: &Metric) -> Result<Sample, Status> {
         let Self { state, subject, .. } = self;
         let find = |key: &str| state.metric(&subject.environment, key);
-        let metric = MetricPlan::new(metric, &[], None, &find).map_err(unavailable)?;
+        let metric = MetricPlan::new(metric, (&[], None), &find).map_err(unavailable)?;
         let plan = new_plan(state, subject.clone(), vec![metric], &BTreeSet::new());
         let source = self.history.open(
             state,

@@ -399,7 +399,7 @@ impl Question {
                 )
             })?;
 
-            let mut plan = MetricPlan::new(&metric, &request.event_filter, request.cap, &find)
+            let mut plan = MetricPlan::new(&metric, (&request.event_filter, request.cap), &find)
                 .map_err(|error| refusal::invalid("metrics", key, error))?;
             plan.key.clone_from(key);
             if phase.is_none() && !request.complete_windows {

@@ -40,8 +40,7 @@ impl History {
     /// Events are missing, so a finding could be wrong.
     pub fn sample(
         &self,
-        state: &State,
-        key: &UnitKey,
+        (state, key): (&State, &UnitKey),
         experiment: &Experiment,
         metric: &str,
         named: &[String],
@@ -129,11 +128,9 @@ impl History {
         let source = self.open(state, i64::MAX, (since_ms, i64::MAX), Arc::default())?;
         let behavior = explore(
             &source,
-            environment,
-            since_ms,
+            (environment, since_ms),
             &Measure::new(goal, &[]).map_err(unavailable)?,
-            &events,
-            !steps.is_empty(),
+            (&events, !steps.is_empty()),
         );
 
         match source.gaps().pop() {

@@ -72,7 +72,8 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
         let find = |key: &str| state.metric(&subject.environment, key);
         let definition =
             find(&metric.metric).ok_or_else(|| "its definition was deleted".to_owned());
-        let plan = definition.and_then(|definition| MetricPlan::new(&definition, &[], None, &find));
+        let plan =
+            definition.and_then(|definition| MetricPlan::new(&definition, (&[], None), &find));
         metrics.push((metric, plan.map(|plan| plans.push(plan)).err()));
     }
 

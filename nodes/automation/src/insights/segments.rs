@@ -171,8 +171,7 @@ pub fn search_history(
 
     Some(
         match automation.history.sample(
-            state,
-            automation.unit_key.get()?,
+            (state, automation.unit_key.get()?),
             &view.experiment,
             &metric.metric,
             &[],

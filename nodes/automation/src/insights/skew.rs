@@ -36,7 +36,7 @@ pub(crate) fn in_history(
     let key = automation.unit_key.get()?;
     let sample = automation
         .history
-        .sample(state, key, experiment, &experiment.primary_metric, &[])
+        .sample((state, key), experiment, &experiment.primary_metric, &[])
         .ok()?;
 
     let runs = &view.inputs.optimizer.as_ref()?.result.as_ref()?.runs;

@@ -202,7 +202,14 @@ fn prepare(
 
     let named = [asked.features.clone(), asked.groups.clone()].concat();
     let sample = from_history
-        .then(|| history.sample(state, core.unit_key()?, &experiment, &metric.metric, &named))
+        .then(|| {
+            history.sample(
+                (state, core.unit_key()?),
+                &experiment,
+                &metric.metric,
+                &named,
+            )
+        })
         .transpose()?;
 
     let (dimensions, mut users): (_, Vec<User<'_>>) = match &sample {

@@ -248,10 +248,13 @@ async fn present_incident(tour: &mut Tour, payments: &Service) -> Result<(), Fai
 
 /// What an incident says about its cause, one clue to a line.
 fn clues(incident: &v1::Incident) -> Vec<String> {
-    let harm = incident
-        .findings
-        .first()
-        .map(|finding| format!("{} of its payments failed", percent(finding.value)));
+    let harm = incident.findings.first().map(|finding| {
+        format!(
+            "{} of its last {:.0} payments failed",
+            percent(finding.value),
+            finding.events
+        )
+    });
     let users = incident.segments.first().map(|segment| {
         let attributes = segment
             .attributes

@@ -1,6 +1,5 @@
 //! One of the shop's services. It reads a flag in each request, and exports traces and logs as OpenTelemetry's SDKs do.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +59,26 @@ fn attributes<const N: usize>(pairs: [(&str, &str); N]) -> Value {
 fn usual_duration_ms(request_number: usize) -> f64 {
     let scattered = (request_number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     (60 + scattered % 80) as f64
+}
+
+/// Whether `length` consecutive requests of the variant, of which `failures` failed, begin at the start of an export.
+///
+/// The run may end within an export, because the node counts span by span and can judge between two of them.
+fn has_run(requests: &[Request], length: usize, failures: usize) -> bool {
+    let of_variant: Vec<&Request> = requests.iter().filter(|request| request.is_on).collect();
+    let mut rest = of_variant.as_slice();
+
+    for export in of_variant.chunk_by(|first, second| first.time_ms == second.time_ms) {
+        let Some(run) = rest.get(..length).filter(|run| !run.is_empty()) else {
+            return false;
+        };
+        if run.iter().filter(|request| request.failed).count() == failures {
+            return true;
+        }
+        rest = rest.get(export.len()..).unwrap_or_default();
+    }
+
+    false
 }
 
 fn nanoseconds(time_ms: i64) -> String {
@@ -190,25 +209,10 @@ impl Service {
             .map_err(|error| Failure::internal(format!("{url}: {error}")))
     }
 
-    /// Whether the variant had exactly this many requests, with this failure rate, in some span of time.
+    /// Whether the variant had exactly this many requests, with this failure rate, from the start of some export on.
     pub fn had(&self, requests: f64, failure_rate: f64) -> bool {
-        let mut batches = BTreeMap::<i64, (u64, u64)>::new();
-        for request in self.requests.iter().filter(|request| request.is_on) {
-            let (count, failures) = batches.entry(request.time_ms).or_default();
-            *count += 1;
-            *failures += u64::from(request.failed);
-        }
-        let wanted = (
-            requests.round() as u64,
-            (requests * failure_rate).round() as u64,
-        );
-        batches.keys().any(|first| {
-            let mut sums = (0, 0);
-            batches.range(first..).any(|(_, (count, failures))| {
-                sums = (sums.0 + count, sums.1 + failures);
-                sums == wanted
-            })
-        })
+        let failures = (requests * failure_rate).round() as usize;
+        has_run(&self.requests, requests.round() as usize, failures)
     }
 
     /// Keeps the rollout's guardrails supplied, until a call fails.
@@ -220,5 +224,37 @@ impl Service {
                 return failure;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_starts_with_an_export_and_may_end_within_one() {
+        let request = |(time_ms, is_on, failed)| Request {
+            time_ms,
+            user: 0,
+            is_on,
+            failed,
+            duration_ms: 0.0,
+        };
+        let requests = [
+            (1, true, false),
+            (1, true, true),
+            (2, false, true),
+            (2, true, true),
+            (2, true, false),
+        ]
+        .map(request);
+
+        assert!(has_run(&requests, 4, 2));
+        assert!(has_run(&requests, 3, 2));
+        assert!(has_run(&requests, 1, 1));
+        assert!(!has_run(&requests, 2, 2), "it would start within an export");
+        assert!(!has_run(&requests, 4, 3), "control's failures do not count");
+        assert!(!has_run(&requests, 5, 2));
+        assert!(!has_run(&requests, 0, 0));
     }
 }

@@ -194,8 +194,8 @@ Action.
 To ship it: featureops experiment stop test --ship on
 warning: Warning.
 
-METRIC    VARIANT   VALUE              COUNTS    LIFT  95% INTERVAL  P-VALUE  READING
-purchase  off      10.00%  100 of 1,000 users                                          primary, higher is better
+METRIC    VARIANT   VALUE              COUNTS    LIFT  95% INTERVAL  P-VALUE  RESULT
+purchase  off      10.00%  100 of 1,000 users                                         primary, higher is better
 purchase  on       15.00%  150 of 1,000 users  +50.0%  above +10.0%    0.004  better
 funnel: Unavailable.
 

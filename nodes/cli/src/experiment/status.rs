@@ -356,12 +356,12 @@ crossed over    902 (1.00%)
     }
 
     #[test]
-    fn a_covariate_says_how_many_units_lack_it() {
+    fn a_covariate_says_how_many_users_lack_it() {
         let covariate = v1::CovariateStatus {
             attribute: "spent".into(),
             missing_units: 1_200,
             ..Default::default()
         };
-        assert_eq!(covariate_text(&covariate), "spent, missing for 1,200 units");
+        assert_eq!(covariate_text(&covariate), "spent, missing for 1,200 users");
     }
 }

@@ -64,7 +64,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same request's view of another environment. It uses the same snapshot of the flags, and the same time.
+    /// This request's view of another environment. It uses the same snapshot of the flags, and the same time.
     #[must_use]
     pub const fn of(&self, environment: &'a str) -> Self {
         Self {

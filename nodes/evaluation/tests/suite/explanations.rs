@@ -83,7 +83,7 @@ fn an_arm_by_bucket() {
             "condition country: IN does not hold for a missing attribute",
             "rule eu: does not match",
             &format!("bucket: {} of 10,000", bucket_of(FLAG, "ada")),
-            "allocation: arm 1 at 10000 of 10,000, experiment 7, generation 2, allocation 5",
+            "allocation: variant 1 at 10000 of 10,000, experiment 7, generation 2, allocation 5",
             "variant: b"
         ]
     );

@@ -159,7 +159,7 @@ impl Recording {
             repeated,
         );
 
-        let control = arms.require("arm", &args.control)?;
+        let control = arms.require("variant", &args.control)?;
         for name in &args.higher {
             metrics.require("metric", name)?;
         }

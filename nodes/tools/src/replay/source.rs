@@ -443,7 +443,7 @@ pub mod tests {
             .err()
             .unwrap();
         assert!(
-            failure.render().contains("arm 'gate_30' is not mapped"),
+            failure.render().contains("variant 'gate_30' is not mapped"),
             "{}",
             failure.render()
         );
