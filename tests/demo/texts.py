@@ -54,7 +54,8 @@ def faults(text: str, words: set[str]) -> Iterator[str]:
         if word.lower() not in words:
             yield f"a word cut in half: {word!r}"
     known = reference()
-    for command in re.findall(r"(?:['`]|: +|run )featureops ([a-z][^\n'`]*)", text):
+    # A scene's result is a sentence, whose subject is often featureops.
+    for command in re.findall(r"(?:['`]|(?<!\nResult): +|run )featureops ([a-z][^\n'`]*)", text):
         if command.split()[0] != "help" and any(unknown_words(command.split()[:2], known)):
             yield f"an unknown command: {command!r}"
 
