@@ -15,10 +15,12 @@ from pathlib import Path
 from typing import Any
 
 from harness import suggestions
+from harness.trying import try_suggestions
 from harness.variables import BINARY
 from harness.waiting import wait_for
 
 RETRY_SECONDS = 0.5
+UNREACHABLE_EXIT_CODES = (6, 7)
 Headers = Mapping[str, str] | None
 
 
@@ -91,10 +93,24 @@ class Client:
     def attempt(self, line: str, who: str = "", *, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Runs `featureops LINE`, whatever its exit code. A line that starts with `--server` goes to that server.
 
-        Every command passes through here, so this also collects the commands that its output suggests.
+        Every command passes through here, so this also checks the commands that its output suggests.
         """
+        ended = self.execute(shlex.split(line), who, stdin=stdin)
+        for output in (ended.stdout, ended.stderr):
+            suggestions.collect(output, line)
+
+        # A suggestion does not repeat the options that chose another server or environment.
+        is_redirected = "--server" in line or "--environment" in line
+        if self.address and not is_redirected and ended.returncode not in UNREACHABLE_EXIT_CODES:
+            for output in (ended.stdout, ended.stderr):
+                try_suggestions(output, line, lambda arguments: self.execute(arguments, who))
+        return ended
+
+    def execute(self, arguments: list[str], who: str = "", *, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs a command without checking its suggestions. Tests use `attempt` instead."""
         command = [BINARY]
-        if self.address and not line.startswith("--server"):
+        names_server = bool(arguments) and arguments[0].startswith("--server")
+        if self.address and not names_server:
             command += ["--server", self.url]
         if self.ca_cert:
             command += ["--ca-cert", str(self.ca_cert)]
@@ -104,8 +120,8 @@ class Client:
         if secret := self.secret(who):
             variables["FEATUREOPS_TOKEN"] = secret
 
-        ended = subprocess.run(
-            [*command, *shlex.split(line)],
+        return subprocess.run(
+            [*command, *arguments],
             input=stdin,
             capture_output=True,
             text=True,
@@ -114,9 +130,6 @@ class Client:
             timeout=self.command_seconds,
             check=False,
         )
-        for output in (ended.stdout, ended.stderr):
-            suggestions.collect(output, line)
-        return ended
 
     def run(
         self, line: str, who: str = "", *, stdin: str = "", code: int = 0, attempts: int = 1, with_stderr: bool = False

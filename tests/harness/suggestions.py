@@ -3,9 +3,8 @@
 `Client.attempt` collects the suggestions in each command's output. They are checked when the test's process ends, so
 that the check changes no timing and no test can swallow its error. A faulty one makes the process exit with code 1.
 
-Nothing is executed: each distinct suggestion goes to the real parser with `--help` at its end. That finds unknown
-commands and options, surplus arguments and invalid values. It does not find a missing argument, because many hints
-only name a command, as in "define it with 'featureops metric set'".
+Each distinct suggestion goes to the real parser with `--help` at its end. That finds unknown commands and options,
+surplus arguments and invalid values. The module `trying` also runs the suggestions that have no placeholder.
 """
 
 import atexit
@@ -45,6 +44,9 @@ class Suggestion:
 
 COLLECTED: dict[Suggestion, str] = {}
 """Each suggestion, with the first command that printed it."""
+
+FAILED_RUNS: list[str] = []
+"""A message for each suggestion that was run and failed."""
 
 
 def strings(value: object) -> Iterator[str]:
@@ -145,6 +147,7 @@ def check_at_exit(process_id: int) -> None:
         for suggestion, source in COLLECTED.items()
         if (error := fault(suggestion))
     ]
+    faults += FAILED_RUNS
     if faults:
         sys.stdout.flush()
         print(*faults, sep="\n", file=sys.stderr, flush=True)

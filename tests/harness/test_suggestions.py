@@ -3,8 +3,10 @@
 import subprocess
 import sys
 import unittest
+from contextlib import ExitStack
+from unittest import mock
 
-from harness import RUN_VARIABLES
+from harness import RUN_VARIABLES, Node, suggestions, trying
 from harness.suggestions import fault, find
 
 
@@ -52,3 +54,34 @@ class Suggestions(unittest.TestCase):
             command = [sys.executable, "-c", script]
             ended = subprocess.run(command, env=RUN_VARIABLES, capture_output=True, text=True, check=False)
             self.assertEqual((ended.returncode, "lsit" in ended.stderr), (code, bool(code)), ended.stderr)
+
+
+class Trying(unittest.TestCase):
+    def setUp(self) -> None:
+        self.node = Node(self.enterContext(ExitStack())).start()
+        self.node.run("flag create checkout")
+
+    def failures(self, hint: str) -> str:
+        """Runs the suggestions in `hint`, as if it were the first output of this process."""
+        with mock.patch.object(suggestions, "FAILED_RUNS", []), mock.patch.object(trying, "TRIED_FORMS", set()):
+            trying.try_suggestions(hint, "doctor", self.node.execute)
+            return "".join(suggestions.FAILED_RUNS)
+
+    def test_a_suggestion_that_parses_can_still_fail(self) -> None:
+        for hint, word in (
+            ("see: featureops flag get chekout", "chekout"),
+            ("run 'featureops flag on checkout --for country'", "country"),
+            ("run 'featureops segment add staff'", "segment add"),
+        ):
+            self.assertIn(word, self.failures(hint), hint)
+
+    def test_a_working_suggestion_passes_and_changes_nothing(self) -> None:
+        before = self.node.read("flag get checkout")
+        for hint in (
+            "see: featureops flag get checkout",
+            "run 'featureops flag on checkout'",
+            "define it with 'featureops metric set'",
+            "see: featureops flag get FLAG",
+        ):
+            self.assertEqual(self.failures(hint), "", hint)
+        self.assertEqual(self.node.read("flag get checkout"), before)

@@ -162,7 +162,7 @@ async fn make_plan<'a>(
         );
 
         return Err(Failure::new(Exit::Invalid, message).note(format!(
-            "name the file of its users with 'list: FILE' in place of 'hasList', or first run 'featureops segment add {segment}'"
+            "name the file of its users with 'list: FILE' in place of 'hasList', or first run 'featureops segment add {segment} --file FILE'"
         )));
     }
 
