@@ -47,6 +47,14 @@ fn usual_overlap_ms(settling: &Settling) -> i64 {
     overlaps.get(overlaps.len() / 2).copied().unwrap_or(0)
 }
 
+/// Whether the latest comparison found that rows stop changing well before they leave the export.
+fn settled_within_overlap(settling: &Settling) -> bool {
+    settling
+        .days
+        .last()
+        .is_some_and(|day| (day.settled_age_ms as f64) < SPARSE_EDGE * day.overlap_ms as f64)
+}
+
 /// Adds what a load that ends at `end_ms` has changed in its overlap.
 pub fn observe(
     settling: &mut Settling,
@@ -90,6 +98,12 @@ pub fn observe(
         settled_age_ms: age_without_oldest(LATE_CHANGES_SHARE * ages_ms.len() as f64),
         mostly_settled_age_ms: age_without_oldest((UNSETTLED_ROWS_SHARE * rows_per_step).ceil()),
     };
+
+    // A somewhat longer load may be a correction too. Alone, it must not make every later night's rows look too young.
+    if overlap_ms > expected_ms + HOUR_MS && settled_within_overlap(settling) {
+        let usual_edge_ms = (EDGE * expected_ms as f64) as i64;
+        day.mostly_settled_age_ms = day.mostly_settled_age_ms.min(usual_edge_ms);
+    }
 
     if let Some(earlier) = settling
         .days
@@ -280,6 +294,44 @@ mod tests {
 
         assert!(is_too_young(2, HOUR_MS));
         assert!(!is_too_young(2, 2 * DAY_MS) && !is_too_young(8, HOUR_MS));
+    }
+
+    /// Whether a nightly job with an overlap of two days is asked to load its rows again. Nothing changes on its first
+    /// five nights. On each of the `longer_nights` after them, it overlaps by three days, and rows of every age change.
+    fn must_reload_after(longer_nights: i64) -> bool {
+        let mut settling = Settling::default();
+        for night in 0..5 + longer_nights {
+            let end_ms = (10 + night) * DAY_MS;
+            let (overlap_hours, changed_hours) = if night < 5 { (48, 0) } else { (72, 72) };
+            let changes = Changes {
+                rows: 200,
+                times_ms: Vec::from_iter((1..=changed_hours).map(|age| end_ms - age * HOUR_MS)),
+            };
+            let loaded = ReplacedPeriod {
+                end_ms,
+                ..ReplacedPeriod::default()
+            };
+            let overlap = end_ms - overlap_hours * HOUR_MS..end_ms;
+            observe(
+                &mut settling,
+                &[loaded],
+                &overlap,
+                end_ms + DAY_MS,
+                &changes,
+            );
+        }
+
+        estimate(&settling, 0, &[]).is_too_young(&ReplacedPeriod {
+            exported_ms: 20 * DAY_MS,
+            end_ms: 18 * DAY_MS,
+            ..ReplacedPeriod::default()
+        })
+    }
+
+    #[test]
+    fn one_longer_load_is_a_correction_and_two_show_that_rows_settle_later() {
+        assert!(!must_reload_after(1));
+        assert!(must_reload_after(2));
     }
 
     #[test]

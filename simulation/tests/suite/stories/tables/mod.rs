@@ -87,6 +87,21 @@ fn a_night_that_is_missed_right_after_the_first_load_is_named() {
 }
 
 #[test]
+fn an_early_correction_does_not_block_the_nights_after_it() {
+    // This seed's team starts to load late, and its rows change only when it corrects them.
+    let steps = [
+        Step::Night,
+        Step::MissNights(3),
+        Step::CorrectPrices,
+        Step::Night,
+        Step::Night,
+    ];
+    if let Err(failure) = play(940_091, &steps) {
+        panic!("{}", failure.transcript);
+    }
+}
+
+#[test]
 fn results_equal_the_table_or_name_what_is_missing() {
     generated::check(featureops_testkit::count(8, 500), steps::draw, play);
 }
