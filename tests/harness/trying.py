@@ -58,7 +58,7 @@ def harmless_arguments(suggestion: suggestions.Suggestion) -> list[str]:
     if "--dry-run" not in options or "--" in words:
         return []
     # A change that needs approval also needs a reason, which only the person can write.
-    lacks_reason = "--reason" in options and "--reason" not in words
+    lacks_reason = "--reason <" in options and "--reason" not in words
     return [*words, "--dry-run", *(["--reason=suggested"] if lacks_reason else [])]
 
 
