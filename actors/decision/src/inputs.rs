@@ -1,5 +1,6 @@
 //! What a decision's inputs say about the experiment, before any statistics.
 
+use featureops_proto::internal::levels;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
@@ -157,7 +158,7 @@ pub fn is_non_negative(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) ->
 }
 
 /// The `rules_version` from which an experiment has the current estimator and policies.
-pub const RULES_VERSION: u32 = 4;
+pub const RULES_VERSION: u32 = levels::AUTOPILOT_RULES;
 
 pub(crate) fn has_current_rules(inputs: &v1::DecisionInputs) -> bool {
     inputs
@@ -174,13 +175,10 @@ pub fn is_balanced(inputs: &v1::DecisionInputs) -> bool {
     })
 }
 
-/// The `rules_version` from which the autopilot may ship at its verdict, and removes a harmful variant alone.
-const DIRECT_SHIP_RULES_VERSION: u32 = 5;
-
 /// Whether the experiment has those rules. A campaign's rounds do not.
 pub(crate) fn is_direct_autopilot(inputs: &v1::DecisionInputs) -> bool {
     let has_rules = |optimizer: &v1::OptimizerInputs| {
-        optimizer.rules_version >= DIRECT_SHIP_RULES_VERSION && !optimizer.in_campaign
+        optimizer.rules_version >= levels::DIRECT_SHIP_RULES && !optimizer.in_campaign
     };
     is_balanced(inputs) && inputs.optimizer.as_ref().is_some_and(has_rules)
 }

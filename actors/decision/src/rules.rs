@@ -1,5 +1,6 @@
 //! Chooses the estimator and the policies that an experiment started under, and offers each step with that choice made.
 
+use featureops_proto::internal::levels;
 use featureops_proto::v1;
 
 use crate::assessment::Assessment;
@@ -35,9 +36,6 @@ const CURRENT: Rules = Rules {
     lifts: contextual::lifts,
 };
 
-/// The `rules_version` from which younger users may count before half of all users are complete.
-const YOUNG_USERS_RULES_VERSION: u32 = 6;
-
 /// Of experiments that started at feature level 7 or 8.
 const WAITING_FOR_HALF: Rules = Rules {
     method: Method {
@@ -66,7 +64,7 @@ impl Rules {
             .as_ref()
             .map_or(0, |optimizer| optimizer.rules_version);
 
-        if version >= YOUNG_USERS_RULES_VERSION {
+        if version >= levels::YOUNG_USERS_RULES {
             &CURRENT
         } else if has_current_rules(inputs) {
             &WAITING_FOR_HALF

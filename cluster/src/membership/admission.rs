@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::levels;
 use featureops_proto::peer::HelloResponse;
 use openraft::ChangeMembers;
 
@@ -158,7 +159,7 @@ fn check_newcomer<F: Fold>(
     let level = proposer.shared().read(Fold::feature_level);
 
     // A release that predates feature levels reports 0 and supports level 1.
-    if found.feature_level_max.max(1) < level {
+    if found.feature_level_max.max(levels::FIRST) < level {
         return refused(format!(
             "node {node} (release {}) supports feature levels up to {}, and the cluster is at {level}: \
                  start a release that supports level {level} there",
@@ -167,7 +168,7 @@ fn check_newcomer<F: Fold>(
             } else {
                 &found.release
             },
-            found.feature_level_max.max(1)
+            found.feature_level_max.max(levels::FIRST)
         ));
     }
 

@@ -10,6 +10,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tonic::Code;
 
+use featureops_proto::internal::levels;
+
 use crate::fold::Fold;
 use crate::membership::members::{Change, ChangeError, Newcomer, ask, change, hello};
 use crate::peer::Target;
@@ -209,7 +211,7 @@ async fn ask_around<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> Result
         };
 
         let level_max = proposer.shared().read(Fold::feature_level_max);
-        if found.feature_level > level_max.max(1) {
+        if found.feature_level > level_max.max(levels::FIRST) {
             why = format!(
                 "the cluster of node {} at {seed} is at feature level {}, and this build (release {}) \
                  supports levels up to {level_max}: start a release that supports level {} here",

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use featureops_proto::internal::levels;
+
 use crate::fold::Fold;
 use crate::membership::members::members;
 use crate::peer::Target;
@@ -64,7 +66,10 @@ pub(crate) async fn survey<F: Fold>(proposer: &Proposer<F>) -> Vec<Surveyed> {
 
         async move {
             if target.node == own_node {
-                let feature_level_max = proposer.shared().read(Fold::feature_level_max).max(1);
+                let feature_level_max = proposer
+                    .shared()
+                    .read(Fold::feature_level_max)
+                    .max(levels::FIRST);
                 return Surveyed {
                     release: proposer.options().release.clone(),
                     feature_level_max,
@@ -103,7 +108,7 @@ async fn ask<F: Fold>(proposer: &Proposer<F>, target: &Target, surveyed: Surveye
         }
         Ok(said) => Surveyed {
             release: said.release,
-            feature_level_max: said.feature_level_max.max(1),
+            feature_level_max: said.feature_level_max.max(levels::FIRST),
             answer_ms,
             heartbeat_ms: said.heartbeat_ms,
             clock_ahead_ms: said

@@ -12,6 +12,7 @@
 //! cluster of before there were levels is at the first. The level of the peer protocol is another number: that one says
 //! how nodes speak, this one what they may write down for each other.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{RaiseLevel, Refusal};
 use featureops_proto::v1::decision::Action;
@@ -26,82 +27,17 @@ use crate::members::MAX_MEMBERS;
 use crate::store::STORE_LEVEL;
 
 /// The level of a cluster that never had another.
-pub const FIRST_FEATURE_LEVEL: u32 = 1;
+pub const FIRST_FEATURE_LEVEL: u32 = levels::FIRST;
 /// The highest level that this build knows.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = levels::NEWEST;
 
-/// From which on owners are placed by marks.
-const MARKS_LEVEL: u32 = 2;
 /// From which on a cluster may be one that was restored.
-pub(crate) const RESTORED_LEVEL: u32 = 2;
-/// From which on a change is held to its author's rights, and to the flag, as they are when it takes effect.
-const RECHECK_LEVEL: u32 = 3;
-/// The level that adds commands to turn authentication off and to confirm a clock jump.
-const OPERATOR_LEVEL: u32 = 4;
-/// From which on the founder of a cluster is not noted as let in by somebody.
-const FOUNDER_LEVEL: u32 = 3;
+pub(crate) const RESTORED_LEVEL: u32 = levels::RESTORED_CLUSTERS;
 
-/// What each level brings, in one sentence.
-pub const FEATURE_LEVELS: [(u32, &str); 9] = [
-    (FIRST_FEATURE_LEVEL, "flags, experiments and the cluster"),
-    (
-        2,
-        "owners are placed over the members by marks of who is up (cluster.liveness); backups are noted in the log \
-         (cluster.note_backup); clusters that were restored from one",
-    ),
-    (
-        3,
-        "a scheduled change is judged by its author's token and its flag as they are when it is due; changing what a tripped \
-         flag serves takes the role operate; the founder is noted as let in by nobody",
-    ),
-    (
-        4,
-        "users count once, for the arm of their first exposure; sticky assignment; automatic promotion; experiment \
-         summaries, usage counts and models; confirmation of clock jumps",
-    ),
-    (
-        5,
-        "verdicts rest on users whose attribution window is complete; each experiment has its own salt; manual weights and \
-         resumes start a new phase; drafts can be edited and discarded; guardrails work without a split and hold \
-         a rollout without data; the stores have a memory budget; links between user ids, randomization by an attribute, metric \
-         definitions and the event history; change requests and approvals; rules on versions and dates; webhook templates; \
-         imported flags keep their dates",
-    ),
-    (
-        6,
-        "the event history judges new experiments, and their intervals are tuned to their traffic; metrics can be added and \
-         enrollment closed after the start; caps apply in both directions, or at a percentile; holdouts outlast a ship; \
-         layers and holdouts follow a sign-in; links have a budget; rules have names and split by an attribute; \
-         roles per environment; promotions copy segments; every way to raise exposure needs approval; \
-         rollouts; guardrails by route and on Prometheus queries; guarded ramps wait for evidence; traces are joined across nodes",
-    ),
-    (
-        7,
-        "guardrails, ramps and bandits of new experiments use the result's estimator; the margin for late conversions follows \
-         the data; the autopilot and campaigns keep control level with the leader and drop hopeless variants; experiments can \
-         have a duration, and end without a winner; rollouts also compare totals with a baseline, have a deadline, and can be \
-         undone alone; their guardrails' metrics take the role operate to edit; relays; lists as flag values; versions of four \
-         parts; replacing loads; teams; comments on changes; audit records name their flags, and include refused requests; \
-         environments can be deleted",
-    ),
-    (
-        8,
-        "guardrails count harmed users and vanished requests, and know a service's usual bursts; a rollout can have a name, \
-         watches its rare routes for a day after its end, and is undone by an alarm if it asks for that; scheduled changes store \
-         their intent; a ship respects prerequisites; imports know their project; members can request a resume, or a change to a \
-         shared segment; a rejected request can be amended; loads record their columns and periods, and verdicts wait for \
-         settled rows; loaded experiments follow their rows and can be edited; the autopilot may ship at its verdict, and removes \
-         a harmful variant alone; a member's role can apply to all teams; lost relays stay listed",
-    ),
-    (
-        9,
-        "guardrails compare latency within routes, group requests by the attribute that a rollout splits by, and predict from \
-         the slope; a rollout compares business metrics per user, returns from a step back that did not help, and can wait \
-         for approval before a stage; a metric's window can last 180 days, and a result asks for a guardrail's direction; \
-         younger users count sooner; an experiment keeps its conclusion; flags and metrics have display names; \
-         providers and relays receive lists and links; a token can rotate its secret; the role scan",
-    ),
-];
+/// What each of the first nine levels brings, in one sentence. Its length is part of its type, so it does not grow.
+pub const FEATURE_LEVELS: [(u32, &str); 9] = *levels::SUMMARIES
+    .first_chunk()
+    .expect("released levels stay in the table");
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 #[expect(clippy::too_many_lines, reason = "a table of all commands")]
@@ -261,12 +197,12 @@ fn needed(kind: &C) -> u32 {
         C::SetBudgets(set) if set.budgets.is_some_and(|budgets| budgets.store_bytes != 0) => {
             crate::store::budget::BUDGET_LEVEL
         }
-        C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
+        C::RevokeLastToken(_) | C::ConfirmTime(_) => levels::OPERATOR_COMMANDS,
         C::ChangeCampaign(_) => STORE_LEVEL,
         C::NoteBackup(note) if note.streamed.is_some() => crate::access::teams::LEVEL,
-        C::NoteBackup(_) => 2,
+        C::NoteBackup(_) => levels::NOTED_BACKUPS,
         C::IngestStream(_) => STORE_LEVEL,
-        C::NoteLiveness(_) => MARKS_LEVEL,
+        C::NoteLiveness(_) => levels::LIVENESS_MARKS,
         C::PutRecord(_) | C::DeleteRecord(_) | C::PutBlobChunk(_) | C::AddAggregates(_) => {
             STORE_LEVEL
         }
@@ -345,23 +281,23 @@ impl State {
     /// Whether the log may hold marks of who is up.
     #[must_use]
     pub fn may_hold_marks(&self) -> bool {
-        self.feature_level() >= MARKS_LEVEL
+        self.feature_level() >= levels::LIVENESS_MARKS
     }
 
     /// Whether a change is held to its author's rights, and to the flag, as they are when it takes effect.
     pub(crate) fn rechecks(&self) -> bool {
-        self.feature_level() >= RECHECK_LEVEL
+        self.feature_level() >= levels::RECHECKS
     }
 
     /// Whether turning authentication off and confirming a clock jump have their own commands.
     #[must_use]
     pub fn guards_operator_mistakes(&self) -> bool {
-        self.feature_level() >= OPERATOR_LEVEL
+        self.feature_level() >= levels::OPERATOR_COMMANDS
     }
 
     /// Whether the founder is told from the members that were let in.
     pub(crate) fn knows_founder(&self) -> bool {
-        self.feature_level() >= FOUNDER_LEVEL
+        self.feature_level() >= levels::FOUNDER
     }
 
     /// A state that knows levels up to `level_max` only, as an older build would.
@@ -448,17 +384,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_level_is_told_and_none_is_beyond_the_last() {
-        assert_eq!(
-            FEATURE_LEVELS.last().map(|(level, _)| *level),
-            Some(FEATURE_LEVEL)
-        );
-        assert!(
-            FEATURE_LEVELS
-                .iter()
-                .map(|(level, _)| *level)
-                .eq(FIRST_FEATURE_LEVEL..=FEATURE_LEVEL)
-        );
+    fn the_public_array_has_the_first_nine_levels() {
+        assert!(FEATURE_LEVELS.iter().map(|(level, _)| *level).eq(1..=9));
+    }
+
+    #[test]
+    fn noting_a_backup_needs_the_second_level() {
         assert_eq!(needed(&C::NoteBackup(log::NoteBackup::default())), 2);
     }
 }

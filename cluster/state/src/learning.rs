@@ -1,5 +1,6 @@
 //! What usage tracking and the learners store. The limits are part of the state machine.
 
+use featureops_proto::internal::levels;
 pub use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1;
 
@@ -9,7 +10,7 @@ use crate::store::{AggregateKind, Merge, Resource, WhenFull};
 /// Evaluations and the time of the last one, by environment, flag and variant.
 pub const USAGE: AggregateKind = AggregateKind {
     name: "usage",
-    level: 4,
+    level: levels::STORE,
     columns: &[Merge::Sum, Merge::Max],
     period_ms: DAY_MS,
     periods: 400,
@@ -30,19 +31,19 @@ pub const UNKNOWN_KEYS: AggregateKind = AggregateKind {
 /// requests that a key may have had before it was kept.
 pub const FREQUENT_KEYS: AggregateKind = AggregateKind {
     name: "frequent-keys",
-    level: 5,
+    level: levels::FREQUENT_KEYS,
     columns: &[Merge::Sum, Merge::Max, Merge::Max],
     max_points: 120_000,
     ..UNKNOWN_KEYS
 };
 
 /// The feature level from which an import can say where a flag came from.
-pub const ORIGIN_LEVEL: u32 = 5;
+pub const ORIGIN_LEVEL: u32 = levels::FLAG_ORIGINS;
 
 /// Evaluations that had no key to split by, by environment and flag.
 pub const KEYLESS: AggregateKind = AggregateKind {
     name: "keyless",
-    level: 5,
+    level: levels::FREQUENT_KEYS,
     periods: 2,
     max_series: 10_000,
     max_points: 20_000,
@@ -68,7 +69,7 @@ pub const USERS: AggregateKind = AggregateKind {
 
 impl Resource for v1::Model {
     const COLLECTION: &'static str = "models";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 64;
     const MAX_BYTES: usize = 16 << 10;
 
@@ -82,7 +83,7 @@ impl Resource for v1::Model {
 
 impl Resource for v1::SearchModel {
     const COLLECTION: &'static str = "search-models";
-    const LEVEL: u32 = 9;
+    const LEVEL: u32 = levels::SEARCH_MODELS;
     const MAX_RECORDS: usize = 1;
     const MAX_BYTES: usize = 2 << 10;
     const AUDIT_NAME: &'static str = "search-by-meaning";
@@ -95,7 +96,7 @@ impl Resource for v1::SearchModel {
 
 impl Resource for v1::CleanupDecision {
     const COLLECTION: &'static str = "cleanups";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 20_000;
     const MAX_BYTES: usize = 2 << 10;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
@@ -103,7 +104,7 @@ impl Resource for v1::CleanupDecision {
 
 impl Resource for v1::FinishedRollout {
     const COLLECTION: &'static str = "rollouts";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 10_000;
     const MAX_BYTES: usize = 2 << 10;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
@@ -112,21 +113,21 @@ impl Resource for v1::FinishedRollout {
 /// Scans never expire: a flag would seem to have left the code.
 impl Resource for v1::CodeScan {
     const COLLECTION: &'static str = "scans";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 256;
     const MAX_BYTES: usize = 1 << 20;
 }
 
 impl Resource for v1::StaleReport {
     const COLLECTION: &'static str = "stale-reports";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = MAX_ENVIRONMENTS;
     const MAX_BYTES: usize = 128 << 10;
 }
 
 impl Resource for v1::ContextSample {
     const COLLECTION: &'static str = "samples";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = MAX_ENVIRONMENTS;
     const MAX_BYTES: usize = 4 << 10;
     const AUDIT_NAME: &'static str = "impact.sample";

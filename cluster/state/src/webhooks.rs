@@ -1,5 +1,6 @@
 //! Webhooks and the events that wait for delivery.
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{Webhook, WebhookCursor, WebhookEvent};
 
@@ -8,7 +9,7 @@ use crate::store::{Resource, Stored, WhenFull};
 
 impl Resource for Webhook {
     const COLLECTION: &'static str = "webhooks";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 64;
     const MAX_BYTES: usize = 16 << 10;
     const AUDIT_NAME: &'static str = "webhook";
@@ -29,7 +30,7 @@ impl Resource for Webhook {
 /// Events are written once, so their log positions give the order of delivery.
 impl Resource for WebhookEvent {
     const COLLECTION: &'static str = "webhook-events";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 10_000;
     const MAX_BYTES: usize = 16 << 10;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
@@ -38,7 +39,7 @@ impl Resource for WebhookEvent {
 
 impl Resource for WebhookCursor {
     const COLLECTION: &'static str = "webhook-cursors";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 1;
     const MAX_BYTES: usize = 1 << 10;
     const ESSENTIAL: bool = true;

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use featureops_core::refusal;
+use featureops_proto::internal::levels;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{self};
 use tonic::Status;
 
 use crate::Automation;
-
-const FEATURE_LEVEL: u32 = 4;
 
 /// Gives a new bandit the current default algorithm and, for a warm start, priors from past experiments.
 pub async fn prepare(
@@ -17,7 +16,7 @@ pub async fn prepare(
     environment: &str,
     experiment: &mut v1::Experiment,
 ) -> Result<(), Status> {
-    if automation.replica.read(|state| state.feature_level()) < FEATURE_LEVEL {
+    if automation.replica.read(|state| state.feature_level()) < levels::BANDIT_POLICIES {
         let message = "this policy needs feature level 4; see: featureops upgrade plan";
         return experiment.bandit.as_ref().map_or(Ok(()), |_| {
             Err(refusal::invalid("experiment.bandit", "", message))

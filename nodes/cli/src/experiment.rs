@@ -20,6 +20,7 @@ pub mod summary;
 
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Experiments;
+use featureops_proto::internal::levels;
 use featureops_proto::v1;
 use featureops_terminal::calls;
 pub use featureops_terminal::calls::{experiment as fetch, start_experiment as start};
@@ -360,7 +361,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ),
         (
             "min duration",
-            if experiment.rules_version == 0 {
+            if experiment.rules_version == levels::FIRST_RULES {
                 String::new()
             } else {
                 span_text(featureops_state::min_duration_seconds(experiment))
@@ -426,11 +427,12 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
             guardrail.limit_basis_points
         };
 
-        let units = if guardrail.minimum_units == 0 && experiment.rules_version == 0 {
-            1_000
-        } else {
-            guardrail.minimum_units
-        };
+        let units =
+            if guardrail.minimum_units == 0 && experiment.rules_version == levels::FIRST_RULES {
+                1_000
+            } else {
+                guardrail.minimum_units
+            };
 
         [
             (

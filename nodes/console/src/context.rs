@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::names as resource_names;
 use featureops_proto::internal::{ListRpc, Rpc};
 use featureops_proto::v1::token::Role;
@@ -177,7 +178,7 @@ impl Context {
 
     /// Whether the cluster's feature level has display names for flags and metrics.
     pub const fn has_display_names(&self) -> bool {
-        self.caller.feature_level >= 9
+        self.caller.feature_level >= levels::DISPLAY_NAMES
     }
 
     /// Whether the cluster's feature level has teams and comments.

@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::levels;
 use featureops_proto::v1::{self, Verdict};
 
 use super::Finding;
@@ -212,7 +213,7 @@ pub fn units(_: &Plan, seen: &Seen) -> Finding {
             let once = status
                 .experiment
                 .as_ref()
-                .is_some_and(|found| found.rules_version >= 2);
+                .is_some_and(|found| found.rules_version >= levels::OPTIMIZER_RULES);
 
             let both = status
                 .rows

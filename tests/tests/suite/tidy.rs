@@ -1,6 +1,7 @@
 //! Checks the workspace's structure: crate dependencies, file sizes, names, packed code and banned text.
 
 mod code;
+mod levels;
 mod tokens;
 
 use std::collections::BTreeSet;
@@ -207,6 +208,29 @@ fn no_rust_code_packs_bindings_or_names_a_value_own() {
         }
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn only_the_table_gives_feature_levels_as_numbers() {
+    // The peer protocol has levels of its own.
+    const EXEMPT: [&str; 2] = ["proto/src/internal/levels.rs", "cluster/src/peer/mod.rs"];
+
+    let mut problems = Vec::new();
+    for path in tracked().iter().filter(|path| is(path, "rs")) {
+        let name = path.to_string_lossy();
+        if name.contains("tests") || name.contains("benches") || EXEMPT.contains(&&*name) {
+            continue;
+        }
+        let text = std::fs::read_to_string(root().join(path)).unwrap();
+        for line in levels::bare_numbers(&text) {
+            problems.push(format!("{name}:{line}"));
+        }
+    }
+
+    assert!(
+        problems.is_empty(),
+        "use an entry of featureops_proto::internal::levels: {problems:#?}"
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Change requests as they are stored.
 
 use featureops_proto::internal::flag::{is_plain, serving};
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{ChangeRecord, ImportBase};
 use featureops_proto::v1::change_request::State as Phase;
@@ -16,13 +17,13 @@ use crate::State;
 use crate::state::key;
 use crate::store::{Resource, Stored};
 
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = levels::CHANGE_REQUESTS;
 /// The level at which labels void no review, a timed change applies whole, and every way to raise exposure needs approval.
 #[doc(hidden)]
-pub const STRICT_LEVEL: u32 = 6;
+pub const STRICT_LEVEL: u32 = levels::STRICT_APPROVAL;
 /// The level at which schedules store their intent, imports their project, and members request what they may not do.
 #[doc(hidden)]
-pub const INTENT_LEVEL: u32 = 8;
+pub const INTENT_LEVEL: u32 = levels::INTENT;
 /// The operations of one change, from level 6.
 #[doc(hidden)]
 pub const MAX_OPERATIONS: usize = 2_000;

@@ -1,6 +1,7 @@
 //! Teams: who belongs to them, which flags they own, and what a member who is limited to them may change.
 
 use featureops_proto::check_id;
+use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::{is_limited, reaches_all_teams};
 use featureops_proto::internal::token::{LOCAL_ROLES, adds};
 use featureops_proto::log::entry::Command as C;
@@ -15,9 +16,9 @@ use crate::state::{Key, key};
 use crate::store::{CLUSTER, Change, Resource};
 
 /// The feature level of teams, comments, and audit records that name their flags.
-pub const LEVEL: u32 = 7;
+pub const LEVEL: u32 = levels::TEAMS;
 /// The feature level from which each of a member's roles has its own teams.
-pub(crate) const ROLE_SCOPE_LEVEL: u32 = 8;
+pub(crate) const ROLE_SCOPE_LEVEL: u32 = levels::ROLE_SCOPES;
 /// Starts a member that stands for a group of the single sign-on.
 pub const GROUP: &str = "group:";
 const MAX_MEMBERS: usize = 500;

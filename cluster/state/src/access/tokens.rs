@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::reaches_all_teams;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::principal::Kind;
@@ -28,7 +29,7 @@ pub const SECRET_HASH_BYTES: usize = 32;
 pub const KEY_ID_DIGITS: usize = 16;
 
 /// The feature level from which a token can rotate its secret, and have the role `scan`.
-pub const ROTATION_LEVEL: u32 = 9;
+pub const ROTATION_LEVEL: u32 = levels::TOKEN_ROTATION;
 
 /// By name.
 pub type Tokens = BTreeMap<String, Arc<TokenRecord>>;

@@ -4,6 +4,7 @@
 //! was replaced or overtaken by a person changes nothing.
 
 use featureops_proto::ErrorCode;
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::log::change_campaign::Change as Step;
 use featureops_proto::log::{ChangeCampaign, DeleteRecord, Refusal};
@@ -26,8 +27,6 @@ use crate::experiments::campaigns::check_variant;
 use crate::flags::{Change, check_etag};
 use crate::state::{Key, key};
 use crate::store::{Resource as _, parse_record_name};
-
-const SELF_PAUSE_LEVEL: u32 = 8;
 
 const MAX_REASON_CHARACTERS: usize = 1_000;
 
@@ -245,7 +244,7 @@ impl State {
 
                 self.pause_campaign(ctx, environment, campaign, &reason, effects);
                 campaign.paused_itself = ctx.principal.kind() == Kind::System
-                    && self.feature_level() >= SELF_PAUSE_LEVEL;
+                    && self.feature_level() >= levels::SELF_PAUSE;
                 Ok(format!("paused: {reason}"))
             }
             Step::Resume(_) => {

@@ -4,6 +4,7 @@
 //! leaf's test and the rule's condition. So each leaf becomes one rule, and every user falls into the same one as before.
 
 use featureops_proto::PERSONALIZED_ARM;
+use featureops_proto::internal::levels;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -18,7 +19,6 @@ use crate::experiments::policies::is_contextual;
 use crate::flags::Change;
 use crate::state::Key;
 
-const FEATURE_LEVEL: u32 = 5;
 // The limits of `featureops_evaluation`, which the state machine does not depend on. A test compares the two.
 const MAX_RULES: usize = 256;
 const MAX_CONDITIONS: usize = 64;
@@ -38,7 +38,7 @@ impl State {
             .flags
             .get(flag)
             .and_then(|record| record.definition.as_ref());
-        self.feature_level() >= FEATURE_LEVEL
+        self.feature_level() >= levels::SHIPPED_MODELS
             && serve == PERSONALIZED_ARM
             && experiment.is_some_and(is_contextual)
             && flag.is_some_and(|flag| !flag.variants.contains_key(serve))

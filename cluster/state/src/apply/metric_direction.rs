@@ -1,5 +1,6 @@
 //! A metric whose direction nobody has chosen. A person may choose it later, also while experiments read the metric.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::Direction;
@@ -7,16 +8,13 @@ use featureops_proto::v1::metric::Direction;
 use crate::State;
 use crate::state::Key;
 
-/// The feature level from which a metric records that its direction is assumed.
-const LEVEL: u32 = 9;
-
 impl State {
     /// Whether the direction is only assumed after this write. A direction that was chosen once stays chosen.
     pub(super) fn is_direction_assumed(&self, stored: Option<&Metric>, given: &Metric) -> bool {
         let was_chosen = stored
             .is_some_and(|metric| !metric.direction_assumed && metric.direction == given.direction);
 
-        self.feature_level() >= LEVEL
+        self.feature_level() >= levels::ASSUMED_DIRECTIONS
             && given.direction_assumed
             && given.direction() == Direction::HigherIsBetter
             && !was_chosen

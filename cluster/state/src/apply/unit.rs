@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::names;
 use featureops_proto::log::{Done, EraseUnit, Refusal, UnitErased};
 use featureops_proto::{ErrorCode, environment_of};
@@ -16,7 +17,6 @@ use crate::state::Key;
 
 /// Stands for every environment.
 const EVERYWHERE: &str = names::EVERY_ENVIRONMENT;
-const ALIAS_LEVEL: u32 = 6;
 
 impl State {
     pub(super) fn erase_unit(
@@ -235,10 +235,9 @@ impl State {
                 .get(number)
                 .is_some_and(|record| covers(&record.environment))
         };
-        let ledgers = self
-            .ledgers
-            .iter()
-            .filter(|(number, _)| self.feature_level() >= ALIAS_LEVEL && is_covered(number));
+        let ledgers = self.ledgers.iter().filter(|(number, _)| {
+            self.feature_level() >= levels::ERASED_ALIASES && is_covered(number)
+        });
         ledgers
             .filter_map(|(_, ledger)| ledger.first_alias(unit))
             .chain([unit])

@@ -3,6 +3,7 @@
 //! Lists and links hold unit hashes, which only nodes can compute. From feature level 9, the node that hashes an id also
 //! computes its client hash. One table maps the first to the second, so a list keeps them when it is copied to another environment.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::LinkFact;
 
 use crate::State;
@@ -11,7 +12,7 @@ use crate::hash_table::HashTable;
 use crate::ledger::Ledger;
 
 /// From this feature level on, commands carry client hashes.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = levels::CLIENT_HASHES;
 /// The most hashes that the clients of one environment receive.
 pub const MAX_SENT: usize = 2_000_000;
 /// The table takes no more ids. A list or an experiment that lacks one is not sent.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{
     Batch, ConnectorCheckpoint, Ingested, OutboxEntry, OutboxHeader, Refusal,
@@ -27,7 +28,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 192;
 
 impl Resource for ConnectorCheckpoint {
     const COLLECTION: &'static str = "connectors";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 16;
     const MAX_BYTES: usize = 1 << 20;
     const ESSENTIAL: bool = true;

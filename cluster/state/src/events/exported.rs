@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::{ExportErasure, HistoryPart, Refusal};
 
 use crate::State;
 use crate::apply::limit_reached;
 use crate::events::connectors::WAREHOUSE;
 
-/// From which on an erasure reaches the export.
-const LEVEL: u32 = 6;
 const MAX_ERASURES: usize = 65_536;
 
 impl State {
@@ -19,7 +18,7 @@ impl State {
     pub fn export_erasures(&self) -> Option<&[ExportErasure]> {
         let outbox = self
             .outbox(WAREHOUSE)
-            .filter(|_| self.feature_level() >= LEVEL)?;
+            .filter(|_| self.feature_level() >= levels::ERASED_EXPORTS)?;
         Some(&outbox.header.erasures)
     }
 
@@ -38,7 +37,7 @@ impl State {
     pub(crate) fn erase_from_export(&mut self, environment: Option<&str>, ids: &BTreeSet<u64>) {
         let position = self.position;
         let time_ms = self.log_time_ms();
-        let reaches = self.feature_level() >= LEVEL;
+        let reaches = self.feature_level() >= levels::ERASED_EXPORTS;
         if let Some(outbox) = self.store.outboxes.get_mut(WAREHOUSE).filter(|_| reaches) {
             outbox.header.erasures.push(ExportErasure {
                 environment: environment.unwrap_or_default().to_owned(),

@@ -2,6 +2,7 @@
 //!
 //! Every acknowledged event is in exactly one of three places: a part's files, the outbox, or a gap.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{
     Batch, GenerationRecord, HistoryCheck, HistoryEntry, HistoryErasure, HistoryHeader,
@@ -17,10 +18,10 @@ use crate::experiments::optimizer::has_phases;
 use crate::store::{CLUSTER, Change, Resource, WhenFull};
 
 /// The feature level of links, metric definitions and the history.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = levels::HISTORY;
 /// The feature level from which the history checks its store.
 #[doc(hidden)]
-pub const CHECK_LEVEL: u32 = 6;
+pub const CHECK_LEVEL: u32 = levels::HISTORY_CHECK;
 /// The id of the outbox, and of the settings.
 pub const HISTORY: &str = "history";
 /// The id of the writer's [`HistoryProgress`].

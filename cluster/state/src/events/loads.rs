@@ -1,5 +1,6 @@
 //! What the cluster knows of loads: up to when their events are complete, which load owns a period, and who was erased.
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::ErasedUser;
 use featureops_proto::v1::experiment::State as Phase;
@@ -11,13 +12,13 @@ use crate::state::key;
 use crate::store::{CLUSTER, Resource, WhenFull};
 
 /// The feature level of loads, and of event ids in the history.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = levels::LOADS;
 /// The feature level of replacing loads, loaded exposures, and erasures that loads respect.
 #[doc(hidden)]
-pub const REPLACING_LEVEL: u32 = 7;
+pub const REPLACING_LEVEL: u32 = levels::REPLACING_LOADS;
 /// The feature level from which loads record their columns and periods, and loaded experiments follow their rows.
 #[doc(hidden)]
-pub const TABLES_LEVEL: u32 = 8;
+pub const TABLES_LEVEL: u32 = levels::LOADED_TABLES;
 
 impl Resource for LoadedExperiment {
     const COLLECTION: &'static str = "loaded-experiments";

@@ -1,5 +1,6 @@
 //! Metric definitions: their defaults and API view.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::MetricRecord;
 use featureops_proto::v1::Metric;
 use featureops_proto::{Collection, Name};
@@ -56,7 +57,7 @@ fn message(record: &MetricRecord) -> Metric {
 
 /// The feature level from which a window may last over 30 days.
 #[doc(hidden)]
-pub const LONG_WINDOW_LEVEL: u32 = 9;
+pub const LONG_WINDOW_LEVEL: u32 = levels::LONG_WINDOWS;
 
 #[doc(hidden)]
 #[must_use]

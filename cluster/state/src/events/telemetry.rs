@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::TelemetrySettings;
 
@@ -49,7 +50,7 @@ const BUCKET_SHIFT: u32 = 49;
 /// Count, sum and sum of squares by environment, flag, metric and variant.
 pub const TOTALS: AggregateKind = AggregateKind {
     name: "telemetry",
-    level: 4,
+    level: levels::GUARDED_FLAGS,
     columns: &[Merge::Sum; 3],
     period_ms: 1_000,
     periods: 24 * 3_600,
@@ -96,7 +97,7 @@ pub const RECEIVED: AggregateKind = AggregateKind {
 
 impl Resource for TelemetrySettings {
     const COLLECTION: &'static str = "telemetry-settings";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::GUARDED_FLAGS;
     const MAX_RECORDS: usize = 1;
     const MAX_BYTES: usize = 4 << 10;
     const AUDIT_NAME: &'static str = "telemetry";

@@ -1,5 +1,6 @@
 //! Campaign records, their limits, and the conditions that both the state machine and the campaign actor check.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::{Refusal, StoredRecord};
 use featureops_proto::v1::campaign::State as Status;
 use featureops_proto::v1::campaign_round::Outcome;
@@ -24,7 +25,7 @@ const MAX_NUMBER: f64 = 9e15;
 
 impl Resource for Campaign {
     const COLLECTION: &'static str = "campaigns";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 256;
     /// Of the definition. Rounds and blocked variants have their own limits.
     const MAX_BYTES: usize = 128 << 10;

@@ -2,6 +2,7 @@
 //!
 //! An experiment keeps the rules it started with, so raising the level never changes how a running one counts.
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::{DAY_SECONDS, WEEK_SECONDS};
 use featureops_proto::log::{ExperimentRecord, OptimizerRecord, Refusal};
 use featureops_proto::v1::experiment::Policy;
@@ -18,19 +19,12 @@ use crate::experiments::duration::{is_closed_early, planned_close_ms};
 use crate::state::{Frozen, key};
 
 /// The feature level that brings these rules.
-pub const LEVEL: u32 = 4;
-const RULES_VERSION: u32 = 2;
+pub const LEVEL: u32 = levels::OPTIMIZER;
 /// The feature level that adds salts, phases and verdicts on complete windows.
-pub const PHASES_LEVEL: u32 = 5;
-const PHASES_RULES_VERSION: u32 = 3;
+pub const PHASES_LEVEL: u32 = levels::PHASES;
 /// The feature level that adds the balanced allocation, durations, and one estimator for all decisions.
-pub const AUTOPILOT_LEVEL: u32 = 7;
-pub(crate) const AUTOPILOT_RULES_VERSION: u32 = 4;
-/// From feature level 8, a winner may ship at its verdict, and a harmful variant leaves alone.
-const DIRECT_SHIP_RULES_VERSION: u32 = 5;
-/// From this feature level, younger users may count once the complete ones have 100 conversions.
-const YOUNG_USERS_LEVEL: u32 = 9;
-const YOUNG_USERS_RULES_VERSION: u32 = 6;
+pub const AUTOPILOT_LEVEL: u32 = levels::AUTOPILOT;
+pub(crate) const AUTOPILOT_RULES_VERSION: u32 = levels::AUTOPILOT_RULES;
 const DEFAULT_CONTROL_FLOOR: u32 = 500;
 const MIN_CONFIRMATION_MS: i64 = 5_000;
 /// How often an owner that waits only for time looks again.
@@ -54,7 +48,7 @@ pub fn applies(record: &ExperimentRecord) -> bool {
     record
         .definition
         .as_ref()
-        .is_some_and(|definition| definition.rules_version >= RULES_VERSION)
+        .is_some_and(|definition| definition.rules_version >= levels::OPTIMIZER_RULES)
 }
 
 /// Whether the experiment also follows the rules of [`PHASES_LEVEL`].
@@ -62,14 +56,14 @@ pub fn has_phases(record: &ExperimentRecord) -> bool {
     record
         .definition
         .as_ref()
-        .is_some_and(|definition| definition.rules_version >= PHASES_RULES_VERSION)
+        .is_some_and(|definition| definition.rules_version >= levels::PHASES_RULES)
 }
 
 fn has_direct_ships(record: &ExperimentRecord) -> bool {
     record
         .definition
         .as_ref()
-        .is_some_and(|definition| definition.rules_version >= DIRECT_SHIP_RULES_VERSION)
+        .is_some_and(|definition| definition.rules_version >= levels::DIRECT_SHIP_RULES)
 }
 
 /// The arms that harmed a guardrail, and whose users get control's variant.
@@ -146,8 +140,8 @@ pub fn phase_start_ms(record: &ExperimentRecord) -> i64 {
 /// The least traffic that a policy leaves on control, in basis points. The default does not bind people.
 #[must_use]
 pub fn control_floor(definition: &Experiment) -> u32 {
-    let bandit =
-        definition.rules_version >= RULES_VERSION && definition.policy() == Policy::Thompson;
+    let bandit = definition.rules_version >= levels::OPTIMIZER_RULES
+        && definition.policy() == Policy::Thompson;
     match definition.control_floor_basis_points {
         0 if bandit && !definition.no_control_floor => DEFAULT_CONTROL_FLOOR,
         stated => stated,
@@ -254,12 +248,12 @@ impl State {
     #[must_use]
     pub fn rules_version(&self) -> u32 {
         match self.feature_level() {
-            YOUNG_USERS_LEVEL.. => YOUNG_USERS_RULES_VERSION,
-            crate::events::loads::TABLES_LEVEL.. => DIRECT_SHIP_RULES_VERSION,
+            levels::YOUNG_USERS.. => levels::YOUNG_USERS_RULES,
+            crate::events::loads::TABLES_LEVEL.. => levels::DIRECT_SHIP_RULES,
             AUTOPILOT_LEVEL.. => AUTOPILOT_RULES_VERSION,
-            PHASES_LEVEL.. => PHASES_RULES_VERSION,
-            LEVEL.. => RULES_VERSION,
-            _ => 0,
+            PHASES_LEVEL.. => levels::PHASES_RULES,
+            LEVEL.. => levels::OPTIMIZER_RULES,
+            _ => levels::FIRST_RULES,
         }
     }
 

@@ -3,6 +3,7 @@
 //! An experiment is archived by its final summary. It keeps its definition and moments, so every read still answers, but
 //! ticks and checks no longer visit it and it does not count against the limit on experiments.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::principal::Kind;
@@ -16,7 +17,7 @@ use crate::store::{Change, Resource};
 
 impl Resource for ExperimentSummary {
     const COLLECTION: &'static str = "summaries";
-    const LEVEL: u32 = 4;
+    const LEVEL: u32 = levels::STORE;
     const MAX_RECORDS: usize = 1_000_000;
     const MAX_BYTES: usize = 4 << 20;
 

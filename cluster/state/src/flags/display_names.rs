@@ -1,12 +1,13 @@
 //! The names by which people know flags and metrics, beside their keys.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::Flag;
 
 use crate::access::changes::scheduled_flag;
 
 /// The feature level from which flags and metrics have a display name.
-pub(crate) const LEVEL: u32 = 9;
+pub(crate) const LEVEL: u32 = levels::DISPLAY_NAMES;
 pub(crate) const MAX_BYTES: usize = 128;
 
 /// Whether the command sets a display name, which the releases of feature level 8 would drop.

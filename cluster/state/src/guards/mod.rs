@@ -17,6 +17,7 @@ mod shape;
 pub mod shares;
 pub mod watches;
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::guard_rule::Source;
@@ -33,9 +34,9 @@ use crate::apply::{invalid, limit_reached, not_found, not_permitted};
 use crate::store::{AggregateKind, Change, Merge, Resource, Stored, WhenFull};
 
 /// The feature level that introduced guarded flags.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = levels::GUARDED_FLAGS;
 /// The feature level of evidence without a split, holds that end by themselves, and reserved series.
-pub const EVIDENCE_LEVEL: u32 = 5;
+pub const EVIDENCE_LEVEL: u32 = levels::GUARD_EVIDENCE;
 /// The policies whose holds last until their owner releases them, with their feature levels.
 const RELEASING_POLICIES: [(&str, u32); 5] = [
     ("guard/2", EVIDENCE_LEVEL),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment::Policy;
@@ -24,8 +25,6 @@ use crate::state::key;
 use crate::store::Resource as _;
 
 const DEFAULT_WINDOW: u32 = 60;
-/// From this feature level on, JsonLogic is parsed instead of searched for the names of operators.
-const PARSED_LOGIC_LEVEL: u32 = 5;
 const MAX_ARMS: usize = 32;
 
 /// A flag as its guardrails see it.
@@ -97,7 +96,7 @@ pub fn serves_alike(a: &Flag, b: &Flag) -> bool {
 
 impl State {
     fn logic_uses(&self, environment: &str, flag: &Flag, operator: &str) -> bool {
-        if self.feature_level() < PARSED_LOGIC_LEVEL {
+        if self.feature_level() < levels::PARSED_LOGIC {
             return flag.targeting.contains(&format!("\"{operator}\""));
         }
         let definition = self

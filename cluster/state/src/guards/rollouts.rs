@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::names;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::rollout::{Stage, State as Phase};
@@ -19,16 +20,16 @@ use crate::guards::shares;
 use crate::state::key;
 
 /// The feature level of rollouts, the gate, and guardrails by route or on a query.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = levels::ROLLOUTS;
 /// The feature level of a rollout's course: its second comparison, its deadline, and a rollback that undoes only it.
 #[doc(hidden)]
-pub const COURSE_LEVEL: u32 = 7;
+pub const COURSE_LEVEL: u32 = levels::ROLLOUT_COURSE;
 /// The feature level of `guard/5`, of a release's name, and of the day after a rollout.
 #[doc(hidden)]
-pub const RELEASE_LEVEL: u32 = 8;
+pub const RELEASE_LEVEL: u32 = levels::NAMED_RELEASES;
 /// The feature level of `guard/6`, of metrics per user, and of stages that need approval.
 #[doc(hidden)]
-pub const PER_USER_LEVEL: u32 = 9;
+pub const PER_USER_LEVEL: u32 = levels::PER_USER_GUARDS;
 /// A person is asked about a watch that has taken this many times as long as planned.
 const LONG_WATCH_FACTOR: i64 = 3;
 /// For how long after its completion a rollout's rare routes are watched: a day, with the default period.

@@ -8,6 +8,7 @@ use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use featureops_proto::ErrorCode;
+use featureops_proto::internal::levels;
 use featureops_proto::log::{AddAggregates, AggregatePoint, BatchReply, Done, Refusal};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,8 +27,6 @@ pub const MAX_LABEL_BYTES: usize = 1_024;
 const MAX_LABELS: usize = 32;
 /// How far ahead of log time a point may be.
 const MAX_EARLY_MS: i64 = 300_000;
-/// The feature level from which one environment cannot use up another's limits.
-const PER_ENVIRONMENT_LEVEL: u32 = 5;
 
 /// How two values of a column are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -386,7 +385,7 @@ impl State {
     }
 
     fn limit_of(&self, kind: &AggregateKind) -> Limit {
-        if kind.is_per_environment() && self.feature_level() >= PER_ENVIRONMENT_LEVEL {
+        if kind.is_per_environment() && self.feature_level() >= levels::LIMITS_PER_ENVIRONMENT {
             Limit::PerEnvironment
         } else {
             Limit::Shared

@@ -23,6 +23,7 @@ use std::sync::Arc;
 pub use aggregates::{AggregateKind, MAX_BATCH_POINTS, MAX_LABEL_BYTES, Merge, Point};
 pub use blobs::{MAX_BLOB_BYTES, blob_digest, put_blob};
 pub use budget::StoreUsage;
+use featureops_proto::internal::levels;
 use featureops_proto::log::StoredBlob;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::v1::principal::Kind;
@@ -36,7 +37,7 @@ pub use resource::{
 use crate::{Command, State};
 
 /// The feature level that introduced generic storage.
-pub const STORE_LEVEL: u32 = 4;
+pub const STORE_LEVEL: u32 = levels::STORE;
 
 /// All records, blobs and aggregates.
 #[derive(Debug, Clone, Default)]

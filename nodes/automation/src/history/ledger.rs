@@ -3,6 +3,7 @@
 use featureops_core::ingest::fixed_point::one;
 use featureops_history::plan::Subject;
 use featureops_history::query::{Answer, note};
+use featureops_proto::internal::levels;
 use featureops_proto::v1::{DecisionInputs, QueryNote, QueryResult};
 use featureops_state::history::WRITER;
 use featureops_state::{ExperimentView, State};
@@ -219,7 +220,7 @@ fn causes(view: &ExperimentView, result: &QueryResult, mut causes: Vec<String>) 
             "the ledger had no room for some events",
         ),
         (
-            view.experiment.rules_version < 3,
+            view.experiment.rules_version < levels::PHASES_RULES,
             "the experiment was started below feature level 5, under other counting rules",
         ),
     ];

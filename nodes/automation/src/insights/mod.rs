@@ -34,6 +34,7 @@ use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::hygiene::{Finding, is_non_negative};
 use featureops_decision::internal::result::Context;
 use featureops_decision::{follow_up, sample_ratio};
+use featureops_proto::internal::levels;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::result_metric::{Form, Role};
@@ -218,7 +219,8 @@ impl Material {
             log_time_ms: state.log_time_ms(),
             phases: phases::of(state, view.experiment.number),
             moved_users: state.moved_users(view.experiment.number),
-            predates_level: state.rules_version() >= 3 && view.experiment.rules_version < 3,
+            predates_level: state.rules_version() >= levels::PHASES_RULES
+                && view.experiment.rules_version < levels::PHASES_RULES,
             windows: windows::of(state, environment, &view),
             skewed_segment: skew::in_ledger(state, &view),
             view,

@@ -1,6 +1,7 @@
 //! Notices when replacing loads contradict the result with which an experiment ended.
 
 use featureops_decision::internal::result::{contradicts, judge};
+use featureops_proto::internal::levels;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{HistorySums, MetricResult, MetricSums, ReplacedRows};
@@ -8,9 +9,6 @@ use featureops_state::State;
 use featureops_state::loads::TABLES_LEVEL;
 use featureops_state::results::JudgedPhase;
 use featureops_text::internal::result::metric_key;
-
-/// The feature level from which guardrails and secondary metrics are compared too.
-const ALL_METRICS_LEVEL: u32 = 9;
 
 /// Whether a load has replaced rows from the time of an ended phase since its sums were read.
 pub(super) fn has_unread_rows(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
@@ -105,7 +103,7 @@ pub(super) fn note(
     let Some(mut results) = replaced_results(state, phase, scanned) else {
         return;
     };
-    results.retain(|row| is_primary(row) || state.feature_level() >= ALL_METRICS_LEVEL);
+    results.retain(|row| is_primary(row) || state.feature_level() >= levels::ALL_METRICS_CORRECTED);
     if results.is_empty() {
         return;
     }

@@ -1,5 +1,6 @@
 //! Turns a file's plan into its one change request, and reports what became of it.
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::token::Role;
@@ -19,7 +20,7 @@ use crate::change;
 use crate::listing::{MAX_LISTED, read_pages};
 
 /// The feature level from which the cluster records an applied file.
-const RECORD_LEVEL: u32 = 7;
+const RECORD_LEVEL: u32 = levels::TEAMS;
 
 /// Refuses to create an environment by a slip of the hand, where no released file depends on that.
 fn check_environment(

@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Experiments;
+use featureops_proto::internal::levels;
 use featureops_proto::v1;
 use featureops_terminal::calls;
 use featureops_terminal::calls::experiment as fetch;
@@ -135,7 +136,7 @@ pub async fn create(session: &Session, args: &CreateArgs) -> Result<(), Failure>
     let created =
         calls::create_experiment(session, args.write.request.id()?, experiment, dry_run).await?;
     show_written(session, &created, verb(dry_run, "created", "would create"))?;
-    if created.rules_version == 0 {
+    if created.rules_version == levels::FIRST_RULES {
         progress(
             "warning: sticky assignment and automatic promotion need feature level 4; see: featureops upgrade plan",
         );

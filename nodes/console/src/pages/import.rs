@@ -1,6 +1,7 @@
 //! Imports flags from a flagd file or another tool's export.
 
 use featureops_flagfile::internal::{StoredSegments, Target, prepare};
+use featureops_proto::internal::levels;
 
 use super::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
@@ -37,7 +38,7 @@ async fn read(cx: &Context) -> Result<Import> {
     let target = Target {
         environment: &cx.environment,
         live: &live,
-        takes_rules: cx.caller.feature_level >= 6,
+        takes_rules: cx.caller.feature_level >= levels::STRICT_APPROVAL,
         convert: false,
         project: None,
         segments: StoredSegments::used_by(&live, ""),

@@ -1,5 +1,6 @@
 //! Access tokens, for people and for programs.
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::{self, ScopedRole, Teams};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_text::internal::dependents;
@@ -167,7 +168,7 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
 const ROLES_HINT: &str = "As view, edit@staging, approve/teams. A role without an environment applies in all of the token's.";
 
 fn update_dialog(cx: &Context, token: &v1::Token) -> Markup {
-    html! { @if cx.caller.feature_level >= 6 { (cx.confirm("update", "Change roles", "", html! {
+    html! { @if cx.caller.feature_level >= levels::STRICT_APPROVAL { (cx.confirm("update", "Change roles", "", html! {
         (hidden("updated", &token.name))
         label.field { span { "Roles" } input name="new_roles" value=(roles::listed(&roles::roles_of(token))) required; small { (ROLES_HINT) } }
         label.field { span { "Only in these environments" } input name="scope" value=(token.environments.join(", ")) placeholder="All"; }
@@ -304,7 +305,8 @@ pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Ou
 
     let token = v1::Token {
         name: format!("tokens/{id}"),
-        client_flags_only: roles == [Role::Browser] && cx.caller.feature_level >= 6,
+        client_flags_only: roles == [Role::Browser]
+            && cx.caller.feature_level >= levels::STRICT_APPROVAL,
         roles: roles.iter().copied().map(i32::from).collect(),
         ..token
     };

@@ -2,6 +2,8 @@
 
 use v1::webhook::Format;
 
+use featureops_proto::internal::levels;
+
 use crate::pages::prelude::*;
 
 /// Prefixes of event types.
@@ -68,7 +70,7 @@ fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Markup {
         fieldset.choices { legend { "Events (none: everything)" } @for (prefix, label) in EVENTS { (cx.checkbox("event", prefix, label, false)) } }
         (cx.field("flags", "Only these flags").example("All"))
         (super::teams::field(cx, teams, "Only the flags of", "Any team", ""))
-        @if cx.caller.feature_level >= 6 { (cx.field("console_url", "Link to this console at").example("https://flags.example.com")) }
+        @if cx.caller.feature_level >= levels::STRICT_APPROVAL { (cx.field("console_url", "Link to this console at").example("https://flags.example.com")) }
         div.stack data-when="format" data-is=(Format::Generic as i32) {
             (cx.field("headers", "Headers").example("Name: value").hint("One per line.").area())
             (cx.field("template", "Body template").example(r#"{"text": "{{summary}}"}"#).area())

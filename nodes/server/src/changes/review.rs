@@ -7,6 +7,7 @@ use featureops_core::targeting::share::serves;
 use featureops_core::usage::read;
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::off_variant;
+use featureops_proto::internal::levels;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -27,7 +28,7 @@ pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
 const USAGE_DAYS: i64 = 7;
 /// The feature level from which a stored review has notes, and says what its estimates assume.
-pub(super) const NOTES_LEVEL: u32 = 9;
+pub(super) const NOTES_LEVEL: u32 = levels::REVIEW_NOTES;
 
 /// The keys of the flags that the steps name, and of those that an import changes.
 pub fn changed_flags(

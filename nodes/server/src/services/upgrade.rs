@@ -8,13 +8,14 @@ use featureops_cluster::Surveyed;
 use featureops_core::request::Reply;
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
+use featureops_proto::internal::levels;
 use featureops_proto::log::{self, MemberLevel, entry};
 use featureops_proto::v1::upgrade_member::Role;
 use featureops_proto::v1::{
     FeatureLevel, GetUpgradePlanRequest, RaiseLevelRequest, UpgradeMember, UpgradePlan,
 };
 use featureops_serving::host::Host;
-use featureops_state::{FEATURE_LEVELS, State};
+use featureops_state::State;
 use tonic::{Request, Response, Status};
 
 use crate::services::person;
@@ -169,7 +170,7 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
             })
             .collect(),
         steps,
-        levels: FEATURE_LEVELS
+        levels: levels::SUMMARIES
             .iter()
             .map(|(feature_level, brings)| FeatureLevel {
                 feature_level: *feature_level,

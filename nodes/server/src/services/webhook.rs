@@ -13,6 +13,7 @@ use featureops_automation::webhooks::{
 use featureops_core::request::Reply;
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal, request, store};
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry;
 use featureops_proto::v1::webhook::Format;
 use featureops_proto::v1::{
@@ -31,8 +32,6 @@ use crate::services::scoped;
 
 /// Leaves room in the record for the delivery status.
 const MAX_DEFINITION_BYTES: usize = 12 << 10;
-/// An older leader would deliver without the headers and the template.
-const REQUEST_LEVEL: u32 = 5;
 pub(super) const HIDDEN: &str = "(hidden)";
 
 pub struct Webhooks(pub Arc<Host>);
@@ -71,7 +70,7 @@ pub(super) fn check_url(text: &str) -> Result<(), Status> {
 fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
     let has_template = !given.body_template.is_empty();
     if (has_template || !given.headers.is_empty())
-        && host.replica.read(State::feature_level) < REQUEST_LEVEL
+        && host.replica.read(State::feature_level) < levels::WEBHOOK_TEMPLATES
     {
         return Err(Status::failed_precondition(
             "headers and body templates need feature level 5; see 'featureops upgrade plan'",

@@ -3,6 +3,8 @@
 use prost::Message as _;
 use v1::change_request::State;
 
+use featureops_proto::internal::levels;
+
 use crate::pages::prelude::*;
 use crate::session::fingerprint;
 
@@ -216,7 +218,8 @@ pub fn confirmation(
     more: Markup,
 ) -> Markup {
     let reason = cx.field("reason", "Reason");
-    let is_switch = cx.segment(2) == "release" && cx.caller.feature_level >= 6;
+    let is_switch =
+        cx.segment(2) == "release" && cx.caller.feature_level >= levels::STRICT_APPROVAL;
     let is_set = ["apply_time", "end_time", "request_approval"]
         .iter()
         .any(|name| !cx.form.raw(name).is_empty());

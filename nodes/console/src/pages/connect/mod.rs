@@ -3,6 +3,8 @@
 pub mod events;
 mod snippets;
 
+use featureops_proto::internal::levels;
+
 use super::tokens;
 use crate::pages::prelude::*;
 
@@ -55,7 +57,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             } }
             p.muted { (ui::prose(language.setup)) }
             (ui::command(&language.code(cx, key, flag.as_ref())))
-            @if language.name == "Browser" && cx.caller.feature_level >= 6 && flag.as_ref().is_some_and(|flag| !flag.for_clients) {
+            @if language.name == "Browser" && cx.caller.feature_level >= levels::STRICT_APPROVAL && flag.as_ref().is_some_and(|flag| !flag.for_clients) {
                 p.banner.warning { "A browser token cannot see this flag yet. " a href=(cx.url(&format!("flags/{key}/settings"))) { "Let browsers and apps see it" } "." }
             }
         }))

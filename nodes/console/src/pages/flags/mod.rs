@@ -19,6 +19,8 @@ pub mod switch;
 mod targeting;
 mod usage;
 
+use featureops_proto::internal::levels;
+
 use super::changes::{amend, submit as change};
 use super::{environments, guardrails};
 use crate::pages::prelude::*;
@@ -223,7 +225,7 @@ pub fn resume_button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
         && cx.may(Role::Member)
         && cx.may_request(&cx.environment)
         && cx.may_change(&flag.team)
-        && cx.caller.feature_level >= 8;
+        && cx.caller.feature_level >= levels::INTENT;
     let label = if may_only_request {
         "Request resume"
     } else {
@@ -243,7 +245,7 @@ fn kill_switch(cx: &Context, flag: &v1::Flag) -> Markup {
     cx.confirm("trip", "Kill switch", "danger", html! {
         @if let Some(safe) = &flag.safe_variant {
             p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " at once, until a person resumes the flag. It needs no approval." }
-        } @else if cx.requires_approval && cx.caller.feature_level >= 6 {
+        } @else if cx.requires_approval && cx.caller.feature_level >= levels::STRICT_APPROVAL {
             p { "This flag has no safe variant. Everyone gets the variant that is false or, without one, the fallback value in their code." }
         } @else {
             p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }

@@ -1,13 +1,14 @@
 //! The Release button: a guarded rollout, a share or an experiment.
 
 use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::levels;
 
 use super::rollout;
 use crate::pages::prelude::*;
 use crate::pages::{conditions, experiments};
 
 pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    let has_rollouts = cx.caller.feature_level >= 6;
+    let has_rollouts = cx.caller.feature_level >= levels::ROLLOUTS;
     let way =
         |value, is_chosen, title, detail| ui::option_card("way", value, is_chosen, title, detail);
 

@@ -1,5 +1,6 @@
 //! A flag's rollout: starting it, its stages and evidence, and the buttons that steer it.
 
+use featureops_proto::internal::levels;
 use featureops_text::internal::review::parse_stages;
 use v1::change_rollout_request::Action;
 use v1::rollout::State;
@@ -70,7 +71,7 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             (release::variant_field(cx, flag, "rollout_variant"))
         }
         (release::audience_fields(cx, "rollout_audience", "rollout_by"))
-        @if cx.caller.feature_level >= 7 {
+        @if cx.caller.feature_level >= levels::ROLLOUT_COURSE {
             (cx.field("rollout_on_harm", "If it does harm").select([("undo", "Undo only this rollout"), ("trip", "Give everyone the safe variant")]))
         }
         (cx.checkbox("rollout_by_time", "on", "Advance by time alone, without the default guardrails", false))

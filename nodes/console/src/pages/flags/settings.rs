@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::flag::{FIELDS, Kind as Field, definition, has_whole_floats};
+use featureops_proto::internal::levels;
 use featureops_proto::internal::names as resource_names;
 use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
@@ -116,7 +117,7 @@ pub fn display_name_field(cx: &Context, initial: &str) -> Markup {
 
 /// The checkbox for `for_clients`.
 pub fn client_field(cx: &Context, is_set: bool) -> Markup {
-    html! { @if cx.caller.feature_level >= 6 { (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set)) } }
+    html! { @if cx.caller.feature_level >= levels::STRICT_APPROVAL { (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set)) } }
 }
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {

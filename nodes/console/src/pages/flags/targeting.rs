@@ -2,6 +2,7 @@
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::levels;
 
 use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix};
 use super::{exceptions, review, sentences, variant_choices};
@@ -338,7 +339,7 @@ fn rule_fields(
     html! { fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
         div.rule-head {
             span { "Name" }
-            @if cx.caller.feature_level >= 6 {
+            @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
                 (hidden(&name("id"), &rule.id))
                 input name=(name("name")) value=(if rule.name.is_empty() { &rule.id } else { &rule.name }) aria-label="Rule name";
             } @else {
@@ -359,7 +360,7 @@ fn rule_fields(
                     input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
                 }
             }
-            @if cx.caller.feature_level >= 6 {
+            @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
                 label.field { span { "Split by" } input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId"; }
             }
             label.check { input type="checkbox" name=(name("sticky")) checked[rule.sticky]; "Move as few users as possible when the shares change" }

@@ -11,6 +11,7 @@ use featureops_core::definition::{changed, flag as definition};
 use featureops_core::rebase::changed_fields;
 use featureops_core::targeting::intent;
 use featureops_evaluation::lint;
+use featureops_proto::internal::levels;
 use featureops_proto::v1::{Flag, Rule, Schedule, ScheduleIntent, ScheduledChange, schedule};
 use featureops_text::format::key_of;
 use prost_types::FieldMask;
@@ -157,7 +158,7 @@ pub(super) fn keep_order(target: &Target, before: &Flag, after: &mut Flag) {
 impl Planner<'_> {
     /// Off without losing the rules, and schedules that write single rules, need feature level 5.
     pub(super) fn can_switch(&self) -> bool {
-        self.caller.host.replica.read(|state| state.feature_level()) >= 5
+        self.caller.host.replica.read(|state| state.feature_level()) >= levels::CHANGE_REQUESTS
     }
 
     /// What a stage is meant to achieve, if the cluster stores that and the target is one audience.

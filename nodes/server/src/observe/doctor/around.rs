@@ -3,6 +3,7 @@
 //! None of these makes a node unready, but each degrades it now or later.
 
 use featureops_cluster::{Health, Surveyed};
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::BackupRecord;
@@ -98,7 +99,9 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
                 backup.position, backup.bytes
             )
         }
-        _ if level < 2 => "not recorded below feature level 2 (featureops upgrade plan)".to_owned(),
+        _ if level < levels::NOTED_BACKUPS => {
+            "not recorded below feature level 2 (featureops upgrade plan)".to_owned()
+        }
         _ => "none recorded (featureops backup create FOLDER --with-history --with-unit-key)"
             .to_owned(),
     };
