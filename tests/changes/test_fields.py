@@ -22,6 +22,7 @@ EDITS = {
     "rules": {"rules": [{"id": "one", "name": "The first", "conditions": [], "split": SPLIT}]},
     "disabled": {"disabled": True},
     "disabled_serves_safe": {"disabled": True, "disabledServesSafe": True},
+    "disabled_serves_off": {"disabled": True, "disabledServesSafe": True, "disabledServesOff": True},
     "display_name": {"displayName": "Wallet payments"},
     "description": {"description": "Some words"},
     "owner": {"owner": "payments"},

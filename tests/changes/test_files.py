@@ -195,8 +195,9 @@ class Files(FilesTest):
     def test_the_percentages_of_an_export_with_buckets_can_be_edited(self):
         users = [{"targetingKey": f"u{number}"} for number in range(100)]
         self.node.run("flag create tabs")
-        for share in ("20%", "40%"):
-            self.node.run(f"flag on tabs --share {share}")
+        # A split that starts with `off` and is listed the other way round later has buckets of its own.
+        for shares in ("off=80%,on=20%", "on=40%,off=60%"):
+            self.node.run(f"flag set tabs --update --rule 'all: always -> sticky {shares}'")
         before = served_variants(self.node, users)["tabs"]
         text = self.node.run("export --drift keep")
         self.assertIn("buckets", text)

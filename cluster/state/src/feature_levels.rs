@@ -43,6 +43,9 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = *levels::SUMMARIES
 #[expect(clippy::too_many_lines, reason = "a table of all commands")]
 fn needed(kind: &C) -> u32 {
     match kind {
+        _ if crate::flags::switch::needs_level(kind) => {
+            featureops_proto::internal::levels::EXACT_UNDO
+        }
         _ if crate::flags::display_names::needs_level(kind) => crate::flags::display_names::LEVEL,
         C::CreateToken(create)
             if create.overlap_seconds.is_some()

@@ -76,6 +76,8 @@ pub use feature_levels::{
     FEATURE_LEVEL, FEATURE_LEVELS, FIRST_FEATURE_LEVEL, check_known as check_feature_level,
 };
 pub use featureops_proto::log::Reply;
+#[doc(hidden)]
+pub use flags::earlier_splits::nest_shares;
 pub use flags::environments::{MAX_ENVIRONMENTS, MAX_IMPORT_BYTES};
 #[doc(hidden)]
 pub use flags::relays;

@@ -45,7 +45,7 @@ pub fn part_of(field: &str) -> &str {
         "type" | "variants" | "float_variants" | "default_variant" | "rules" | "prerequisites" => {
             TARGETING
         }
-        "disabled" | "disabled_serves_safe" => STATE,
+        "disabled" | "disabled_serves_safe" | "disabled_serves_off" => STATE,
         _ => field,
     }
 }
@@ -59,6 +59,7 @@ pub fn digests(flag: &Flag) -> Digests {
     let digest = |(name, mut part): (&str, Flag)| {
         clear_maps(&mut part.rules);
         part.disabled_serves_safe &= part.disabled;
+        part.disabled_serves_off &= part.disabled_serves_safe;
         // A base from before display names has no digest of one, and a missing digest reads as 0.
         if name == "display_name" && part.display_name.is_empty() {
             return (name.to_owned(), 0);

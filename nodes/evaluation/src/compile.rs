@@ -65,6 +65,8 @@ pub fn compile(
 
     let default = named(&variants, default, "default_variant")?;
     let safe = named(&variants, flag.safe_variant.as_deref(), "safe_variant")?;
+    let fixed = featureops_proto::internal::flag::fixed_variant(flag);
+    let safe = fixed.and_then(|name| find(&variants, name)).or(safe);
     let mut conditions = Conditions::default();
     let rules = rules(flag, &variants, &mut conditions)?;
     let forced = prerequisite::forced(flag, &variants)?;

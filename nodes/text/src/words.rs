@@ -319,7 +319,9 @@ pub fn flag(flag: &Flag) -> String {
     );
 
     lines.add("Safe variant", flag.safe_variant());
-    let off = if flag.disabled_serves_safe {
+    let off = if flag.disabled_serves_safe && flag.disabled_serves_off {
+        "off, serving the variant that means off"
+    } else if flag.disabled_serves_safe {
         "off, serving the safe variant"
     } else {
         "off, serving the fallback value"

@@ -18,6 +18,9 @@ macro_rules! fields {
             if path == "variants" {
                 into.float_variants = from.float_variants;
             }
+            if path == "disabled_serves_safe" {
+                into.disabled_serves_off = from.disabled_serves_off;
+            }
             true
         }
 
@@ -56,6 +59,7 @@ fields! {
     for_clients "for_clients" Serving,
     float_variants "float_variants" Serving,
     display_name "display_name" Label,
+    disabled_serves_off "disabled_serves_off" Serving,
 }
 
 fn only(flag: &Flag, is_wanted: impl Fn(Kind) -> bool) -> Flag {
@@ -81,6 +85,7 @@ pub fn definition(flag: &Flag) -> Flag {
 pub fn serving(flag: &Flag) -> Flag {
     let mut part = only(flag, |kind| kind == Kind::Serving);
     part.disabled_serves_safe &= part.disabled;
+    part.disabled_serves_off &= part.disabled_serves_safe;
     part.rules.iter_mut().for_each(|rule| rule.name.clear());
     part
 }
@@ -130,7 +135,29 @@ pub fn keep_labels(edited: &mut Flag, base: &Flag, current: &Flag) {
     }
 }
 
-/// Whether everyone gets the safe variant, because the flag is tripped or off.
+/// The one variant that everyone gets, because the flag is tripped or off.
+#[must_use]
+pub fn fixed_variant(flag: &Flag) -> Option<&String> {
+    if !serves_safe(flag) {
+        return None;
+    }
+    if flag.trip.is_none() && flag.disabled_serves_off {
+        return off_variant(flag).or(flag.safe_variant.as_ref());
+    }
+    flag.safe_variant.as_ref()
+}
+
+/// The flag for a relay. Relays of earlier releases serve the safe variant of every flag that is off.
+#[must_use]
+pub fn for_relays(mut flag: Flag) -> Flag {
+    if let Some(variant) = fixed_variant(&flag).cloned() {
+        flag.safe_variant = Some(variant);
+    }
+    flag.disabled_serves_off = false;
+    flag
+}
+
+/// Whether everyone gets one variant, because the flag is tripped or off. [`fixed_variant`] names it.
 #[must_use]
 pub const fn serves_safe(flag: &Flag) -> bool {
     flag.trip.is_some() || flag.disabled && flag.disabled_serves_safe && flag.safe_variant.is_some()

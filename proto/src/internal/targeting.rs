@@ -49,7 +49,14 @@ pub fn serve_rest(flag: &mut Flag, variant: &str, highest_used: u32) {
         flag.default_variant = Some(variant.to_owned());
     } else if !flag.targeting.is_empty() {
         flag.targeting = format!(r#"{{"or":[{},{variant:?}]}}"#, flag.targeting);
-    } else if flag.rules.iter().all(|rule| !rule.conditions.is_empty()) {
+    } else {
+        add_last_rule(flag, variant, highest_used);
+    }
+}
+
+/// Adds a rule that gives everyone else a variant, unless the flag has a rule for everyone.
+pub fn add_last_rule(flag: &mut Flag, variant: &str, highest_used: u32) {
+    if flag.rules.iter().all(|rule| !rule.conditions.is_empty()) {
         let id = new_rule_id(&flag.rules, highest_used);
         flag.rules.push(Rule {
             id,
@@ -57,6 +64,22 @@ pub fn serve_rest(flag: &mut Flag, variant: &str, highest_used: u32) {
             ..Rule::default()
         });
     }
+}
+
+/// Names the default in each ramp that takes its users from the default, so that a new default leaves the ramp as it is.
+/// Returns false if there is such a ramp, but no default to name.
+pub fn pin_ramps(flag: &mut Flag) -> bool {
+    for rule in &mut flag.rules {
+        if let Some(Serve::Ramp(ramp)) = &mut rule.serve
+            && ramp.otherwise.is_empty()
+        {
+            let Some(default) = &flag.default_variant else {
+                return false;
+            };
+            ramp.otherwise.clone_from(default);
+        }
+    }
+    true
 }
 
 pub fn edits(intent: &ScheduleIntent) -> impl Iterator<Item = &Edit> {

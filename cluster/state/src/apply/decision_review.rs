@@ -236,9 +236,10 @@ impl State {
                     .flag_mut(flag)
                     .and_then(|flag_record| flag_record.definition.as_mut())
                 {
-                    if let Some(earlier) =
-                        earlier.filter(|_| may_have_rule && !definition.prerequisites.is_empty())
-                    {
+                    // So did one whose ramp needs it to stay without a default.
+                    let kept_default = !definition.prerequisites.is_empty()
+                        || definition.default_variant.is_none();
+                    if let Some(earlier) = earlier.filter(|_| may_have_rule && kept_default) {
                         definition.rules = earlier.rules;
                         definition.targeting = earlier.targeting;
                     }

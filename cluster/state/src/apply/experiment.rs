@@ -466,12 +466,19 @@ impl State {
     ) -> Option<featureops_proto::v1::Flag> {
         let mut shipped = self.flags.get(flag)?.definition.clone()?;
         let earlier_rules = shipped.rules.len();
-        if self.feature_level() >= crate::access::changes::INTENT_LEVEL {
-            serve_rest(
+        let highest_used = self.highest_rule_number(&flag.0, &flag.1);
+        let ramp_needs_no_default = self.feature_level()
+            >= featureops_proto::internal::levels::EVALUABLE_FLAGS
+            && shipped.default_variant() != variant
+            && !featureops_proto::internal::targeting::pin_ramps(&mut shipped);
+        if ramp_needs_no_default {
+            featureops_proto::internal::targeting::add_last_rule(
                 &mut shipped,
                 variant,
-                self.highest_rule_number(&flag.0, &flag.1),
+                highest_used,
             );
+        } else if self.feature_level() >= crate::access::changes::INTENT_LEVEL {
+            serve_rest(&mut shipped, variant, highest_used);
         } else {
             shipped.default_variant = Some(variant.to_owned());
         }

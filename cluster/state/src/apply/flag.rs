@@ -40,6 +40,7 @@ impl State {
             ..checked(flag)?
         };
 
+        self.recall_hashing(&key, &mut definition);
         sticky::settle(
             &mut definition,
             self.flags
@@ -142,7 +143,7 @@ impl State {
 
         self.check_holds_experiment(ctx, &key, record, &definition)?;
         self.check_named(&key, &definition)?;
-        let serves = self.define(&key, Some(definition));
+        let serves = self.define_with_maps(&key, Some(definition));
         let detail = format!("to version {}", c.to_version);
         Ok(self.flag_written(ctx, &key, Change::Revert, serves, detail, effects))
     }

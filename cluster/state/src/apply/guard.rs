@@ -604,7 +604,7 @@ impl State {
 
         let mut change = Change::Other("revert decision");
         if let Some(current) = record.definition.as_ref().filter(|_| !rules.is_empty()) {
-            self.define(
+            self.define_with_maps(
                 flag,
                 Some(Flag {
                     rules,

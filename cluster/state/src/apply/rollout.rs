@@ -190,22 +190,7 @@ impl State {
             );
         }
 
-        let Flag {
-            rules,
-            default_variant,
-            disabled,
-            disabled_serves_safe,
-            ..
-        } = definition.clone();
-
-        let before = Flag {
-            rules,
-            default_variant,
-            disabled,
-            disabled_serves_safe,
-            ..Flag::default()
-        };
-
+        let before = crate::guards::cancellation::stored_for_cancelling(&definition);
         for (path, _) in FIELDS.iter().filter(|(_, kind)| *kind == Kind::Serving) {
             copy(&mut definition, &first, path);
         }
@@ -470,9 +455,9 @@ impl State {
                 self.overrule(ctx, &flag, effects);
             }
             Action::Cancel => {
-                let definition = rollouts::taken_back(definition, rollout)?;
+                let definition = self.without_rollout(&flag, definition, rollout)?;
                 self.end_rollout(ctx, &flag, Phase::Cancelled, detail.clone());
-                let serves = self.define(&flag, Some(definition));
+                let serves = self.define_with_maps(&flag, Some(definition));
                 self.flag_written(ctx, &flag, Change::Set, serves, String::new(), effects);
             }
             Action::Keep => self.end_rollout(ctx, &flag, Phase::Cancelled, detail.clone()),

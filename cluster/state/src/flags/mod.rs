@@ -1,7 +1,9 @@
 //! Flags: versions, history, and the message a reader gets.
 
+mod bucket_order;
 pub(crate) mod dependency_graph;
 pub(crate) mod display_names;
+pub(crate) mod earlier_splits;
 pub(crate) mod environments;
 pub(crate) mod held_variants;
 pub(crate) mod intents;
@@ -12,6 +14,7 @@ pub(crate) mod schedules;
 pub(crate) mod segments;
 pub(crate) mod stages;
 pub(crate) mod sticky;
+pub(crate) mod switch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

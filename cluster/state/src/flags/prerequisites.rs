@@ -186,8 +186,18 @@ impl<'a> Written<'a> {
 
 impl State {
     /// Writes a definition, or archives the flag, and returns whether that affects what it serves.
-    pub(crate) fn define(&mut self, key: &Key, definition: Option<Flag>) -> Serves {
+    /// A share that the flag has had before gets the same users again.
+    pub(crate) fn define(&mut self, key: &Key, mut definition: Option<Flag>) -> Serves {
+        if let Some(new) = &mut definition {
+            self.nest_shares(key, new);
+        }
+        self.define_with_maps(key, definition)
+    }
+
+    /// As [`Self::define`], for an undo, whose bucket maps are final.
+    pub(crate) fn define_with_maps(&mut self, key: &Key, definition: Option<Flag>) -> Serves {
         if let Some(new) = &definition {
+            self.remember_splits(key, new);
             self.note_edit(key, new);
         }
         let live = self.flags.get(key).filter(|record| !record.archived);

@@ -1,5 +1,6 @@
 //! What guarded flags store: guardrails, owners, incidents, models, and sums of recent outcomes.
 
+pub(crate) mod cancellation;
 mod growth;
 mod logic;
 mod plan;

@@ -141,7 +141,7 @@ pub fn at_share(flag: &Flag, rollout: &Rollout, basis_points: u32) -> Result<Fla
     Ok(after)
 }
 
-/// The flag as before the rollout, or with the lower share that a guardrail has left.
+/// A cancellation below feature level 10: the flag as before the rollout, or with the lower share that a guardrail has left.
 pub(crate) fn taken_back(flag: &Flag, rollout: &Rollout) -> Result<Flag, Refusal> {
     let before = rollout.before.clone().unwrap_or_default();
     let is_own = |rule: &Rule| rule.id == rollout.rule && rule.conditions == rollout.conditions;

@@ -1,5 +1,6 @@
 //! Sticky splits: a variant that grows loses no unit, however often the rule is written.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{Flag, Rule, Run, Split, ValueType, WeightedVariant, rule};
 use proptest::prelude::*;
@@ -184,6 +185,102 @@ fn a_sticky_split_names_each_variant_once_and_sums_to_all() {
         refused(&mut d, &[("a", 5_000), ("b", 4_999)]),
         "flag.rules[0].split.variants"
     );
+}
+
+fn at_level(level: u32) -> Driver {
+    let mut d = Driver::new();
+    d.raise(level);
+    d
+}
+
+/// Gives `b` a share, and returns its buckets. At 100% the rule goes, as it does for `flag on`.
+fn give(d: &mut Driver, share: u32, id: &str) -> Vec<bool> {
+    let mut command = set(id, split(&[("b", share), ("a", 10_000 - share)], true));
+    if share == 10_000 {
+        let entry::Command::SetFlag(set) = &mut command else {
+            unreachable!()
+        };
+        let flag = set.flag.as_mut().unwrap();
+        flag.rules.clear();
+        flag.default_variant = Some("b".to_owned());
+        d.done(command);
+        return vec![true; 10_000];
+    }
+    d.done(command);
+    map(d).iter().map(|variant| variant == "b").collect()
+}
+
+#[test]
+fn shares_from_before_the_upgrade_find_their_users_again() {
+    let mut d = at_level(levels::NESTED_SHARES - 1);
+    let earlier = [1_000, 2_500, 5_000].map(|share| (share, give(&mut d, share, "r")));
+    assert_eq!(runs(&d), [(0, 1_000), (1, 5_000), (0, 4_000)]);
+
+    d.raise(levels::NESTED_SHARES);
+    assert_eq!(runs(&d), [(0, 1_000), (1, 5_000), (0, 4_000)]);
+    for detour in [5_000, 300, 0, 10_000] {
+        for (share, buckets) in &earlier {
+            give(&mut d, detour, "r");
+            assert!(give(&mut d, *share, "r") == *buckets, "{detour} {share}");
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+
+    /// Whatever map the upgrade finds, a smaller share is from then on part of every larger one.
+    #[test]
+    fn shares_of_two_variants_are_nested(
+        before_upgrade in proptest::collection::vec(1u32..20, 0..5),
+        steps in proptest::collection::vec((0u32..=20, any::<bool>()), 2..12),
+    ) {
+        let mut d = at_level(levels::NESTED_SHARES - 1);
+        let mut seen = Vec::new();
+        for twentieths in before_upgrade {
+            seen = vec![(twentieths, give(&mut d, twentieths * 500, "r"))];
+        }
+        d.raise(levels::NESTED_SHARES);
+        for (twentieths, renames) in steps {
+            let buckets = give(&mut d, twentieths * 500, if renames { "other" } else { "r" });
+            prop_assert_eq!(buckets.iter().filter(|has| **has).count() as u32, twentieths * 500);
+            for (earlier, earlier_buckets) in &seen {
+                let mut pairs = earlier_buckets.iter().zip(&buckets);
+                prop_assert!(*earlier > twentieths || pairs.clone().all(|(had, has)| had <= has));
+                prop_assert!(*earlier < twentieths || pairs.all(|(had, has)| had >= has));
+            }
+            seen.push((twentieths, buckets));
+            d.restart();
+        }
+    }
+
+    #[test]
+    fn with_more_variants_the_fewest_buckets_move_and_an_undo_is_exact(
+        steps in proptest::collection::vec((0usize..5, 1usize..5, 1u32..3_000), 1..8)
+    ) {
+        let written = |weights: [u32; 5]| {
+            let entries: Vec<_> = VARIANTS.into_iter().zip(weights).collect();
+            set("r", split(&entries, true))
+        };
+        let mut d = at_level(levels::NESTED_SHARES);
+        let mut weights = [2_000u32; 5];
+        d.done(written(weights));
+        let mut path = Vec::new();
+        for (donor, step, amount) in steps {
+            let before = map(&d);
+            path.push((weights, before.clone()));
+            let amount = amount.min(weights[donor]);
+            weights[donor] -= amount;
+            weights[(donor + step) % 5] += amount;
+            d.done(written(weights));
+            let moved = before.iter().zip(map(&d)).filter(|(old, new)| *old != new).count();
+            prop_assert_eq!(moved, amount as usize);
+        }
+        for (weights, buckets) in path.into_iter().rev() {
+            d.done(written(weights));
+            prop_assert!(map(&d) == buckets);
+        }
+    }
 }
 
 proptest! {

@@ -616,9 +616,7 @@ pub(super) fn fixed_value<'f>(
     now_ms: i64,
 ) -> Option<&'f prost_types::Value> {
     let variant = if flag.disabled {
-        flag.safe_variant
-            .as_ref()
-            .filter(|_| flag.disabled_serves_safe)
+        featureops_proto::internal::flag::fixed_variant(flag)
     } else {
         fixed_variant(flag, shared, now_ms)
     };

@@ -201,14 +201,16 @@ fn with_fitted_buckets(mut rule: Rule) -> Rule {
             .all(|run| (run.arm as usize) < split.variants.len());
 
     let mut fitted = held.clone();
-    if is_map
-        && featureops_state::settle_sticky_splits(&mut fitted, Some(&held)).is_ok()
-        && let Some(Serve::Split(fitted_split)) =
-            fitted.rules.pop().and_then(|fitted_rule| fitted_rule.serve)
+    if !is_map || featureops_state::settle_sticky_splits(&mut fitted, Some(&held)).is_err() {
+        return rule;
+    }
+
+    featureops_state::nest_shares(&mut fitted, &held, &[], 0);
+    if let Some(Serve::Split(fitted_split)) =
+        fitted.rules.pop().and_then(|fitted_rule| fitted_rule.serve)
     {
         split.runs = fitted_split.runs;
     }
-
     rule
 }
 

@@ -2,14 +2,16 @@
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use tonic::Status;
 
-use super::share::{ALL, Target, parts, same_conditions, serves};
+use super::share::{ALL, Target, is_partial, names_users, parts, same_conditions, serves};
 use crate::refusal;
 
 pub fn refuse<T>(message: String) -> Result<T, Status> {
@@ -30,11 +32,72 @@ pub fn apply_with_past(
     edit: &Edit,
     past: impl Iterator<Item = Flag>,
 ) -> Result<Flag, Status> {
-    let mut flag = apply(&held.name, Some(held), edit)?;
-    if let Edit::LiftExclusion(audience) = edit {
-        super::exclusion::restore_rule(&mut flag, &past.collect::<Vec<_>>(), &audience.conditions);
+    match edit {
+        Edit::LiftExclusion(audience) => {
+            let mut flag = apply(&held.name, Some(held), edit)?;
+            let past: Vec<Flag> = past.collect();
+            super::exclusion::restore_rule(&mut flag, &past, &audience.conditions);
+            Ok(flag)
+        }
+        Edit::TurnOn(share) if share.attribute.is_empty() && starts_split(held, share) => {
+            let with_attribute = Share {
+                attribute: last_attribute(past, &share.conditions).unwrap_or_default(),
+                ..share.clone()
+            };
+            apply(&held.name, Some(held), &Edit::TurnOn(with_attribute))
+        }
+        _ => apply(&held.name, Some(held), edit),
     }
-    Ok(flag)
+}
+
+/// Whether the edit divides an audience that has one variant now.
+fn starts_split(flag: &Flag, share: &Share) -> bool {
+    let is_divided = flag
+        .rules
+        .iter()
+        .find(|rule| lint::covers(&rule.conditions, &share.conditions))
+        .is_some_and(is_partial);
+    let divides = !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL);
+    divides && !is_divided
+}
+
+/// What the audience's last split was by. A share that returns after 100% or an exclusion must count the same things again.
+fn last_attribute(mut past: impl Iterator<Item = Flag>, audience: &[Condition]) -> Option<String> {
+    past.find_map(|flag| {
+        let mut rules = flag.rules.into_iter();
+        let rule = rules.find(|rule| same_conditions(&rule.conditions, audience))?;
+        match rule.serve? {
+            Serve::Split(split) => Some(split.attribute),
+            Serve::Ramp(_) => Some(String::new()),
+            Serve::Variant(_) => None,
+        }
+    })
+}
+
+/// The edited flag as a cluster at this feature level can store it.
+#[doc(hidden)]
+#[must_use]
+pub fn for_level(flag: Flag, feature_level: u32) -> Flag {
+    if feature_level >= levels::EXACT_UNDO || !flag.disabled_serves_off {
+        return flag;
+    }
+    off_by_rules(flag)
+}
+
+/// Turns a flag off by removing its rules and overrides. Before `disabled_serves_off`, a flag whose safe variant is on had no other way.
+pub(super) fn off_by_rules(mut flag: Flag) -> Flag {
+    switch_on(&mut flag);
+    flag.default_variant = off_variant(&flag).cloned();
+    flag.forced.clear();
+    flag.rules.clear();
+    flag.targeting.clear();
+    flag
+}
+
+const fn switch_on(flag: &mut Flag) {
+    flag.disabled = false;
+    flag.disabled_serves_safe = false;
+    flag.disabled_serves_off = false;
 }
 
 /// Gives the rules that an edit has added numbers that the flag has never used.
@@ -102,10 +165,7 @@ fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Re
 
             flag.variants.insert(variant.name.clone(), value);
         }
-        Edit::Restore(true) => {
-            flag.disabled = false;
-            flag.disabled_serves_safe = false;
-        }
+        Edit::Restore(true) => switch_on(&mut flag),
         Edit::Restore(false) | Edit::Create(_) => {}
     }
 
@@ -173,6 +233,7 @@ fn checked(target: &Target, flag: Flag) -> Result<Flag, Status> {
         audience.before != audience.after && !lint::covers(&target.conditions, &audience.conditions)
     });
     if moves_others
+        || is_overtaken(target, &before, &after)
         || !(target.is_one_rule || parts(&after.rules, &target.conditions).iter().all(has_it))
     {
         return refuse(format!(
@@ -182,6 +243,26 @@ fn checked(target: &Target, flag: Flag) -> Result<Flag, Status> {
     }
 
     Ok(after)
+}
+
+/// Whether a share that replaces an exclusion has ended up behind a rule that gives some of those users more than the share.
+/// That happens where it must also stay behind a later exclusion.
+fn is_overtaken(target: &Target, before: &Flag, after: &Flag) -> bool {
+    let is_own = |rule: &Rule| same_conditions(&rule.conditions, &target.conditions);
+    let mut from_own_rule = before.rules.iter().skip_while(|rule| !is_own(rule));
+    let was_excluded = from_own_rule
+        .next()
+        .is_some_and(|rule| !rule.conditions.is_empty() && serves(rule, &target.other));
+    let own_place = after.rules.iter().position(is_own);
+    let Some(ahead) = own_place.and_then(|place| after.rules.get(..place)) else {
+        return false;
+    };
+
+    was_excluded
+        && target.basis_points < ALL
+        && from_own_rule.any(|rule| {
+            ahead.contains(rule) && target.reaches_audience(rule) && !names_users(&rule.conditions)
+        })
 }
 
 fn check_editable(flag: &Flag, is_for_everyone: bool) -> Result<(), Status> {
@@ -210,17 +291,15 @@ fn turn_off(mut flag: Flag, conditions: &[Condition]) -> Result<Flag, Status> {
     if flag.disabled && conditions.is_empty() {
         return Ok(flag);
     }
-    if conditions.is_empty() && flag.safe_variant.as_ref().is_none_or(|safe| *safe == off) {
-        flag.disabled = true;
+    if conditions.is_empty() {
+        let safe = flag.safe_variant.get_or_insert_with(|| off.clone());
+        flag.disabled_serves_off = *safe != off;
         flag.disabled_serves_safe = true;
-        flag.safe_variant = Some(off);
+        flag.disabled = true;
         return Ok(flag);
     }
 
-    check_editable(&flag, conditions.is_empty())?;
-    if conditions.is_empty() {
-        flag.forced.clear();
-    }
+    check_editable(&flag, false)?;
     let target = Target {
         turns_off: true,
         overrides_exclusions: true,
@@ -273,8 +352,8 @@ fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Sta
         ));
     };
 
-    let was_off = std::mem::take(&mut flag.disabled);
-    flag.disabled_serves_safe = false;
+    let was_off = flag.disabled;
+    switch_on(&mut flag);
     let before = featureops_evaluation::lint::status(
         &Flag {
             trip: None,
@@ -350,7 +429,7 @@ fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Sta
         // Other audiences must not have it, or come back with this one. Exclusions and overrides stay.
         let stays = |rule: &Rule| match was_off {
             true => serves(rule, &other),
-            false => !super::share::is_partial(rule) && !serves(rule, &variant),
+            false => !is_partial(rule) && !serves(rule, &variant),
         };
 
         flag.rules.retain(|rule| {

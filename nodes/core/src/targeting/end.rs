@@ -230,6 +230,20 @@ impl Applied<'_> {
         Ok(reverted)
     }
 
+    /// The edit as it was applied below feature level 10, if it is a switch-off that then removed the flag's rules.
+    fn as_off_by_rules(&self, now: &Flag) -> Option<Self> {
+        let is_still_off = !now.disabled
+            && now.forced.is_empty()
+            && now.rules.iter().all(|rule| excludes(now, rule))
+            && now.default_variant.as_ref() == off_variant(now);
+        let was_switched_off = self.after.disabled_serves_off && !self.before.disabled;
+        (was_switched_off && is_still_off).then(|| Self {
+            edit: self.edit,
+            before: self.before.clone(),
+            after: super::edit::off_by_rules(self.after.clone()),
+        })
+    }
+
     /// Whether a rule is for the edit's audience, or for some of the values that it lists.
     fn is_of_audience(&self, rule: &Rule) -> bool {
         let audience = audience(self.edit);
@@ -344,6 +358,9 @@ impl Applied<'_> {
         if later.iter().any(is_renewed) {
             return Ok(now.clone());
         }
+        if let Some(switch_off) = self.as_off_by_rules(now) {
+            return switch_off.revert(now);
+        }
         let (mut earlier, variant) = match self.edit {
             _ if !(self.before.targeting.is_empty() && now.targeting.is_empty()) => {
                 return self.revert(now);
@@ -410,6 +427,7 @@ impl Applied<'_> {
                 rules,
                 disabled,
                 disabled_serves_safe,
+                disabled_serves_off,
                 ..
             } = self.before.clone();
 
@@ -417,6 +435,7 @@ impl Applied<'_> {
                 rules,
                 disabled,
                 disabled_serves_safe,
+                disabled_serves_off,
                 default_variant: flag.default_variant,
                 ..now.clone()
             };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use featureops_evaluation::lint::covers;
+use featureops_evaluation::lint::{contradiction, covers};
 use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, new_rule_id, serve_rest};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -59,6 +59,14 @@ pub fn serves(rule: &Rule, variant: &str) -> bool {
 
 pub fn is_partial(rule: &Rule) -> bool {
     matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_)))
+}
+
+/// Whether the conditions list single users.
+pub(super) fn names_users(conditions: &[Condition]) -> bool {
+    conditions.iter().any(|condition| {
+        ["targetingKey", "email"].contains(&condition.attribute.as_str())
+            && matches!(condition.operator(), Operator::Equals | Operator::In)
+    })
 }
 
 /// The audience, divided wherever different rules serve the values that it lists.
@@ -132,6 +140,12 @@ impl Target {
         flag
     }
 
+    /// Whether the rule can give some users of the audience another variant than the rest of it gets.
+    pub(super) fn reaches_audience(&self, rule: &Rule) -> bool {
+        let both = [self.conditions.as_slice(), rule.conditions.as_slice()].concat();
+        !serves(rule, &self.other) && contradiction(&both).is_none()
+    }
+
     fn serve_everyone(&self, flag: &mut Flag) {
         let excludes = |rule: &Rule| {
             !self.overrides_exclusions
@@ -174,6 +188,7 @@ impl Target {
             .iter()
             .position(|rule| same_conditions(conditions, &rule.conditions));
 
+        let held_place = existing;
         let held = existing.map(|at| flag.rules.remove(at));
 
         // A lifted exclusion gives up its place, which may be ahead of other exclusions.
@@ -221,14 +236,16 @@ impl Target {
             .position(|rule| rule.conditions.is_empty())
             .unwrap_or(rules.len());
 
-        let names_users = conditions.iter().any(|condition| {
-            ["targetingKey", "email"].contains(&condition.attribute.as_str())
-                && matches!(condition.operator(), Operator::Equals | Operator::In)
-        });
-
         let behind_exclusions = rules.iter().rposition(is_exclusion).map_or(0, |at| at + 1);
-        let at = if self.turns_off || names_users {
+        let at = if self.turns_off || names_users(conditions) {
             0
+        } else if lifts && is_partial(&rule) {
+            // Rules that the exclusion kept from these users must not give them more than their share.
+            let first_to_reach = rules.iter().position(|other| self.reaches_audience(other));
+            let first_to_reach = first_to_reach.unwrap_or(catch_all);
+            first_to_reach
+                .max(behind_exclusions)
+                .max(held_place.unwrap_or(0))
         } else if !is_partial(&rule) && !conditions.is_empty() {
             // Ahead of percentage rules, but behind explicit exclusions.
             behind_exclusions.min(existing.unwrap_or(catch_all))

@@ -94,6 +94,7 @@ pub struct Timeline {
     /// The names of the schedules whose author has lost the right to make them.
     without_rights: BTreeSet<String>,
     highest_rule_number: u32,
+    feature_level: u32,
 }
 
 impl Timeline {
@@ -133,6 +134,7 @@ impl Timeline {
                 .filter(|name| state.schedule_lacks_rights(name))
                 .collect(),
             highest_rule_number: state.highest_rule_number(environment, key),
+            feature_level: state.feature_level(),
             pending,
             past,
         })
@@ -215,7 +217,8 @@ impl Timeline {
         let edited = edits(start).try_fold(self.flag.clone(), |flag, edit| {
             edit::apply_with_past(&flag, edit, past())
         });
-        let mut flag = edited.map_err(|status| status.message().to_owned())?;
+        let edited = edited.map_err(|status| status.message().to_owned())?;
+        let mut flag = edit::for_level(edited, self.feature_level);
         self.check_start(start, &flag)?;
         edit::number_new_rules(&self.flag, &mut flag, self.highest_rule_number);
         for end in ends

@@ -300,9 +300,9 @@ fn definition(flag: &v1::Flag, targeting: Option<Json>) -> Json {
 
     fields.insert("variants".to_owned(), Json::Object(variants));
     if let Some(default) = if tripped {
-        &flag.safe_variant
+        featureops_proto::internal::flag::fixed_variant(flag)
     } else {
-        &flag.default_variant
+        flag.default_variant.as_ref()
     } {
         fields.insert("defaultVariant".to_owned(), Json::from(default.as_str()));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::flag::{off_variant, serves_safe};
+use featureops_proto::internal::flag::{fixed_variant, off_variant, serves_safe};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
@@ -246,7 +246,7 @@ pub(super) fn shares_by(flag: &Flag, rule: Option<&Rule>) -> Shares {
     let whole = |variant: &str| vec![(variant.to_owned(), crate::BUCKETS)];
     let parts = match (rule.and_then(|rule| rule.serve.as_ref()), &flag.allocation) {
         _ if flag.archived => whole(""),
-        _ if serves_safe(flag) => whole(flag.safe_variant()),
+        _ if serves_safe(flag) => whole(fixed_variant(flag).map_or("", String::as_str)),
         _ if flag.disabled => whole(""),
         _ if !flag.targeting.is_empty() => Vec::new(),
         (Some(Serve::Variant(variant)), _) => whole(variant),

@@ -21,6 +21,8 @@ pub use nature::{Nature, Natures};
 pub use partition::{Part, opposite, partition};
 use serde_json::{Value as Json, json};
 #[doc(hidden)]
+#[doc(hidden)]
+pub use shadow::contradiction;
 pub use shadow::covers;
 
 use crate::flagd::always_decides;

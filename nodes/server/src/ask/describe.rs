@@ -75,7 +75,9 @@ impl Setup {
 
         lines.extend(flag.archived.then(|| "archived".to_owned()));
         lines.extend(flag.disabled.then(|| {
-            if flag.disabled_serves_safe {
+            if flag.disabled_serves_safe && flag.disabled_serves_off {
+                "off: everyone gets the variant that means off"
+            } else if flag.disabled_serves_safe {
                 "off: everyone gets the safe variant"
             } else {
                 "disabled"

@@ -108,6 +108,7 @@ pub fn expand(
             None => edit::apply(&request.name, None, wanted)?,
         };
 
+        let flag = edit::for_level(flag, state.feature_level());
         if let Edit::TurnOff(audience) = wanted
             && change.apply_time.is_none()
         {

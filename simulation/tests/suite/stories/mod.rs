@@ -10,6 +10,7 @@ mod rollouts;
 mod switches;
 mod tables;
 mod timed_changes;
+mod undoing;
 
 use featureops_proto::v1;
 use featureops_simulation::story::Person;

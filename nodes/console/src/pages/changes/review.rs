@@ -8,11 +8,12 @@ const AUDIENCES_MAX: usize = 200;
 const OPEN_AUDIENCES_MAX: usize = 3;
 const OPEN_LINES_MAX: usize = 12;
 /// The fields of a flag whose changes the audiences show in full.
-const TARGETING_FIELDS: [&str; 4] = [
+const TARGETING_FIELDS: [&str; 5] = [
     "rules",
     "default_variant",
     "disabled",
     "disabled_serves_safe",
+    "disabled_serves_off",
 ];
 
 /// For a page or card whose title does not say what the change does.

@@ -39,6 +39,7 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
         prerequisites: exceptions::prerequisites(form)?,
         disabled,
         disabled_serves_safe,
+        disabled_serves_off: flag.disabled_serves_off && disabled == flag.disabled,
         ..flag.clone()
     };
 
@@ -65,11 +66,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
     let known = Known::of_users(cx).await?;
     let lints = lints(flag, &rules, &known);
-    let off = if flag.disabled_serves_safe {
-        flag.safe_variant()
-    } else {
-        ""
-    };
+    let off = featureops_proto::internal::flag::fixed_variant(flag).map_or("", String::as_str);
 
     let fields = html! {
         (hidden("was_off", &flag.disabled.to_string()))

@@ -230,6 +230,7 @@ impl Planner<'_> {
                 targeting: after.targeting,
                 disabled: after.disabled,
                 disabled_serves_safe: after.disabled_serves_safe,
+                disabled_serves_off: after.disabled_serves_off,
                 forced,
                 ..Flag::default()
             }),

@@ -4,6 +4,7 @@ use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::{READ_MAX, read_pages};
 use featureops_evaluation::StickyArms as _;
 use featureops_evaluation::internal::shipped_experiments;
+use featureops_proto::internal::flag::for_relays;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{RelayCaller, RelayRules, Token};
@@ -50,7 +51,7 @@ pub fn read(host: &Host, environment: &str) -> (RelayRules, u64) {
         &host.replica,
         |state, after| state.flags(environment, after, READ_MAX, true),
         |flag| id_of(&flag.name, Collection::Flags).to_owned(),
-        |flag| rules.flags.push(flag),
+        |flag| rules.flags.push(for_relays(flag)),
     );
 
     // After the flags, so that every segment that they name is there.

@@ -1,0 +1,235 @@
+//! Works out the flag after its rollout is cancelled: the rollout's rule goes, and the rules that it set aside come back.
+//!
+//! Edits that others have made meanwhile stay. A cancellation needs no approval, so it never gives the audience more than it had.
+
+use featureops_proto::internal::flag::{copy, fixed_variant};
+use featureops_proto::internal::levels;
+use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, highest_rule_number, new_rule_id};
+use featureops_proto::log::Refusal;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Flag, Rollout, Rule};
+
+use super::rollouts::{at_share, taken_back};
+use super::shares;
+use crate::State;
+use crate::flags::earlier_splits::{covers, same_audience};
+use crate::state::Key;
+
+/// The fields besides the rules that a start can change, and that the rollout therefore stores.
+const SWITCH_FIELDS: [&str; 2] = ["disabled", "disabled_serves_safe"];
+const MAX_RULES: usize = 256;
+
+/// What a rollout stores of its flag at the start.
+pub(crate) fn stored_for_cancelling(flag: &Flag) -> Flag {
+    let mut before = Flag::default();
+    for path in SWITCH_FIELDS
+        .into_iter()
+        .chain(["rules", "default_variant"])
+    {
+        copy(&mut before, flag, path);
+    }
+    before
+}
+
+struct Cancellation<'a> {
+    rollout: &'a Rollout,
+    before: &'a Flag,
+    /// The flag without the rollout's rule.
+    others: Flag,
+    /// Where that rule was.
+    place: usize,
+}
+
+impl Cancellation<'_> {
+    fn serves_control(&self, rule: &Rule) -> bool {
+        matches!(&rule.serve, Some(Serve::Variant(variant)) if *variant == self.rollout.control)
+    }
+
+    fn is_of_audience(&self, rule: &Rule) -> bool {
+        same_audience(&rule.conditions, &self.rollout.conditions)
+    }
+
+    /// Whether the start removed this rule of `before`. Any other rule that is missing was removed by a person.
+    fn was_set_aside(&self, rule: &Rule) -> bool {
+        let has_successor = self
+            .others
+            .rules
+            .iter()
+            .any(|present| same_audience(&present.conditions, &rule.conditions));
+        let was_dormant =
+            self.before.disabled && (rule.conditions.is_empty() || !self.serves_control(rule));
+        let was_left_over = rule.id.starts_with(KEPT_RULE_PREFIX)
+            && covers(&self.rollout.conditions, &rule.conditions);
+        !has_successor && (self.is_of_audience(rule) || was_dormant || was_left_over)
+    }
+
+    /// Whether the flag was off, and turning it off again takes nothing from anyone but the rollout's users.
+    fn can_turn_off(&self) -> bool {
+        let mut off = self.others.clone();
+        for path in SWITCH_FIELDS {
+            copy(&mut off, self.before, path);
+        }
+        let control = &self.rollout.control;
+        let has_new_release = self
+            .others
+            .rules
+            .iter()
+            .any(|rule| !self.serves_control(rule) && !self.before.rules.contains(rule));
+        self.before.disabled
+            && !has_new_release
+            && self.others.default_variant() == control
+            && fixed_variant(&off).is_none_or(|variant| variant == control)
+    }
+
+    /// Whether the audience gets no more than it had at the start, once the rollout's rule is gone.
+    fn can_remove_rule(&self) -> bool {
+        let own_rule = self
+            .before
+            .rules
+            .iter()
+            .find(|rule| self.is_of_audience(rule));
+        if own_rule.is_some_and(|rule| self.serves_control(rule)) {
+            return true;
+        }
+
+        if self.rollout.basis_points < self.rollout.start_basis_points {
+            return false;
+        }
+
+        // A ramp has grown since the start.
+        let is_ramp = |rule: &Rule| matches!(rule.serve, Some(Serve::Ramp(_)));
+        if let Some(rule) = own_rule {
+            return !is_ramp(rule);
+        }
+
+        let mut behind = self.others.rules.iter().skip(self.place);
+        let has_same_default = self.others.default_variant == self.before.default_variant
+            || self.others.default_variant() == self.rollout.control;
+        has_same_default
+            && behind.all(|rule| {
+                self.serves_control(rule) || self.before.rules.contains(rule) && !is_ramp(rule)
+            })
+    }
+
+    /// Puts a rule back between the rules that were around it. `at` is its index in `before`.
+    fn put_back(&self, rules: &mut Vec<Rule>, at: usize, rule: &Rule) {
+        let was_at = |present: &Rule| self.before.rules.iter().position(|old| old == present);
+        let first_follower = rules
+            .iter()
+            .position(|present| was_at(present).is_some_and(|old_at| old_at > at))
+            .unwrap_or(rules.len());
+        let after_predecessors = rules
+            .iter()
+            .rposition(|present| was_at(present).is_some_and(|old_at| old_at < at))
+            .map_or(0, |last| last + 1);
+        let place = if self.is_of_audience(rule) {
+            self.place.max(after_predecessors).min(first_follower)
+        } else {
+            first_follower
+        };
+
+        let mut restored = rule.clone();
+        if rules.iter().any(|present| present.id == rule.id) {
+            restored.id = new_rule_id(rules, highest_rule_number(rules));
+        }
+        rules.insert(place, restored);
+    }
+
+    /// `can_return` says whether a rule's variants and segments still exist.
+    fn restored(&self, can_return: impl Fn(&Rule) -> bool) -> Flag {
+        let mut flag = self.others.clone();
+        let is_start_default = flag.default_variant() == self.rollout.control
+            && (self.before.disabled
+                || self.before.default_variant.is_none() && self.rollout.conditions.is_empty());
+        let default_exists = self
+            .before
+            .default_variant
+            .iter()
+            .all(|variant| flag.variants.contains_key(variant));
+        if is_start_default && default_exists {
+            copy(&mut flag, self.before, "default_variant");
+        }
+
+        for (at, rule) in self.before.rules.iter().enumerate().rev() {
+            let ramps_to_default = matches!(&rule.serve, Some(Serve::Ramp(ramp))
+                if ramp.otherwise.is_empty() && ramp.variant == flag.default_variant());
+            if self.was_set_aside(rule)
+                && can_return(rule)
+                && !ramps_to_default
+                && flag.rules.len() < MAX_RULES
+            {
+                self.put_back(&mut flag.rules, at, rule);
+            }
+        }
+        flag
+    }
+}
+
+impl State {
+    /// Whether the variants and segments that a rule names still exist.
+    fn can_evaluate_rule(&self, environment: &str, flag: &Flag, rule: &Rule) -> bool {
+        let mut named: Vec<String> = shares::weights(flag, rule, "", 0)
+            .into_iter()
+            .map(|entry| entry.variant)
+            .collect();
+        if let Some(Serve::Variant(variant)) = &rule.serve {
+            named.push(variant.clone());
+        }
+        let alone = Flag {
+            rules: vec![rule.clone()],
+            ..Flag::default()
+        };
+
+        named
+            .iter()
+            .all(|variant| variant.is_empty() || flag.variants.contains_key(variant))
+            && self.check_segments_of_flag(environment, &alone).is_ok()
+    }
+
+    /// The definition after a cancellation, with its final bucket maps.
+    pub(crate) fn without_rollout(
+        &self,
+        key: &Key,
+        flag: &Flag,
+        rollout: &Rollout,
+    ) -> Result<Flag, Refusal> {
+        if self.feature_level() < levels::EXACT_UNDO {
+            return taken_back(flag, rollout);
+        }
+
+        let place = flag.rules.iter().position(|rule| rule.id == rollout.rule);
+        if let (Some(place), Some(before)) = (place, &rollout.before) {
+            let mut others = flag.clone();
+            others.rules.remove(place);
+            let cancellation = Cancellation {
+                rollout,
+                before,
+                others,
+                place,
+            };
+
+            let can_return = |rule: &Rule| self.can_evaluate_rule(&key.0, flag, rule);
+            if cancellation.can_turn_off() {
+                let mut off = cancellation.restored(can_return);
+                for path in SWITCH_FIELDS {
+                    copy(&mut off, before, path);
+                }
+                return Ok(off);
+            }
+
+            let audience_can_return = before
+                .rules
+                .iter()
+                .filter(|rule| cancellation.is_of_audience(rule))
+                .all(can_return);
+            if !before.disabled && audience_can_return && cancellation.can_remove_rule() {
+                return Ok(cancellation.restored(can_return));
+            }
+        }
+
+        let share = rollout.start_basis_points.min(rollout.basis_points);
+        let mut lowered = at_share(flag, rollout, share)?;
+        self.nest_shares(key, &mut lowered);
+        Ok(lowered)
+    }
+}

@@ -1,0 +1,211 @@
+//! Undoing a switch, a share or a rollout gives the same users the same variants as before.
+
+use featureops_proto::v1;
+use featureops_simulation::story::{HOUR, Person, Story};
+use prost_types::Struct;
+
+use super::assert_says;
+
+const SPAIN: &str = r#"'country = "ES"'"#;
+const TEAM: &str = r#"'plan = "team"'"#;
+
+#[derive(Debug, PartialEq)]
+struct Served {
+    country: &'static str,
+    plan: &'static str,
+    variant: String,
+}
+
+/// What 120 users get. Every evaluation must succeed.
+fn crowd(caller: &Person<'_>) -> Vec<Served> {
+    let served = |user: usize| {
+        let country = ["ES", "IT"][user % 2];
+        let plan = ["team", "free", "free"][user % 3];
+        let fields = [
+            ("targetingKey".into(), format!("user-{user}").into()),
+            ("account".into(), format!("account-{}", user / 2).into()),
+            ("country".into(), country.into()),
+            ("plan".into(), plan.into()),
+        ];
+        let request = v1::EvaluateRequest {
+            environment: "production".into(),
+            flag: "f".into(),
+            context: Some(Struct {
+                fields: fields.into(),
+            }),
+            ..Default::default()
+        };
+        let variant = caller.call(request).unwrap().variant().to_owned();
+        assert_ne!(variant, "", "user-{user} got no variant");
+        Served {
+            country,
+            plan,
+            variant,
+        }
+    };
+    (0..120).map(served).collect()
+}
+
+fn count_on(crowd: &[Served], is_counted: impl Fn(&Served) -> bool) -> usize {
+    let has_flag = |served: &&Served| served.variant == "on" && is_counted(served);
+    crowd.iter().filter(has_flag).count()
+}
+
+fn with_flag(steps: impl FnOnce(&Story, &Person<'_>) + Send) {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create f");
+        steps(story, &operator);
+    });
+}
+
+#[test]
+fn a_share_serves_the_same_users_after_any_detour() {
+    for audience in [String::new(), format!("--for {SPAIN}")] {
+        with_flag(|_, operator| {
+            operator.run(&format!("flag on f {audience} --share 8% --by account"));
+            let share = |percent: u32| {
+                operator.run(&format!("flag on f {audience} --share {percent}%"));
+                crowd(operator)
+            };
+            let at_30 = share(30);
+            for detour in [60, 2, 0, 100] {
+                share(detour);
+                assert_eq!(share(30), at_30, "{audience} after {detour}%");
+            }
+
+            operator.run(&format!("flag off f {audience}"));
+            operator.run(&format!("flag on f {audience} --restore"));
+            assert_eq!(crowd(operator), at_30);
+            operator.run(&format!("flag off f {audience}"));
+            assert_eq!(share(30), at_30);
+        });
+    }
+}
+
+#[test]
+fn another_products_buckets_outlast_a_full_release() {
+    with_flag(|_, operator| {
+        operator.run(
+            r#"flag set f --update --rule 'always -> split off=70%,on=30% hashed unleash "f"'"#,
+        );
+        let imported = crowd(operator);
+        for detour in [55, 0, 100] {
+            operator.run(&format!("flag on f --share {detour}%"));
+            operator.run("flag on f --share 30%");
+            assert_eq!(crowd(operator), imported, "after {detour}%");
+        }
+    });
+}
+
+#[test]
+fn a_rollout_takes_an_exclusions_place_and_gives_it_back() {
+    with_flag(|_, operator| {
+        operator.run(&format!("flag on f --for {TEAM}"));
+        operator.run(&format!("flag off f --for {SPAIN}"));
+        let excluded = crowd(operator);
+        let rules = operator.json("flag get f")["rules"].clone();
+
+        operator.run(&format!("rollout start f --for {SPAIN} --by-time"));
+        let during = crowd(operator);
+        assert!(count_on(&during, |user| user.country == "ES") <= 3);
+        assert_eq!(count_on(&during, |user| user.country == "IT"), 20);
+
+        operator.run("rollout advance f");
+        operator.run("rollout cancel f");
+        assert_eq!(crowd(operator), excluded);
+        assert_eq!(operator.json("flag get f")["rules"], rules);
+
+        operator.run(&format!("flag on f --for {SPAIN} --share 1%"));
+        assert!(count_on(&crowd(operator), |user| user.country == "ES") <= 3);
+    });
+}
+
+#[test]
+fn a_share_that_cannot_take_an_exclusions_place_is_refused() {
+    with_flag(|_, operator| {
+        operator.run(
+            r#"flag set f --update --rule 'country = "ES" -> off' --rule 'plan = "team" -> on' --rule 'age < 18 -> off'"#,
+        );
+        let refused = operator.attempt(&format!("flag on f --for {SPAIN} --share 1%"));
+        assert_says(
+            &refused.stderr,
+            "cannot give exactly these users that share",
+        );
+    });
+}
+
+#[test]
+fn a_flag_whose_safe_variant_is_on_keeps_its_rules_while_it_is_off() {
+    with_flag(|story, operator| {
+        operator.run("flag set f --update --default on --safe on");
+        operator.run(&format!("flag off f --for {SPAIN}"));
+        operator.run("flag force f --unit user-0 --variant on");
+        let before = crowd(operator);
+        let definition = operator.json("flag get f");
+
+        operator.run("flag off f");
+        assert_eq!(count_on(&crowd(operator), |_| true), 0);
+        for field in ["rules", "forced", "safeVariant", "defaultVariant"] {
+            assert_eq!(operator.json("flag get f")[field], definition[field]);
+        }
+
+        operator.run("trip f --reason test");
+        assert_eq!(count_on(&crowd(operator), |_| true), 120);
+        operator.run("resume f --reason test");
+        operator.run("flag on f --restore");
+        assert_eq!(crowd(operator), before);
+
+        operator.run("flag off f --until +1h");
+        assert_eq!(count_on(&crowd(operator), |_| true), 0);
+        story.skip(2 * HOUR);
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn cancelling_turns_the_flag_off_again_and_keeps_a_colleagues_exclusion() {
+    with_flag(|_, operator| {
+        operator.run(&format!("flag on f --for {TEAM}"));
+        operator.run("flag force f --unit user-1 --variant on");
+        operator.run("flag off f");
+        operator.run("rollout start f --by-time");
+        operator.run(&format!("flag off f --for {SPAIN}"));
+        operator.run("rollout cancel f");
+        assert_eq!(count_on(&crowd(operator), |_| true), 0);
+
+        operator.run("flag on f --restore");
+        let restored = crowd(operator);
+        assert_eq!(count_on(&restored, |user| user.country == "ES"), 0);
+        assert_eq!(count_on(&restored, |user| user.plan == "team"), 20);
+    });
+}
+
+#[test]
+fn cancelling_leaves_out_a_rule_whose_segment_is_gone() {
+    with_flag(|_, operator| {
+        operator.run(&format!("segment set teams --clause {TEAM}"));
+        operator.run("flag on f --for 'in-segment(teams)'");
+        operator.run(&format!("flag on f --for {SPAIN}"));
+        operator.run("flag off f");
+        operator.run("rollout start f --by-time");
+        operator.run("segment delete teams");
+        operator.run("rollout cancel f");
+        operator.run("flag on f --restore");
+        assert_eq!(count_on(&crowd(operator), |_| true), 60);
+    });
+}
+
+#[test]
+fn a_ship_leaves_a_ramp_its_other_variant() {
+    with_flag(|_, operator| {
+        operator.run(
+            r#"flag set f --update --rule 'country = "ES" -> ramp on from 0% at "2090-03-01T08:00:00Z" to 100% at "2090-03-08T08:00:00Z"'"#,
+        );
+        operator.run("experiment run f --metric order");
+        operator.run("experiment stop f-test --ship on");
+        let shipped = crowd(operator);
+        assert_eq!(count_on(&shipped, |user| user.country == "ES"), 0);
+        assert_eq!(count_on(&shipped, |user| user.country == "IT"), 60);
+    });
+}
