@@ -4,19 +4,24 @@
 //! default, so a new command does not compile until it is classified.
 
 use featureops_proto::internal::flag::{boolean_variant, serving};
+use featureops_proto::internal::levels;
+use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
-use featureops_proto::log::{ChangeRollout, PutRecord, ResolveDecision, change_campaign};
+use featureops_proto::log::{ChangeCampaign, ChangeRollout, PutRecord, ResolveDecision};
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{ChangePolicy, Flag, Guard, Principal};
+use featureops_proto::v1::{Campaign, ChangePolicy, Decision, Flag, Guard, Principal};
 use prost::Message as _;
 
 use crate::State;
 use crate::access::changes::{STRICT_LEVEL, is_end, part};
 use crate::access::oversight::default_levels;
+use crate::access::widening::starts_safe;
 use crate::apply::described;
+use crate::experiments::allocation::weights_of;
+use crate::experiments::campaigns::open_round;
 use crate::state::key;
 use crate::store::Resource as _;
 
@@ -34,6 +39,7 @@ impl State {
     }
 
     /// Whether this caller's command needs approval. Ending a rollout's guardrails early takes the right to remove guardrails, or an approval.
+    /// During a freeze, an agent needs one to raise exposure in any environment.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_approval_for(&self, who: &Principal, command: &C) -> bool {
@@ -48,10 +54,11 @@ impl State {
                 && !self.may(who, Role::Operate, &flag)
         };
         self.needs_approval(command)
+            || self.waits_in_freeze(who, command)
             || matches!(command, C::ChangeRollout(change) if ends_guardrails(change))
     }
 
-    fn can_raise_exposure(&self, command: &C, environment: &str, id: &str) -> bool {
+    pub(super) fn can_raise_exposure(&self, command: &C, environment: &str, id: &str) -> bool {
         // Logs of earlier levels must replay as they were applied.
         let is_strict = self.feature_level() >= STRICT_LEVEL;
         match command {
@@ -85,20 +92,8 @@ impl State {
                 stop.serve.is_some() || is_strict && self.leaves_unsafe_default(environment, id)
             }
             C::CloseEnrollment(_) => self.leaves_unsafe_default(environment, id),
-            C::ChangeRollout(change) => match change.action() {
-                RolloutAction::Advance => true,
-                RolloutAction::Cancel => self
-                    .rollout(environment, id)
-                    .zip(self.flag(environment, id))
-                    .is_some_and(|(rollout, flag)| flag.safe_variant() != rollout.control),
-                RolloutAction::Pause
-                | RolloutAction::Resume
-                | RolloutAction::Keep
-                | RolloutAction::Unspecified => false,
-            },
-            C::ChangeCampaign(change) => {
-                matches!(change.change, Some(change_campaign::Change::Create(_)))
-            }
+            C::ChangeRollout(change) => self.rollout_step_raises(change, environment, id),
+            C::ChangeCampaign(change) => self.campaign_step_raises(change, environment, id),
             C::ResolveDecision(resolve) => {
                 is_strict && self.undoes_protection(resolve, environment, id)
             }
@@ -161,12 +156,55 @@ impl State {
         }
     }
 
+    fn rollout_step_raises(&self, change: &ChangeRollout, environment: &str, id: &str) -> bool {
+        let rollout = self.rollout(environment, id);
+        match change.action() {
+            RolloutAction::Advance => true,
+            RolloutAction::Cancel => rollout
+                .zip(self.flag(environment, id))
+                .is_some_and(|(rollout, flag)| flag.safe_variant() != rollout.control),
+            // After a step back, it overrules the guardrail, as reverting that decision would.
+            RolloutAction::Resume => {
+                self.feature_level() >= levels::APPROVAL_BY_EFFECT
+                    && rollout
+                        .and_then(|rollout| rollout.course)
+                        .is_some_and(|course| course.breach.is_some())
+            }
+            RolloutAction::Pause | RolloutAction::Keep | RolloutAction::Unspecified => false,
+        }
+    }
+
+    /// A campaign's command needs approval where the same command about its round's experiment would.
+    fn campaign_step_raises(&self, change: &ChangeCampaign, environment: &str, id: &str) -> bool {
+        let Some(step) = &change.change else {
+            return false;
+        };
+        let is_by_effect = self.feature_level() >= levels::APPROVAL_BY_EFFECT;
+        let leaves_unsafe_default = || {
+            let campaign = self.stored::<Campaign>(environment, id);
+            campaign
+                .as_ref()
+                .and_then(|stored| open_round(&stored.value))
+                .is_some_and(|round| self.leaves_unsafe_default(environment, &round.experiment))
+        };
+
+        match step {
+            CampaignStep::Create(_) => true,
+            // It raises the flag's autonomy to the campaign's level.
+            CampaignStep::Resume(_) => is_by_effect,
+            CampaignStep::Stop(_) => is_by_effect && leaves_unsafe_default(),
+            // A review is itself the approval of an automatic proposal.
+            CampaignStep::Pause(_) | CampaignStep::Review(_) => false,
+            // Only the campaign's actor takes these, within the approved plan.
+            CampaignStep::Propose(_) | CampaignStep::StartRound(_) | CampaignStep::EndRound(_) => {
+                false
+            }
+        }
+    }
+
     fn serves_otherwise(&self, environment: &str, id: &str, new: &Flag) -> bool {
         let Some(old) = self.flag(environment, id) else {
-            // Code may already ask for the key, so a new flag must start on its safe variant.
-            return !(new.rules.is_empty() && new.targeting.is_empty() && new.forced.is_empty())
-                || new.default_variant != new.safe_variant
-                || new.variants.get(new.default_variant()) == Some(&true.into());
+            return !starts_safe(new);
         };
         // The maps of sticky splits are not sent with a definition.
         let mut new = new.clone();
@@ -186,7 +224,8 @@ impl State {
         })
     }
 
-    /// Whether it takes back a trip, a guardrail's step, or a promotion that replaced an unsafe default.
+    /// Whether it takes back a trip, a guardrail's step, a cut of a variant's traffic, or a promotion that replaced an
+    /// unsafe default.
     fn undoes_protection(&self, resolve: &ResolveDecision, environment: &str, id: &str) -> bool {
         let found = id
             .parse()
@@ -203,6 +242,8 @@ impl State {
             Action::Stop => false,
             Action::Reallocate | Action::Unspecified => {
                 decision.guard.as_ref().is_some_and(|guard| !guard.advance)
+                    || (self.feature_level() >= levels::APPROVAL_BY_EFFECT
+                        && self.revert_returns_traffic(environment, decision))
             }
             Action::Promote => {
                 let before = decision
@@ -216,6 +257,26 @@ impl State {
                         .is_some_and(|flag| flag.safe_variant != before)
             }
         }
+    }
+
+    /// Whether the split from before a decision gives another variant than the safe one more traffic than it has now.
+    fn revert_returns_traffic(&self, environment: &str, decision: &Decision) -> bool {
+        let record = self.experiment_record(environment, part(&decision.experiment, 3));
+        let Some((record, inverse)) = record.zip(decision.inverse.as_ref()) else {
+            return false;
+        };
+        let Some(design) = &record.definition else {
+            return false;
+        };
+
+        let flag = self.flag(environment, &design.flag).unwrap_or_default();
+        let present = weights_of(&record.runs, design.arms.len());
+        let restored = weights_of(&inverse.runs, design.arms.len());
+        design
+            .arms
+            .iter()
+            .zip(present.into_iter().zip(restored))
+            .any(|(arm, (present, restored))| restored > present && arm.variant != flag.safe_variant())
     }
 
     /// Whether a guardrail on a flag without a safe variant would roll back to another variant than the one that means off.

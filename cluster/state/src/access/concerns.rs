@@ -2,15 +2,25 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
-use featureops_proto::log::{ChangeRecord, ScheduleRecord, SetMetric, change_campaign};
-use featureops_proto::v1::{Campaign, CleanupDecision, Experiment, GuardRule, Incident, schedule};
+use featureops_proto::log::{
+    ChangeCampaign, ChangeRecord, Entry, ScheduleRecord, SetMetric, change_campaign,
+};
+use featureops_proto::v1::{
+    Campaign, CleanupDecision, Environment, Experiment, ExperimentGuard, GuardRule, Holdout,
+    Incident, campaign, schedule,
+};
 use prost::Message as _;
 
 use crate::State;
 use crate::access::changes::part;
 use crate::apply::{Context, described};
 use crate::effect::Effect;
+use crate::experiments::layers::is_held;
+use crate::flags::above;
+use crate::flags::environments::generation;
+use crate::flags::segments::User;
 use crate::state::key;
 
 #[derive(Debug, Default)]
@@ -26,6 +36,46 @@ pub(crate) fn changed_flags(effects: &[Effect]) -> impl Iterator<Item = String> 
         Effect::FlagChanged { flag, .. } => Some(flag.clone()),
         _ => None,
     })
+}
+
+/// The metrics that judge an experiment.
+fn metrics_of(experiment: &Experiment) -> impl Iterator<Item = &String> {
+    let guardrails = experiment
+        .guardrails
+        .iter()
+        .map(|guardrail| &guardrail.metric);
+
+    experiment
+        .secondary_metrics
+        .iter()
+        .chain(&experiment.added_metrics)
+        .chain(guardrails)
+        .chain([&experiment.primary_metric])
+}
+
+/// The flag and the metrics of a campaign's rounds.
+fn round_of(campaign: Campaign) -> Experiment {
+    Experiment {
+        flag: campaign.flag,
+        primary_metric: campaign.primary_metric,
+        guardrails: campaign.guardrails,
+        ..Experiment::default()
+    }
+}
+
+/// The experiment that a command drafts, or the rounds of the campaign that it creates.
+fn planned_by(command: C) -> Option<Experiment> {
+    if let C::ChangeCampaign(ChangeCampaign {
+        change: Some(change_campaign::Change::Create(campaign)),
+        ..
+    }) = command
+    {
+        Some(round_of(campaign))
+    } else if let C::CreateExperiment(create) = command {
+        create.experiment
+    } else {
+        None
+    }
 }
 
 impl State {
@@ -116,7 +166,8 @@ impl State {
 
     /// Also those whose experiment has it as its audience, or that will use it by a schedule.
     fn flags_with_segment(&self, environment: &str, segment: &str) -> BTreeSet<String> {
-        let asks = |experiment: &&Experiment| experiment.audience == segment;
+        let audiences = self.segments_including(environment, segment);
+        let asks = |experiment: &&Experiment| audiences.contains(&experiment.audience);
         let mut flags = self.flags_asking(environment, segment);
         flags.extend(
             self.live_experiments(environment)
@@ -127,7 +178,62 @@ impl State {
         flags
     }
 
-    /// The flags whose experiments or guardrails read a metric that a command changes.
+    /// A segment, and those that refer to it, directly or indirectly.
+    fn segments_including(&self, environment: &str, segment: &str) -> BTreeSet<String> {
+        let mut found = BTreeSet::from([segment.to_owned()]);
+        if self.feature_level() < levels::APPROVAL_BY_EFFECT {
+            return found;
+        }
+
+        let mut waiting = vec![segment.to_owned()];
+        while let Some(next) = waiting.pop() {
+            for user in self.segment_users.of(environment, &next) {
+                if let User::Segment(other) = user
+                    && found.insert(other.clone())
+                {
+                    waiting.push(other.clone());
+                }
+            }
+        }
+        found
+    }
+
+    /// Whether the metric `reader` is the metric `id`, or is computed from it.
+    fn reads_metric(&self, environment: &str, reader: &str, id: &str) -> bool {
+        reader == id
+            || self.metric(environment, reader).is_some_and(|metric| {
+                [&metric.numerator, &metric.denominator]
+                    .into_iter()
+                    .chain(&metric.steps)
+                    .any(|part_id| part_id == id)
+            })
+    }
+
+    fn is_judged_by(&self, environment: &str, experiment: &Experiment, metric: &str) -> bool {
+        metrics_of(experiment).any(|reader| self.reads_metric(environment, reader, metric))
+    }
+
+    /// The flags whose campaigns read a metric. They do so also while no round runs.
+    pub(crate) fn flags_of_campaigns_reading(&self, environment: &str, metric: &str) -> Vec<String> {
+        self.stored_in::<Campaign>(environment, "")
+            .filter(|stored| stored.value.state() != campaign::State::Stopped)
+            .map(|stored| round_of(stored.value))
+            .filter(|round| self.is_judged_by(environment, round, metric))
+            .map(|round| round.flag)
+            .collect()
+    }
+
+    /// The flags whose experiments and campaigns will read a metric once their change requests are approved.
+    fn flags_of_requests_reading(&self, environment: &str, metric: &str) -> Vec<String> {
+        self.stored_in::<ChangeRecord>(environment, "")
+            .flat_map(|stored| stored.value.steps)
+            .filter_map(|step| planned_by(Entry::decode(step.entry.as_slice()).ok()?.command?))
+            .filter(|planned| self.is_judged_by(environment, planned, metric))
+            .map(|planned| planned.flag)
+            .collect()
+    }
+
+    /// The flags whose experiments, campaigns or guardrails read a metric that a command changes.
     fn of_metric(&self, set: &SetMetric) -> Concerns {
         let name = set.metric.as_ref().map_or("", |metric| &metric.name);
         let environment = part(name, 1);
@@ -135,43 +241,35 @@ impl State {
         if !self.metrics.contains_key(&key(environment, id)) {
             return Concerns::default();
         }
-        let is_part = |other: &str| {
-            other == id
-                || self.metric(environment, other).is_some_and(|metric| {
-                    [&metric.numerator, &metric.denominator]
-                        .into_iter()
-                        .chain(&metric.steps)
-                        .any(|part_id| part_id == id)
-                })
-        };
 
-        let reads = |rule: &GuardRule| is_part(&rule.metric) || is_part(&rule.per);
+        let reads = |rule: &GuardRule| {
+            self.reads_metric(environment, &rule.metric, id)
+                || self.reads_metric(environment, &rule.per, id)
+        };
         let guards = self
             .metric_readers(environment, id)
             .into_iter()
             .filter(|reader| reader.rules.iter().any(reads));
-
-        let experiments = self.live_experiments(environment).filter(|experiment| {
-            let guardrails = experiment
-                .guardrails
-                .iter()
-                .map(|guardrail| &guardrail.metric);
-
-            let others = experiment
-                .secondary_metrics
-                .iter()
-                .chain(&experiment.added_metrics)
-                .chain(guardrails);
-
-            others
-                .chain([&experiment.primary_metric])
-                .any(|metric| is_part(metric))
-        });
+        let experiments = self
+            .live_experiments(environment)
+            .filter(|experiment| self.is_judged_by(environment, experiment, id));
 
         let mut flags: BTreeSet<String> = guards
             .map(|reader| reader.flag)
             .chain(experiments.map(|experiment| experiment.flag.clone()))
             .collect();
+
+        if self.feature_level() >= levels::APPROVAL_BY_EFFECT {
+            let is_guarded = |experiment: &&Experiment| {
+                self.stored::<ExperimentGuard>(environment, part(&experiment.name, 3))
+                    .is_some_and(|guard| guard.value.rules.iter().any(reads))
+            };
+            let guarded = self.live_experiments(environment).filter(is_guarded);
+
+            flags.extend(guarded.map(|experiment| experiment.flag.clone()));
+            flags.extend(self.flags_of_campaigns_reading(environment, id));
+            flags.extend(self.flags_of_requests_reading(environment, id));
+        }
 
         // The default guardrails, and an experiment that another system assigned, have no flag.
         Concerns {
@@ -180,8 +278,55 @@ impl State {
         }
     }
 
+    /// The flags whose users a holdout takes or lets go when it becomes `given`.
+    fn flags_changed_by_holdout(&self, name: &str, given: &Holdout) -> Vec<String> {
+        let id = key(part(name, 1), part(name, 3));
+        let present = self.holdout(&id.0, &id.1).unwrap_or_default();
+        if self.feature_level() < levels::APPROVAL_BY_EFFECT
+            || (present.basis_points, present.everywhere) == (given.basis_points, given.everywhere)
+        {
+            return Vec::new();
+        }
+
+        let tested = self
+            .live_in(&id.0)
+            .filter(|record| is_held(record, &id.1, present.everywhere || given.everywhere))
+            .filter_map(|record| Some(record.definition.as_ref()?.flag.clone()));
+        let shipped = self.flags_held_by(&id).into_iter().map(|flag| flag.1);
+        tested.chain(shipped).collect()
+    }
+
+    /// The flags that may serve otherwise under an environment's new shared rules or hashing.
+    pub(crate) fn flags_changed_by_settings(&self, environment: &str, given: &Environment) -> Vec<String> {
+        if self.feature_level() < levels::APPROVAL_BY_EFFECT {
+            return Vec::new();
+        }
+        let present = self.environment(environment);
+        let mut flags = Vec::new();
+
+        if generation(&present) != generation(given) {
+            flags = self.split_flags(environment, usize::MAX);
+        }
+        if present.evaluators != given.evaluators {
+            let referring = above(&self.flags, environment, "").filter(|record| {
+                !record.archived
+                    && record
+                        .definition
+                        .iter()
+                        .any(|flag| flag.targeting.contains("$ref"))
+            });
+            flags.extend(referring.map(|record| record.flag.clone()));
+        }
+
+        flags
+    }
+
     /// What is known before the command applies. The flags that an import changes show only then.
+    ///
+    /// The match has no default, so a new command does not compile until it is classified.
+    #[expect(clippy::too_many_lines, reason = "a table of all commands")]
     pub(crate) fn concerns(&self, command: &C) -> Concerns {
+        let resource = described(command).1;
         let named: Vec<String> = match command {
             C::SetMetric(set) => return self.of_metric(set),
             C::AssignTeam(assign) => {
@@ -208,10 +353,10 @@ impl State {
                 .iter()
                 .map(|schedule| schedule.flag.clone())
                 .collect(),
-            C::ChangeCampaign(change) => match &change.change {
-                Some(change_campaign::Change::Create(campaign)) => vec![campaign.flag.clone()],
-                _ => Vec::new(),
-            },
+            C::ChangeCampaign(ChangeCampaign {
+                change: Some(change_campaign::Change::Create(campaign)),
+                ..
+            }) => vec![campaign.flag.clone()],
             // Its id is a hash of the flag's key.
             C::PutRecord(put) if part(&put.name, 2) == "cleanups" => {
                 CleanupDecision::decode(put.value.as_slice())
@@ -225,10 +370,70 @@ impl State {
                 .flat_map(|record| &record.request)
                 .flat_map(|request| request.flags.clone())
                 .collect(),
-            _ => Vec::new(),
+            C::SetHoldout(set) => set
+                .holdout
+                .iter()
+                .flat_map(|given| self.flags_changed_by_holdout(&resource, given))
+                .collect(),
+            C::DeleteHoldout(_) => self.flags_changed_by_holdout(&resource, &Holdout::default()),
+            C::SetEnvironment(set) => set
+                .environment
+                .iter()
+                .flat_map(|given| self.flags_changed_by_settings(part(&resource, 1), given))
+                .collect(),
+
+            // The resource of these says which flags they affect.
+            C::SetFlag(_)
+            | C::ArchiveFlag(_)
+            | C::RevertFlag(_)
+            | C::TripFlag(_)
+            | C::ResumeFlag(_)
+            | C::SetFlagAutonomy(_)
+            | C::SetSegment(_)
+            | C::DeleteSegment(_)
+            | C::UpdateSegmentUnits(_)
+            | C::DiscardExperiment(_)
+            | C::StartExperiment(_)
+            | C::PauseExperiment(_)
+            | C::StopExperiment(_)
+            | C::SetAllocation(_)
+            | C::SetLayerShare(_)
+            | C::ChangeAddedMetrics(_)
+            | C::CloseEnrollment(_)
+            | C::ChangeCampaign(_)
+            | C::StartRollout(_)
+            | C::ChangeRollout(_)
+            | C::SubmitDecision(_)
+            | C::ResolveDecision(_)
+            | C::CancelSchedule(_)
+            | C::ExecuteSchedule(_)
+            | C::ReviewChange(_)
+            | C::PutRecord(_)
+            | C::DeleteRecord(_) => Vec::new(),
+            // These are about what all teams share.
+            C::SetLayer(_)
+            | C::DeleteLayer(_)
+            | C::SetOversight(_)
+            | C::DeleteEnvironment(_)
+            | C::EraseUnit(_)
+            | C::Initialize(_)
+            | C::Tick(_)
+            | C::Ingest(_)
+            | C::IngestStream(_)
+            | C::ConfirmTime(_)
+            | C::RotateReceiptKey(_)
+            | C::SetBudgets(_)
+            | C::AssignOwners(_)
+            | C::CreateToken(_)
+            | C::RevokeToken(_)
+            | C::RevokeLastToken(_)
+            | C::NoteRefusal(_)
+            | C::NoteMembers(_)
+            | C::NoteLiveness(_)
+            | C::RaiseLevel(_) => Vec::new(),
         };
 
-        let known = self.flags_of_resource(&described(command).1);
+        let known = self.flags_of_resource(&resource);
         let is_shared = known.is_none();
         let mut flags = known.unwrap_or_default();
         flags.extend(named);
@@ -251,7 +456,7 @@ impl State {
         let mut effects = Vec::new();
 
         // One that is refused changes nothing.
-        if matches!(command, C::ImportFlags(_))
+        if let C::ImportFlags(import) = command
             && self
                 .clone()
                 .execute_unchecked(ctx, command, &mut effects)
@@ -268,7 +473,14 @@ impl State {
                             .flags
                             .extend(self.flags_with_segment(environment, segment));
                     }
-                    Effect::EnvironmentChanged { .. } => concerns.is_shared = true,
+                    Effect::EnvironmentChanged { environment } => {
+                        let changed = import
+                            .environment
+                            .iter()
+                            .flat_map(|given| self.flags_changed_by_settings(environment, given));
+                        concerns.flags.extend(changed);
+                        concerns.is_shared = true;
+                    }
                     _ => {}
                 }
             }

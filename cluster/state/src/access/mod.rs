@@ -5,7 +5,9 @@ pub(crate) mod audit;
 pub mod changes;
 pub(crate) mod concerns;
 mod dependents;
+mod freeze;
 pub(crate) mod oversight;
 #[doc(hidden)]
 pub mod teams;
 pub(crate) mod tokens;
+mod widening;

@@ -4,6 +4,7 @@ use featureops_proto::check_id;
 use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::{is_limited, reaches_all_teams};
 use featureops_proto::internal::token::{LOCAL_ROLES, adds};
+use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::token::Role;
@@ -11,6 +12,7 @@ use featureops_proto::v1::{Principal, Team, Token, Webhook, principal};
 
 use crate::State;
 use crate::access::changes::part;
+use crate::access::concerns::Concerns;
 use crate::apply::{Context, described, invalid, not_permitted, wrong_state};
 use crate::state::{Key, key};
 use crate::store::{CLUSTER, Change, Resource};
@@ -130,8 +132,26 @@ pub(crate) fn needs_level(command: &C) -> bool {
 }
 
 /// The roles of which each allows a command. Empty where that depends on more than its kind.
-fn sufficient_roles(command: &C, resource: &str) -> &'static [Role] {
+///
+/// The match has no default, so a new command does not compile until it is classified.
+fn sufficient_roles(command: &C, resource: &str, feature_level: u32) -> &'static [Role] {
     match command {
+        C::ChangeCampaign(_) | C::DiscardExperiment(_) | C::SetLayerShare(_)
+            if feature_level < levels::APPROVAL_BY_EFFECT =>
+        {
+            &[]
+        }
+        C::ChangeCampaign(change) => match &change.change {
+            Some(CampaignStep::Create(_)) => &[Role::Edit],
+            Some(CampaignStep::Pause(_) | CampaignStep::Resume(_) | CampaignStep::Stop(_)) => {
+                &[Role::Edit, Role::Operate]
+            }
+            Some(CampaignStep::Review(_)) => &[Role::Approve],
+            Some(
+                CampaignStep::Propose(_) | CampaignStep::StartRound(_) | CampaignStep::EndRound(_),
+            )
+            | None => &[],
+        },
         C::TripFlag(_)
         | C::ResumeFlag(_)
         | C::SetOversight(_)
@@ -150,6 +170,8 @@ fn sufficient_roles(command: &C, resource: &str) -> &'static [Role] {
         | C::SetMetric(_)
         | C::CreateExperiment(_)
         | C::UpdateExperiment(_)
+        | C::DiscardExperiment(_)
+        | C::SetLayerShare(_)
         | C::StartExperiment(_)
         | C::PauseExperiment(_)
         | C::StopExperiment(_)
@@ -170,7 +192,31 @@ fn sufficient_roles(command: &C, resource: &str) -> &'static [Role] {
             | "conclusions" | "waiting-edits" => &[Role::Edit],
             _ => &[],
         },
-        _ => &[],
+        // These have checks of their own, or are an admin's or a node's.
+        C::SubmitChange(_)
+        | C::ReviewChange(_)
+        | C::AssignTeam(_)
+        | C::DeleteEnvironment(_)
+        | C::SubmitDecision(_)
+        | C::ExecuteSchedule(_)
+        | C::Initialize(_)
+        | C::Tick(_)
+        | C::Ingest(_)
+        | C::IngestStream(_)
+        | C::AddAggregates(_)
+        | C::PutBlobChunk(_)
+        | C::ConfirmTime(_)
+        | C::RotateReceiptKey(_)
+        | C::SetBudgets(_)
+        | C::AssignOwners(_)
+        | C::CreateToken(_)
+        | C::RevokeToken(_)
+        | C::RevokeLastToken(_)
+        | C::NoteRefusal(_)
+        | C::NoteMembers(_)
+        | C::NoteBackup(_)
+        | C::NoteLiveness(_)
+        | C::RaiseLevel(_) => &[],
     }
 }
 
@@ -304,7 +350,7 @@ impl State {
 
         let is_unlimited =
             |role: &Role| reaches_all_teams(&token.all_teams_roles, *role, environment);
-        match sufficient_roles(command, &resource) {
+        match sufficient_roles(command, &resource, self.feature_level()) {
             [] => {
                 let is_held = |role: &Role| {
                     token
@@ -320,6 +366,16 @@ impl State {
             }
             roles => !roles.iter().any(is_unlimited),
         }
+    }
+
+    /// Whether someone has none of these roles for other teams' flags.
+    pub(crate) fn is_limited_as(&self, who: &Principal, roles: &[Role], environment: &str) -> bool {
+        let reaches_others = |token: &Token| {
+            roles
+                .iter()
+                .any(|role| reaches_all_teams(&token.all_teams_roles, *role, environment))
+        };
+        self.is_limited(who) && !self.token_of(who).is_some_and(reaches_others)
     }
 
     /// Whether a key is one of these teams', or would become that.
@@ -340,8 +396,12 @@ impl State {
         if is_checked_later || !self.is_limited_in(&ctx.principal, command) {
             return Ok(());
         }
+        self.check_owns(ctx, command, &self.concerns_with_imports(ctx, command))
+    }
+
+    /// Refuses a caller unless their teams own all that a command concerns.
+    pub(crate) fn check_owns(&self, ctx: &Context, command: &C, concerns: &Concerns) -> Result<(), Refusal> {
         let teams = self.teams_of(&ctx.principal);
-        let concerns = self.concerns_with_imports(ctx, command);
         let message = match concerns.flags.iter().find(|flag| !self.is_owned_by(&teams, flag)) {
             _ if teams.is_empty() => {
                 "you change only what your teams own, and you are in none; ask an admin to add you to one"

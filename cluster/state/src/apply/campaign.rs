@@ -267,7 +267,15 @@ impl State {
 
                 Ok(format!("stopped with champion {}", campaign.champion))
             }
-            Step::Review(given) => review(ctx, campaign, &given.rejected_variants),
+            Step::Review(given) => {
+                let detail = review(ctx, campaign, &given.rejected_variants)?;
+
+                // As with an experiment's proposal, any approver may reject all of it.
+                if campaign.proposal.is_some() && self.feature_level() >= levels::APPROVAL_BY_EFFECT {
+                    self.check_team_reviewer(&ctx.principal, &campaign.flag)?;
+                }
+                Ok(detail)
+            }
             _ if ctx.principal.kind() != Kind::System => not_permitted(
                 "principal",
                 ctx.caller(),

@@ -9,8 +9,6 @@
 //!
 //! A change that cannot be applied is refused as a whole, and a pending one stays pending.
 
-use std::collections::BTreeSet;
-
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::flag::keep_labels;
 use featureops_proto::log::UpdateSegmentUnits;
@@ -24,7 +22,7 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State as Phase;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    ChangeComments, ChangeRequest, Principal, Schedule, Team, principal, schedule,
+    ChangeComments, ChangeRequest, Principal, Schedule, principal, schedule,
 };
 use featureops_proto::{Collection, ErrorCode, Name, timestamp, unix_ms};
 use prost::Message as _;
@@ -54,7 +52,7 @@ fn is_same(one: &Principal, other: &Principal) -> bool {
     (one.kind, &one.id) == (other.kind, &other.id)
 }
 
-fn decode(step: &change_record::Step, environment: &str) -> Result<Entry, Refusal> {
+pub(super) fn decode(step: &change_record::Step, environment: &str) -> Result<Entry, Refusal> {
     let entry = Entry::decode(step.entry.as_slice()).unwrap_or_default();
     match &entry.command {
         None | Some(C::SubmitChange(_) | C::ReviewChange(_) | C::TripFlag(_)) => {}
@@ -87,8 +85,13 @@ impl State {
         {
             return Ok(());
         }
+        let rule = if self.waits_in_freeze(&ctx.principal, command) {
+            "is in a freeze, so an agent needs a person's approval for this change"
+        } else {
+            "requires approval for this change"
+        };
         let message = format!(
-            "{} requires approval for this change; request it with 'featureops change submit'",
+            "{} {rule}; request it with 'featureops change submit'",
             part(&described(command).1, 1)
         );
         not_permitted("", "", message)
@@ -410,36 +413,6 @@ impl State {
 
             state.store_change(ctx, record, request, touched)
         })
-    }
-
-    /// Refuses a verdict that the teams of a change's flags do not allow this person.
-    fn check_reviewer(
-        &self,
-        ctx: &Context,
-        environment: &str,
-        record: &ChangeRecord,
-        verdict: Verdict,
-    ) -> Result<(), Refusal> {
-        if self.stored_count::<Team>() == 0 && !self.is_limited(&ctx.principal) {
-            return Ok(());
-        }
-        let mut flags = BTreeSet::from_iter(
-            record
-                .request
-                .iter()
-                .flat_map(|request| request.flags.clone()),
-        );
-
-        for step in &record.steps {
-            let Some(command) = decode(step, environment)?.command else {
-                continue;
-            };
-            self.check_teams(ctx, &command)?;
-            flags.extend(self.concerns_with_imports(ctx, &command).flags);
-        }
-
-        let mut approved = flags.iter().filter(|_| verdict == Verdict::Approve);
-        approved.try_for_each(|flag| self.check_team_reviewer(&ctx.principal, flag))
     }
 
     /// Why a pending change could not be applied now. It may alter this state, which must be a copy.

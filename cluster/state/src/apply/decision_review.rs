@@ -1,6 +1,7 @@
 //! A person approves, rejects or reverts a decision.
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::levels;
 use featureops_proto::log::{Refusal, ResolveDecision, resolve_decision};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
@@ -87,7 +88,11 @@ impl State {
             }
         }
 
-        Ok(self.decision_done(number, true, vec![experiment]))
+        let mut outcome = self.decision_done(number, true, vec![experiment]);
+        if !c.note.is_empty() && self.feature_level() >= levels::CHANGES_TOLD {
+            outcome.detail = format!("{}: {}", outcome.detail, c.note);
+        }
+        Ok(outcome)
     }
 
     fn require_status(

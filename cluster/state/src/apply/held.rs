@@ -9,19 +9,122 @@
 //!
 //! An experiment's caps and floors bound only the split between its arms. An earlier rule, a changed variant
 //! value or a changed prerequisite would bypass them, so every write path calls these checks.
+//!
+//! They also keep an agent from giving more users a flag that a guardrail has paused. Such a pause outlasts a rollout
+//! that an agent ends, until a person changes the flag.
 
 use featureops_proto::internal::flag::serving as shown;
+use featureops_proto::internal::levels;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::principal::Kind;
-use featureops_proto::v1::{Environment, Flag};
+use featureops_proto::v1::{Environment, Flag, GuardProgress, Rollout};
 
 use super::Context;
 use crate::State;
 use crate::flags::above;
-use crate::guards::EVIDENCE_LEVEL;
-use crate::state::Key;
+use crate::guards::{EVIDENCE_LEVEL, rollouts};
+use crate::state::{Key, key};
 
 impl State {
+    fn is_bound_agent(&self, ctx: &Context) -> bool {
+        ctx.principal.kind() == Kind::Agent && self.feature_level() >= levels::APPROVAL_BY_EFFECT
+    }
+
+    /// Whether a guardrail has paused a flag's traffic increases, or has taken its rollout back.
+    pub(super) fn is_paused_by_guardrail(&self, flag: &Key) -> bool {
+        let Some(record) = self.flags.get(flag) else {
+            return false;
+        };
+        let is_taken_back = |rollout: &Rollout| {
+            record.trip.is_some()
+                || rollout.undone.is_some()
+                || rollout.course.iter().any(|course| course.breach.is_some())
+        };
+        let has_outlasted = |progress: &GuardProgress| {
+            progress.pause_binds_agents
+                || (record.archived && progress.hold_until_ms > self.log_time_ms())
+        };
+
+        self.guard_hold_ms(flag) != 0
+            || rollouts::active(record).is_some_and(is_taken_back)
+            || record.guard.as_ref().is_some_and(has_outlasted)
+    }
+
+    /// Keeps a pause in force for agents, after one of them has ended the rollout whose guardrails caused it.
+    pub(super) fn keep_pause_for_agents(&mut self, ctx: &Context, flag: &Key) {
+        if self.is_bound_agent(ctx)
+            && self.guard_hold_ms(flag) == 0
+            && let Some(record) = self.flag_mut(flag)
+        {
+            record.guard.get_or_insert_default().pause_binds_agents = true;
+        }
+    }
+
+    /// Ends such a pause when a person changes what the flag serves.
+    pub(super) fn end_pause_for_agents(&mut self, ctx: &Context, flag: &Key) {
+        let progress = self.flags.get(flag).and_then(|record| record.guard.as_ref());
+        if ctx.is_human()
+            && progress.is_some_and(|progress| progress.pause_binds_agents)
+            && let Some(record) = self.flag_mut(flag)
+        {
+            record.guard.get_or_insert_default().pause_binds_agents = false;
+        }
+    }
+
+    /// Refuses an agent's write that may widen one of these flags, if a guardrail has paused that flag or one that depends on it.
+    pub(super) fn check_none_paused(
+        &self,
+        ctx: &Context,
+        environment: &str,
+        flags: impl IntoIterator<Item = String>,
+        what: &str,
+    ) -> Result<(), Refusal> {
+        if !self.is_bound_agent(ctx) {
+            return Ok(());
+        }
+        let with_dependents = |flag: String| {
+            let dependents = self.resting_on(environment, &flag);
+            std::iter::once(flag).chain(dependents)
+        };
+
+        let paused = flags
+            .into_iter()
+            .flat_map(with_dependents)
+            .find(|flag| self.is_paused_by_guardrail(&key(environment, flag)));
+
+        paused.map_or(Ok(()), |flag| {
+            ctx.require_human(&format!(
+                "a guardrail has paused traffic increases of flag {flag}, so {what}"
+            ))
+        })
+    }
+
+    fn check_widens_no_paused(&self, ctx: &Context, flag: &Key, definition: &Flag) -> Result<(), Refusal> {
+        if !self.is_bound_agent(ctx) {
+            return Ok(());
+        }
+        let widened: Vec<String> = if self.widens_flag(flag, definition) {
+            vec![flag.1.clone()]
+        } else if self.widens_flag_or_dependents(flag, definition) {
+            self.resting_on(&flag.0, &flag.1).into_iter().collect()
+        } else {
+            Vec::new()
+        };
+
+        self.check_none_paused(ctx, &flag.0, widened, "a change that may give it to more users")
+    }
+
+    /// Allows no agent to redefine a metric of a campaign. While a round runs, nobody can.
+    pub(super) fn check_read_by_campaign(&self, ctx: &Context, metric: &Key) -> Result<(), Refusal> {
+        if !self.is_bound_agent(ctx) {
+            return Ok(());
+        }
+        let flags = self.flags_of_campaigns_reading(&metric.0, &metric.1);
+        flags.first().map_or(Ok(()), |flag| {
+            ctx.require_human(&format!("redefining a metric of the campaign on flag {flag}"))
+        })
+    }
+
     /// The flag, or one that transitively depends on it, if an experiment holds it.
     pub(super) fn held_over(&self, environment: &str, flag: &str) -> Option<String> {
         let held = |id: &str| {
@@ -46,6 +149,8 @@ impl State {
         if ctx.is_human() {
             return Ok(());
         }
+        self.check_widens_no_paused(ctx, key, definition)?;
+
         let record = self.flags.get(key).filter(|record| !record.archived);
         let before = record.and_then(|record| record.definition.as_ref());
         if record.is_some_and(|record| record.experiment != 0) {
@@ -58,16 +163,22 @@ impl State {
         if before.is_some_and(|before| served(before) == served(definition)) {
             return Ok(());
         }
-        self.check_rested_on(ctx, key, "changing what a flag serves")
+        self.check_no_dependent_held(ctx, key, "changing what a flag serves")
     }
 
-    /// Allows only a person to change the results of a held flag's prerequisite.
+    /// Allows only a person to give a flag to more users if it is paused, or a prerequisite of a paused or held flag.
     pub(super) fn check_rested_on(
         &self,
         ctx: &Context,
         key: &Key,
         what: &str,
     ) -> Result<(), Refusal> {
+        self.check_none_paused(ctx, &key.0, [key.1.clone()], what)?;
+        self.check_no_dependent_held(ctx, key, what)
+    }
+
+    /// Allows only a person to change the results of a held flag's prerequisite.
+    fn check_no_dependent_held(&self, ctx: &Context, key: &Key, what: &str) -> Result<(), Refusal> {
         if ctx.is_human() {
             return Ok(());
         }
@@ -96,6 +207,8 @@ impl State {
             ));
         }
 
+        self.check_none_paused(ctx, &segment.0, asking.clone(), "changing a segment that it depends on")?;
+
         let found = asking
             .iter()
             .find_map(|flag| Some((flag, self.held_over(&segment.0, flag)?)));
@@ -121,6 +234,9 @@ impl State {
         if ctx.is_human() {
             return Ok(());
         }
+        let changed = self.flags_changed_by_settings(id, given);
+        self.check_none_paused(ctx, id, changed, "changing the shared rules or the hashing that it depends on")?;
+
         let none = Environment::default();
         let present = self
             .environments

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use featureops_proto::Collection;
 use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::levels;
 use featureops_proto::log::{
     DeleteHoldout, DeleteLayer, ExperimentRecord, HoldoutRecord, LayerRecord, Refusal, SetHoldout,
     SetLayer, SetLayerShare,
@@ -236,7 +237,9 @@ impl State {
         let flags = self.flags_held_by(&id);
         if !flags.is_empty() {
             ctx.require_human("deleting a holdout that keeps variants from before a ship")?;
-            if self.requires_approval(&id.0) {
+
+            // From that level on, only an approved change request gets here.
+            if self.requires_approval(&id.0) && self.feature_level() < levels::APPROVAL_BY_EFFECT {
                 let message = format!(
                     "its users would get what was shipped, which needs approval here; first end it with 'featureops \
                      change submit --reason REASON -- holdout set {} --share 0%'",

@@ -83,6 +83,10 @@ impl State {
                 || stored.event_definition() != definition.event_definition()
         });
 
+        if is_redefined {
+            self.check_read_by_campaign(ctx, &id)?;
+        }
+
         let (environment, name) = id.clone();
         let record = MetricRecord {
             environment,

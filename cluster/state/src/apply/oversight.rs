@@ -75,6 +75,9 @@ impl State {
         self.oversight
             .insert(environment.to_owned(), Arc::new(record));
 
+        self.thaw_ramps(ctx, environment, effects);
+        self.freeze_ramps(ctx, effects);
+
         // Wake the owners whose limits changed, even without new events.
         let here = self
             .unarchived_experiments()

@@ -152,6 +152,7 @@ impl State {
         if self.guard_hold_ms(&flag) != 0 {
             ctx.require_human("starting a rollout of a flag that a guardrail holds")?;
         }
+        self.check_none_paused(ctx, &flag.0, [flag.1.clone()], "starting this rollout")?;
         if first.safe_variant() == given.variant {
             let message = format!(
                 "is the safe variant, which a rollback serves to everyone; first run 'featureops flag set {} --update --safe {}'",
@@ -293,6 +294,7 @@ impl State {
 
     /// The guardrails retire, and with them their hold.
     fn end_rollout(&mut self, ctx: &Context, flag: &Key, phase: Phase, note: String) {
+        let was_paused = self.is_paused_by_guardrail(flag);
         if let Some(rollout) = self.rollout_mut(flag) {
             rollout.state = phase.into();
             rollout.end_time = Some(timestamp(ctx.now_ms));
@@ -315,6 +317,9 @@ impl State {
         {
             self.reset_guard(ctx, flag);
         }
+        if was_paused {
+            self.keep_pause_for_agents(ctx, flag);
+        }
     }
 
     pub(super) fn pause_rollout(&mut self, flag: &Key, note: String) {
@@ -326,6 +331,7 @@ impl State {
 
     /// An edit that changes the rollout's rule, or turns the flag off, ends the rollout.
     pub(super) fn yield_to_edit(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
+        self.end_pause_for_agents(ctx, flag);
         let is_archived = self.flags.get(flag).is_some_and(|record| record.archived);
         let Some((rollout, definition)) = self.active_rollout(flag) else {
             return;

@@ -1,16 +1,20 @@
-//! What a team's member may request but not do: resume the team's flag, or change a segment that other teams use too.
+//! Who may review a change to a team's flags.
 //!
+//! A member may request what they may not do: resume the team's flag, or change a segment that other teams use too.
 //! Such a request applies once each affected team has approved it.
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
+use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{ChangeRecord, Entry, Refusal};
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{ChangeRequest, Principal};
+use featureops_proto::v1::{ChangeRequest, Principal, Team};
 use prost::Message as _;
 
-use super::not_permitted;
+use super::change::decode;
+use super::{Context, not_permitted};
 use crate::State;
 use crate::access::changes::{INTENT_LEVEL, part};
 use crate::state::key;
@@ -20,6 +24,55 @@ pub(super) fn rests_on_approval(record: &ChangeRecord) -> bool {
 }
 
 impl State {
+    /// Refuses a verdict that the teams of a change's flags do not allow this person.
+    pub(super) fn check_reviewer(
+        &self,
+        ctx: &Context,
+        environment: &str,
+        record: &ChangeRecord,
+        verdict: Verdict,
+    ) -> Result<(), Refusal> {
+        if self.stored_count::<Team>() == 0 && !self.is_limited(&ctx.principal) {
+            return Ok(());
+        }
+        let request = record.request.clone().unwrap_or_default();
+        let author = Context {
+            principal: request.author.unwrap_or_default(),
+            ..ctx.clone()
+        };
+        let roles: &[Role] = if verdict == Verdict::Cancel {
+            &[Role::Edit, Role::Operate]
+        } else {
+            &[Role::Approve]
+        };
+
+        let mut flags = BTreeSet::from_iter(request.flags);
+        for step in &record.steps {
+            let Some(command) = decode(step, environment)?.command else {
+                continue;
+            };
+            if self.feature_level() < levels::APPROVAL_BY_EFFECT {
+                self.check_teams(ctx, &command)?;
+                flags.extend(self.concerns_with_imports(ctx, &command).flags);
+                continue;
+            }
+
+            // The step will apply with its author's rights, and the reviewer needs only the role of the verdict.
+            let concerns = self.concerns_with_imports(&author, &command);
+            if self.is_limited_as(&ctx.principal, roles, environment) {
+                self.check_owns(ctx, &command, &concerns)?;
+            }
+            flags.extend(concerns.flags);
+        }
+
+        if verdict != Verdict::Approve {
+            return Ok(());
+        }
+        flags
+            .iter()
+            .try_for_each(|flag| self.check_team_reviewer(&ctx.principal, flag))
+    }
+
     /// Whether someone lacks the right to a command, but may ask the affected teams for it.
     #[doc(hidden)]
     #[must_use]
