@@ -28,6 +28,7 @@ class Pairs(Catalogue):
             [{"turnOn": {"basisPoints": rng.choice([2_000, 10_000])}}, {"turnOff": {}}, {"restore": True}]
         )
         known["editFlag"] = {"name": known["archiveFlag"]["name"], **edit}
+        known["concludeExperiment"] = {"name": known["stopExperiment"]["name"], "conclusion": "x"}
         self.assertEqual(catalogue() - set(known), set(), "each operation needs a request")
         return {name: known[name] for name in sorted(catalogue() - {"tripFlag"})}
 

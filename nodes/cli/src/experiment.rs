@@ -237,17 +237,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             serve,
             texts,
             change,
-        } => {
-            // It is saved first, so that it is not lost while a ship waits for approval.
-            if let Some(request) = texts
-                .request(session, &key)?
-                .filter(|_| !change.write.dry_run)
-            {
-                session.write(request).await?;
-            }
-
-            end::run(session, &key, serve, change).await
-        }
+        } => Box::pin(conclusion::stop(session, &key, serve, texts, change)).await,
         ExperimentCommand::Conclude { key, texts, write } => {
             conclusion::run(session, &key, texts, &write).await
         }

@@ -409,6 +409,10 @@ async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
         Command::Resume(args) => trip::resume(session, args).await,
         Command::Decision(command) => Box::pin(decision::run(session, command)).await,
         Command::Autonomy(command) => Box::pin(autonomy::run(session, command)).await,
+        Command::Variation(command) => Box::pin(memory::variation::run(session, command)).await,
+        Command::Design(design::DesignCommand::Goal(args)) => {
+            Box::pin(memory::design::run(session, *args)).await
+        }
         _ => Err(featureops_terminal::recording::unsupported()),
     }
 }

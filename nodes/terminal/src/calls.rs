@@ -92,10 +92,12 @@ pub async fn save_flag(session: &Session, flag: v1::Flag) -> Result<(), Failure>
         ..Default::default()
     };
     let saved = session.client.change(&id, request, unary).await?;
-    progress(&format!(
-        "saved flag {}, version {}",
-        key_of(&saved.name),
-        saved.flag_version
-    ));
+    if session.client.recording().is_none() {
+        progress(&format!(
+            "saved flag {}, version {}",
+            key_of(&saved.name),
+            saved.flag_version
+        ));
+    }
     Ok(())
 }

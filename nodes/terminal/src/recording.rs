@@ -7,6 +7,7 @@ use featureops_proto::internal::operation::of_request;
 use featureops_proto::v1::AskStep;
 use featureops_proto::v1::ask_step::Request as Operation;
 
+use crate::client::Client;
 use crate::failure::Failure;
 
 /// As many as a change request takes.
@@ -68,9 +69,19 @@ impl Recording {
     }
 }
 
+impl Client {
+    /// This client for a read that needs the channel, which is withheld while a change is recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_reading(mut self) -> Self {
+        self.recording = None;
+        self
+    }
+}
+
 #[must_use]
 pub fn unsupported() -> Failure {
     Failure::usage(
-        "this command cannot be part of a change request; it needs no approval, so run it by itself",
+        "this command cannot be part of a change request; run it by itself, which requests approval if it needs any",
     )
 }

@@ -6,7 +6,12 @@ use super::Rpc;
 use crate::v1;
 use crate::v1::ask_step::Request as Operation;
 
-/// Calls a macro with each operation that is a method: its variant, its request, the node's handler and its resource's name.
+/// The methods of the two operations that share a request type.
+pub const RESUME_CAMPAIGN: &str = "CampaignService/ResumeCampaign";
+pub const STOP_CAMPAIGN: &str = "CampaignService/StopCampaign";
+
+/// Calls a macro with each operation whose request type names its method: its variant, its request, the node's handler and its
+/// resource's name.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! for_each_operation {
@@ -42,6 +47,7 @@ macro_rules! for_each_operation {
             StartRollout StartRolloutRequest, Rollouts.start_rollout, |request| request.rollout.as_ref().map_or("", |rollout| &rollout.name);
             ChangeRollout ChangeRolloutRequest, Rollouts.change_rollout, |request| &request.name;
             SetExperimentGuard SetExperimentGuardRequest, Guardrails.set_experiment_guard, |request| request.guard.as_ref().map_or("", |guard| &guard.name);
+            ConcludeExperiment ConcludeExperimentRequest, Summaries.conclude_experiment, |request| &request.name;
         }
     };
 }
@@ -54,6 +60,8 @@ macro_rules! lookups {
             match operation {
                 $(Operation::$variant($request) => Some((v1::$kind::METHOD, $name)),)*
                 Operation::EditFlag(edit) => Some((v1::SetFlagRequest::METHOD, &edit.name)),
+                Operation::ResumeCampaign(request) => Some((RESUME_CAMPAIGN, &request.name)),
+                Operation::StopCampaign(request) => Some((STOP_CAMPAIGN, &request.name)),
                 Operation::Announce(_) => None,
             }
         }

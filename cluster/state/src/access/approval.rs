@@ -276,7 +276,9 @@ impl State {
             .arms
             .iter()
             .zip(present.into_iter().zip(restored))
-            .any(|(arm, (present, restored))| restored > present && arm.variant != flag.safe_variant())
+            .any(|(arm, (present, restored))| {
+                restored > present && arm.variant != flag.safe_variant()
+            })
     }
 
     /// Whether a guardrail on a flag without a safe variant would roll back to another variant than the one that means off.

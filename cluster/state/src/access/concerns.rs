@@ -214,7 +214,11 @@ impl State {
     }
 
     /// The flags whose campaigns read a metric. They do so also while no round runs.
-    pub(crate) fn flags_of_campaigns_reading(&self, environment: &str, metric: &str) -> Vec<String> {
+    pub(crate) fn flags_of_campaigns_reading(
+        &self,
+        environment: &str,
+        metric: &str,
+    ) -> Vec<String> {
         self.stored_in::<Campaign>(environment, "")
             .filter(|stored| stored.value.state() != campaign::State::Stopped)
             .map(|stored| round_of(stored.value))
@@ -297,7 +301,11 @@ impl State {
     }
 
     /// The flags that may serve otherwise under an environment's new shared rules or hashing.
-    pub(crate) fn flags_changed_by_settings(&self, environment: &str, given: &Environment) -> Vec<String> {
+    pub(crate) fn flags_changed_by_settings(
+        &self,
+        environment: &str,
+        given: &Environment,
+    ) -> Vec<String> {
         if self.feature_level() < levels::APPROVAL_BY_EFFECT {
             return Vec::new();
         }

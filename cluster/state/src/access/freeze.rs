@@ -88,9 +88,8 @@ impl State {
 
     /// Whether a command of a kind that can raise exposure is known not to do so during a freeze.
     fn raises_nothing_now(&self, command: &C, id: &Key) -> bool {
-        let is_no_wider = |flag: &Flag| {
-            !self.widens_flag_or_dependents(&key(&id.0, part(&flag.name, 3)), flag)
-        };
+        let is_no_wider =
+            |flag: &Flag| !self.widens_flag_or_dependents(&key(&id.0, part(&flag.name, 3)), flag);
         let serves_alike =
             |settings: &Environment| self.flags_changed_by_settings(&id.0, settings).is_empty();
 
@@ -133,7 +132,12 @@ impl State {
     }
 
     /// Lets the ramps that a freeze has postponed go on earlier, after that freeze was shortened or removed.
-    pub(crate) fn thaw_ramps(&mut self, ctx: &Context, environment: &str, effects: &mut Vec<Effect>) {
+    pub(crate) fn thaw_ramps(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        effects: &mut Vec<Effect>,
+    ) {
         if self.feature_level() < levels::APPROVAL_BY_EFFECT {
             return;
         }
@@ -146,7 +150,12 @@ impl State {
             let duration = seconds(ramp.end_time) - seconds(ramp.start_time);
             Some(moved(ramp, ramp.start_basis_points, start, duration))
         });
-        self.write_ramps(ctx, ramps, "its ramp goes on earlier, because the freeze does not last as planned", effects);
+        self.write_ramps(
+            ctx,
+            ramps,
+            "its ramp goes on earlier, because the freeze does not last as planned",
+            effects,
+        );
     }
 
     /// When a rule's ramp was to start, in seconds. `None` unless a freeze was the last to move it.
@@ -199,7 +208,10 @@ impl State {
             for (at, rule) in before.rules.iter().enumerate() {
                 let ramp = move_ramp(&id, before, rule).filter(|ramp| Some(ramp) != ramp_of(rule));
                 if let Some(ramp) = ramp
-                    && let Some(written) = after.get_or_insert_with(|| before.clone()).rules.get_mut(at)
+                    && let Some(written) = after
+                        .get_or_insert_with(|| before.clone())
+                        .rules
+                        .get_mut(at)
                 {
                     written.serve = Some(Serve::Ramp(ramp));
                 }

@@ -400,7 +400,12 @@ impl State {
     }
 
     /// Refuses a caller unless their teams own all that a command concerns.
-    pub(crate) fn check_owns(&self, ctx: &Context, command: &C, concerns: &Concerns) -> Result<(), Refusal> {
+    pub(crate) fn check_owns(
+        &self,
+        ctx: &Context,
+        command: &C,
+        concerns: &Concerns,
+    ) -> Result<(), Refusal> {
         let teams = self.teams_of(&ctx.principal);
         let message = match concerns.flags.iter().find(|flag| !self.is_owned_by(&teams, flag)) {
             _ if teams.is_empty() => {

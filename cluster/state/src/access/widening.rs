@@ -45,7 +45,8 @@ impl Edit<'_> {
     /// Whether it adds an override to another variant than the safe one, or lifts one to the safe variant.
     fn widens_overrides(&self) -> bool {
         let is_added = |(user, variant): (&String, &String)| {
-            variant != self.safe && (self.old.disabled || self.old.forced.get(user) != Some(variant))
+            variant != self.safe
+                && (self.old.disabled || self.old.forced.get(user) != Some(variant))
         };
         let is_lifted = |(user, variant): (&String, &String)| {
             variant == self.safe && !self.new.forced.contains_key(user)

@@ -271,7 +271,8 @@ impl State {
                 let detail = review(ctx, campaign, &given.rejected_variants)?;
 
                 // As with an experiment's proposal, any approver may reject all of it.
-                if campaign.proposal.is_some() && self.feature_level() >= levels::APPROVAL_BY_EFFECT {
+                if campaign.proposal.is_some() && self.feature_level() >= levels::APPROVAL_BY_EFFECT
+                {
                     self.check_team_reviewer(&ctx.principal, &campaign.flag)?;
                 }
                 Ok(detail)

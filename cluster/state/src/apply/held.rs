@@ -62,7 +62,10 @@ impl State {
 
     /// Ends such a pause when a person changes what the flag serves.
     pub(super) fn end_pause_for_agents(&mut self, ctx: &Context, flag: &Key) {
-        let progress = self.flags.get(flag).and_then(|record| record.guard.as_ref());
+        let progress = self
+            .flags
+            .get(flag)
+            .and_then(|record| record.guard.as_ref());
         if ctx.is_human()
             && progress.is_some_and(|progress| progress.pause_binds_agents)
             && let Some(record) = self.flag_mut(flag)
@@ -99,7 +102,12 @@ impl State {
         })
     }
 
-    fn check_widens_no_paused(&self, ctx: &Context, flag: &Key, definition: &Flag) -> Result<(), Refusal> {
+    fn check_widens_no_paused(
+        &self,
+        ctx: &Context,
+        flag: &Key,
+        definition: &Flag,
+    ) -> Result<(), Refusal> {
         if !self.is_bound_agent(ctx) {
             return Ok(());
         }
@@ -111,17 +119,28 @@ impl State {
             Vec::new()
         };
 
-        self.check_none_paused(ctx, &flag.0, widened, "a change that may give it to more users")
+        self.check_none_paused(
+            ctx,
+            &flag.0,
+            widened,
+            "a change that may give it to more users",
+        )
     }
 
     /// Allows no agent to redefine a metric of a campaign. While a round runs, nobody can.
-    pub(super) fn check_read_by_campaign(&self, ctx: &Context, metric: &Key) -> Result<(), Refusal> {
+    pub(super) fn check_read_by_campaign(
+        &self,
+        ctx: &Context,
+        metric: &Key,
+    ) -> Result<(), Refusal> {
         if !self.is_bound_agent(ctx) {
             return Ok(());
         }
         let flags = self.flags_of_campaigns_reading(&metric.0, &metric.1);
         flags.first().map_or(Ok(()), |flag| {
-            ctx.require_human(&format!("redefining a metric of the campaign on flag {flag}"))
+            ctx.require_human(&format!(
+                "redefining a metric of the campaign on flag {flag}"
+            ))
         })
     }
 
@@ -207,7 +226,12 @@ impl State {
             ));
         }
 
-        self.check_none_paused(ctx, &segment.0, asking.clone(), "changing a segment that it depends on")?;
+        self.check_none_paused(
+            ctx,
+            &segment.0,
+            asking.clone(),
+            "changing a segment that it depends on",
+        )?;
 
         let found = asking
             .iter()
@@ -235,7 +259,12 @@ impl State {
             return Ok(());
         }
         let changed = self.flags_changed_by_settings(id, given);
-        self.check_none_paused(ctx, id, changed, "changing the shared rules or the hashing that it depends on")?;
+        self.check_none_paused(
+            ctx,
+            id,
+            changed,
+            "changing the shared rules or the hashing that it depends on",
+        )?;
 
         let none = Environment::default();
         let present = self

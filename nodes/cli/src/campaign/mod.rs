@@ -7,7 +7,9 @@ use clap::{Args, Subcommand};
 use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
 use featureops_proto::internal::names;
 use featureops_proto::v1;
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_terminal::failure::Failure;
+use featureops_terminal::recording::unsupported;
 use featureops_terminal::session::{Session, WriteArgs};
 
 use crate::listing::{MAX_LISTED, read_pages};
@@ -103,6 +105,16 @@ async fn change(
         validate_only: target.write.dry_run,
         etag: String::new(),
     };
+
+    if let Some(recording) = session.client.recording() {
+        let operation = match change {
+            Change::Pause => return Err(unsupported()),
+            Change::Resume => Operation::ResumeCampaign(request),
+            Change::Stop => Operation::StopCampaign(request),
+        };
+        recording.push(operation, target.write.dry_run)?;
+        return Ok(v1::Campaign::default());
+    }
 
     let call = |channel, request| async move {
         let mut client = CampaignServiceClient::new(channel);

@@ -7,6 +7,8 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, verb};
 
+use super::{ChangeArgs, end};
+
 #[derive(Debug, Args)]
 pub struct Texts {
     /// What the team decided, and why.
@@ -56,6 +58,37 @@ pub async fn run(
         );
         describe(page, Some(&written));
     })
+}
+
+/// Stops an experiment and saves its conclusion. If either is refused, neither happens.
+pub async fn stop(
+    session: &Session,
+    key: &str,
+    ship: Option<String>,
+    texts: Texts,
+    change: ChangeArgs,
+) -> Result<(), Failure> {
+    let Some(request) = texts.request(session, key)? else {
+        return end::run(session, key, ship, change).await;
+    };
+
+    let rehearsal = v1::ConcludeExperimentRequest {
+        validate_only: true,
+        ..request.clone()
+    };
+    if session.client.recording().is_none() {
+        session.read(rehearsal).await?;
+    }
+
+    let is_dry_run = change.write.dry_run;
+    end::run(session, key, ship, change).await?;
+    if !is_dry_run {
+        let writer = session.writer(&WriteArgs::default())?;
+        writer.change(request).await.map_err(|failure| {
+            failure.note("the experiment has stopped; save its conclusion with 'featureops experiment conclude'")
+        })?;
+    }
+    Ok(())
 }
 
 pub fn describe(page: &mut Page, written: Option<&v1::ExperimentConclusion>) {

@@ -152,7 +152,8 @@ pub async fn run(
     // Not retried, because a model charges for every call.
     let client = session
         .client
-        .with_timeout(session.settings.request_timeout + MODEL_TIME);
+        .with_timeout(session.settings.request_timeout + MODEL_TIME)
+        .for_reading();
     let set = client.stream(request, call).await?;
     session.show(&set, |page| {
         page.lines(Tone::Plain, text::variations(&set).lines());

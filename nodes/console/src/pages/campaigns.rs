@@ -207,35 +207,38 @@ fn round(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Ma
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
-    let name = cx.resource();
-    let (method, notice) = match cx.action() {
-        "pause" => ("CampaignService/PauseCampaign", "Campaign paused"),
-        "resume" => ("CampaignService/ResumeCampaign", "Campaign resumed"),
-        "stop" => ("CampaignService/StopCampaign", "Campaign stopped"),
+    use super::changes::submit::direct_or_request;
+
+    let request = v1::ChangeCampaignRequest {
+        name: cx.resource(),
+        ..Default::default()
+    };
+
+    match cx.action() {
+        "pause" => cx
+            .write_method("CampaignService/PauseCampaign", request)
+            .await
+            .and(cx.done("Campaign paused")),
+        "resume" => {
+            let resume = Operation::ResumeCampaign(request);
+            direct_or_request(cx, resume, "Resume a campaign", "Campaign resumed").await
+        }
+        "stop" => {
+            let stop = Operation::StopCampaign(request);
+            direct_or_request(cx, stop, "Stop a campaign", "Campaign stopped").await
+        }
         "review" => {
-            let etag = cx.form.text("etag");
-            let rejected_variants = cx.form.all("rejected").to_vec();
-            let request = v1::ReviewCampaignRequest {
-                name,
-                etag,
-                rejected_variants,
+            let review = v1::ReviewCampaignRequest {
+                name: request.name,
+                etag: cx.form.text("etag"),
+                rejected_variants: cx.form.all("rejected").to_vec(),
                 ..Default::default()
             };
 
-            return cx.save(request, "Review saved").await;
+            cx.save(review, "Review saved").await
         }
-        _ => return unknown_action(),
-    };
-
-    cx.write_method(
-        method,
-        v1::ChangeCampaignRequest {
-            name,
-            ..Default::default()
-        },
-    )
-    .await
-    .and(cx.done(notice))
+        _ => unknown_action(),
+    }
 }
 
 async fn holds_a_price(cx: &Context) -> Result<bool> {

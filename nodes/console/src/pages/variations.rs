@@ -101,6 +101,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         @for (language, code) in &set.snippets { details { summary { "Code: " (language) } (ui::command(code)) } }
         @if let Some(flag) = set.flag.as_ref().filter(|_| cx.may(Role::Edit) && !set.variations.is_empty()) {
             (ui::hidden_message("definition", flag))
+            @if cx.requires_approval { (super::changes::submit::reason(cx)) }
             div.actions { (submit("save", &format!("Add to {}", key_of(&flag.name)), "primary")) small { "What users get does not change." } }
         }
     }))))
@@ -129,12 +130,13 @@ async fn save(cx: &Context) -> Result<Outcome> {
         flag = current;
     }
 
-    cx.write(v1::SetFlagRequest {
+    let set = Operation::SetFlag(v1::SetFlagRequest {
         etag: flag.etag.clone(),
         flag: Some(flag),
         ..Default::default()
-    })
-    .await?;
+    });
 
-    cx.done_at(&path, "Variants added")
+    super::changes::submit::Change::new(cx, [set])?
+        .submit(cx, &path, "Variants added")
+        .await
 }

@@ -139,6 +139,9 @@ const METRICS: Rule = Rule {
 /// The webhook's body is read as the request of `RaiseAlarm`, and held against the scope there.
 const ALARM: Rule = rule(&[Operate, Agent], Handler, Any);
 
+/// The roles that allow some write for which approval can be required. An approver can request to revert a decision.
+const REQUESTERS: &[Role] = &[Edit, Operate, Approve];
+
 /// By service and method. Evaluation first: it is asked for most.
 const METHODS: &[(&str, &[(&str, Rule)])] = &[
     (
@@ -469,7 +472,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("PreviewChange", view(Names(&["change.name"]), Flags::Left)),
             (
                 "SubmitChange",
-                rule(&[Edit, Operate], Names(&["change.name"]), Flags::Left),
+                rule(REQUESTERS, Names(&["change.name"]), Flags::Left),
             ),
             ("GetChange", view(Names(&["name"]), Flags::Left)),
             ("ListChanges", view(Names(&["parent"]), Flags::Left)),
@@ -483,11 +486,11 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ),
             (
                 "CancelChange",
-                rule(&[Edit, Operate], Names(&["name"]), Flags::Left),
+                rule(REQUESTERS, Names(&["name"]), Flags::Left),
             ),
             (
                 "RefreshChange",
-                rule(&[Edit, Operate], Names(&["name"]), Flags::Left),
+                rule(REQUESTERS, Names(&["name"]), Flags::Left),
             ),
             (
                 "CommentOnChange",

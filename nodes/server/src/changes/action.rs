@@ -1,11 +1,13 @@
 //! Names a command in a few words, for the title of its review.
 
 use featureops_automation::campaigns::actor::price_bounds;
+use featureops_proto::log::ChangeCampaign;
+use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
-    AutonomyLevel, Campaign, ExperimentGuard, GuardRule, OnHarm, Rollout, Schedule, ValueType,
-    schedule,
+    AutonomyLevel, Campaign, ExperimentConclusion, ExperimentGuard, GuardRule, OnHarm, Rollout,
+    Schedule, ValueType, schedule,
 };
 use featureops_state::State;
 use featureops_state::store::Resource as _;
@@ -143,6 +145,54 @@ fn flag_action(environment: &str, state: &State, command: &Command) -> Option<St
     })
 }
 
+fn campaign_action(environment: &str, state: &State, change: &ChangeCampaign) -> String {
+    match &change.change {
+        Some(CampaignStep::Create(campaign)) => {
+            let ideas = campaign.ideas.iter().map(|idea| {
+                format!(
+                    "{} {}",
+                    idea.variant,
+                    idea.value
+                        .as_ref()
+                        .map(featureops_text::format::value_text)
+                        .unwrap_or_default()
+                )
+            });
+
+            let generated =
+                (!campaign.no_generation).then(|| generated_variants(environment, state, campaign));
+
+            let tested: Vec<String> = ideas.chain(generated).collect();
+            format!(
+                "start the campaign {} on the flag {}{}, which tests and ships: {}",
+                key(&change.name),
+                campaign.flag,
+                goal(environment, state, &campaign.primary_metric),
+                tested.join("; ")
+            )
+        }
+        Some(CampaignStep::Resume(_)) => {
+            let stored = state.stored::<Campaign>(environment, key_of(&change.name));
+            let campaign = stored.map(|stored| stored.value).unwrap_or_default();
+            let autonomy = if campaign.autonomy() == AutonomyLevel::A4Bounded {
+                ", and let it move traffic by itself"
+            } else {
+                " on autopilot"
+            };
+
+            let goal = goal(environment, state, &campaign.primary_metric);
+            format!("resume the campaign {}{autonomy}{goal}", key(&change.name))
+        }
+        Some(CampaignStep::Stop(_)) => {
+            format!(
+                "stop the campaign {}, whose users get the default",
+                key(&change.name)
+            )
+        }
+        _ => "change a campaign".to_owned(),
+    }
+}
+
 /// What a command does to an experiment, a holdout, a campaign or a metric.
 fn experiment_action(environment: &str, state: &State, command: &Command) -> Option<String> {
     Some(match command {
@@ -209,33 +259,12 @@ fn experiment_action(environment: &str, state: &State, command: &Command) -> Opt
                 )
             })
             .collect(),
-        Command::ChangeCampaign(change) => match &change.change {
-            Some(featureops_proto::log::change_campaign::Change::Create(campaign)) => {
-                let ideas = campaign.ideas.iter().map(|idea| {
-                    format!(
-                        "{} {}",
-                        idea.variant,
-                        idea.value
-                            .as_ref()
-                            .map(featureops_text::format::value_text)
-                            .unwrap_or_default()
-                    )
-                });
-
-                let generated = (!campaign.no_generation)
-                    .then(|| generated_variants(environment, state, campaign));
-
-                let tested: Vec<String> = ideas.chain(generated).collect();
-                format!(
-                    "start the campaign {} on the flag {}{}, which tests and ships: {}",
-                    key(&change.name),
-                    campaign.flag,
-                    goal(environment, state, &campaign.primary_metric),
-                    tested.join("; ")
-                )
-            }
-            _ => "change a campaign".to_owned(),
-        },
+        Command::ChangeCampaign(change) => campaign_action(environment, state, change),
+        Command::PutRecord(put)
+            if put.name.split('/').nth(2) == Some(ExperimentConclusion::COLLECTION) =>
+        {
+            format!("save the conclusion of the experiment {}", key(&put.name))
+        }
         Command::SetMetric(set) => {
             format!(
                 "save the metric {}",

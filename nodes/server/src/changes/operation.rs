@@ -14,7 +14,12 @@ use featureops_api::rpc::metric_service_server::MetricService as _;
 use featureops_api::rpc::rollout_service_server::RolloutService as _;
 use featureops_api::rpc::schedule_service_server::ScheduleService as _;
 use featureops_api::rpc::segment_service_server::SegmentService as _;
+use featureops_api::rpc::summary_service_server::SummaryService as _;
 use featureops_cluster::environment::BoxFuture;
+use featureops_core::refusal;
+use featureops_proto::ErrorCode;
+use featureops_proto::internal::levels;
+use featureops_proto::v1::ChangeCampaignRequest;
 use featureops_proto::v1::ask_step::Request as Operation;
 use tonic::Status;
 
@@ -31,17 +36,53 @@ use crate::services::metric::Metrics;
 use crate::services::rollout::Rollouts;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
+use crate::services::summary::Summaries;
+
+/// Refuses an operation that an older node would drop from a stored change request.
+fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
+    let is_new = matches!(
+        operation,
+        Operation::ResumeCampaign(_)
+            | Operation::StopCampaign(_)
+            | Operation::ConcludeExperiment(_)
+    );
+    let level = levels::APPROVAL_BY_EFFECT;
+    if is_new
+        && caller
+            .host
+            .replica
+            .read(|state| state.feature_level() < level)
+    {
+        let message = format!(
+            "a change request can resume or stop a campaign, or save a conclusion, from feature level {level}; \
+             run that command by itself, or see 'featureops upgrade plan'"
+        );
+        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+    }
+    Ok(())
+}
 
 macro_rules! operations {
     ($($variant:ident $kind:ident, $handler:ident.$method:ident, |$request:ident| $name:expr;)*) => {
         /// Calls the operation's ordinary handler, which does not authorize it.
         pub fn call<'a>(caller: &'a Caller, operation: &Operation, request_id: String, validate_only: bool) -> BoxFuture<'a, Result<(), Status>> {
+            if let Err(refused) = check_level(caller, operation) {
+                return Box::pin(std::future::ready(Err(refused)));
+            }
             match operation.clone() {
                 $(Operation::$variant(mut request) => Box::pin(async move {
                     request.request_id = request_id;
                     request.validate_only = validate_only;
                     $handler(Arc::clone(&caller.host)).$method(caller.request(request)).await.map(drop)
                 }),)*
+                Operation::ResumeCampaign(request) => Box::pin(async move {
+                    let request = ChangeCampaignRequest { request_id, validate_only, ..request };
+                    Campaigns(Arc::clone(&caller.host)).resume_campaign(caller.request(request)).await.map(drop)
+                }),
+                Operation::StopCampaign(request) => Box::pin(async move {
+                    let request = ChangeCampaignRequest { request_id, validate_only, ..request };
+                    Campaigns(Arc::clone(&caller.host)).stop_campaign(caller.request(request)).await.map(drop)
+                }),
                 Operation::EditFlag(_) => {
                     let refused = Status::invalid_argument("an edit of a flag must be submitted as a change request");
                     Box::pin(std::future::ready(Err(refused)))

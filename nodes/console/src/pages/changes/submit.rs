@@ -1,5 +1,6 @@
 //! How every page that changes what users get previews its operations and submits them as a change request.
 
+use featureops_proto::internal::operation::{RESUME_CAMPAIGN, STOP_CAMPAIGN};
 use prost::Message as _;
 use v1::change_request::State;
 
@@ -169,6 +170,8 @@ async fn write_directly(cx: &Context, operation: Operation) -> Result<()> {
         ($($variant:ident $kind:ident, $handler:ident.$method:ident, |$request:ident| $name:expr;)*) => {
             match operation {
                 $(Operation::$variant(request) => Box::pin(cx.write(request)).await.map(drop),)*
+                Operation::ResumeCampaign(request) => Box::pin(cx.write_method(RESUME_CAMPAIGN, request)).await.map(drop),
+                Operation::StopCampaign(request) => Box::pin(cx.write_method(STOP_CAMPAIGN, request)).await.map(drop),
                 Operation::EditFlag(_) | Operation::Announce(_) => unknown_action(),
             }
         };
