@@ -34,6 +34,8 @@ mod members;
 mod nesting;
 mod requests;
 mod snapshot;
+#[doc(hidden)]
+pub mod standing;
 mod state;
 pub mod store;
 mod webhooks;

@@ -22,6 +22,8 @@ mod phases;
 pub(crate) mod query;
 mod segments;
 pub(crate) mod skew;
+#[doc(hidden)]
+pub mod standing_text;
 pub mod status;
 pub(crate) mod traffic;
 mod windows;

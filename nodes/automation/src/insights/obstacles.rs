@@ -6,12 +6,9 @@
 
 mod text;
 
-use std::collections::BTreeSet;
-
 use featureops_core::Core;
 use featureops_core::usage::read::flag_usage;
 use featureops_evaluation::flagd::always_decides;
-use featureops_evaluation::limits::MAX_PREREQUISITE_LEVELS;
 use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::experiment_check::Point;
@@ -20,7 +17,6 @@ use featureops_proto::v1::{
     Environment, Experiment, Flag, HygieneFinding, Prerequisite, Reason, Rule, experiment,
 };
 use featureops_proto::{PERSONALIZED_ARM, unix_ms};
-use featureops_state::State;
 use featureops_text::check::is_personalized_rule;
 use prost_types::Struct;
 
@@ -282,7 +278,7 @@ impl Obstacles {
                 Cause::Trip | Cause::Disabled | Cause::Overrides => false,
                 Cause::Prerequisite(wanted) => core
                     .replica
-                    .read(|state| is_never_met(state, environment, wanted, &mut BTreeSet::new())),
+                    .read(|state| state.is_never_met(environment, wanted)),
                 Cause::Rule(rule) => rule.conditions.is_empty(),
                 Cause::Targeting => always_decides(&flag.targeting, &replay.shared),
             };
@@ -469,76 +465,6 @@ fn rule_share(rule: &Rule, default: &str, now_ms: i64) -> f64 {
     };
 
     basis_points / 10_000.0
-}
-
-/// Whether the other flag's definition leaves no way to serve a wanted variant, apart from overrides. `asked` bounds the
-/// walk: a flag that is reached twice, or beyond the limit, counts as met.
-fn is_never_met(
-    state: &State,
-    environment: &str,
-    wanted: &Prerequisite,
-    asked: &mut BTreeSet<String>,
-) -> bool {
-    if asked.len() >= MAX_PREREQUISITE_LEVELS || !asked.insert(wanted.flag.clone()) {
-        return false;
-    }
-    let Some(flag) = state
-        .flag(environment, &wanted.flag)
-        .filter(|flag| !flag.archived)
-    else {
-        return true;
-    };
-
-    let is_wanted = |variant: &str| {
-        wanted
-            .variants
-            .iter()
-            .any(|wanted_variant| wanted_variant == variant)
-    };
-
-    if flag.trip.is_some() {
-        return !is_wanted(flag.safe_variant());
-    }
-    if flag.disabled {
-        return true;
-    }
-    let by_default = is_wanted(flag.default_variant());
-    if flag
-        .prerequisites
-        .iter()
-        .any(|prerequisite| is_never_met(state, environment, prerequisite, asked))
-    {
-        return !by_default;
-    }
-
-    let by_rule = |rule: &Rule| match &rule.serve {
-        None => false,
-        Some(Serve::Variant(variant)) => is_wanted(variant),
-        Some(Serve::Split(split)) => split
-            .variants
-            .iter()
-            .any(|part| part.weight_basis_points > 0 && is_wanted(&part.variant)),
-        Some(Serve::Ramp(ramp)) => {
-            is_wanted(&ramp.variant) || is_wanted(&ramp.otherwise) || by_default
-        }
-    };
-
-    for rule in &flag.rules {
-        if by_rule(rule) {
-            return false;
-        }
-        if rule.conditions.is_empty() {
-            return !by_default || flag.prerequisites.is_empty();
-        }
-    }
-
-    let by_arm = flag
-        .allocation
-        .iter()
-        .flat_map(|allocation| &allocation.variants)
-        .any(|variant| is_wanted(variant));
-
-    !by_default && !by_arm && flag.targeting.is_empty()
 }
 
 /// The sampled users that no obstacle has taken yet.

@@ -1,0 +1,166 @@
+//! Finds what keeps every user from a variant, as far as the definitions alone show it.
+
+use std::collections::BTreeSet;
+
+use featureops_proto::log::FlagRecord;
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Condition, Prerequisite, Rule};
+use prost_types::value::Kind;
+
+use super::Barrier;
+use crate::State;
+use crate::flags::dependency_graph::MAX_LEVELS;
+use crate::state::key;
+
+impl State {
+    /// What keeps all users from a rule, or without one, from the experiment that comes after the rules.
+    pub(super) fn barrier(&self, record: &FlagRecord, target: Option<&Rule>) -> Option<Barrier> {
+        let environment = record.environment.as_str();
+        let Some(flag) = record.definition.as_ref().filter(|_| !record.archived) else {
+            return Some(Barrier::Archived);
+        };
+        if flag.disabled {
+            return Some(Barrier::Off);
+        }
+
+        let mut prerequisites = flag.prerequisites.iter();
+        if let Some(unmet) = prerequisites.find(|wanted| self.is_never_met(environment, wanted)) {
+            return Some(Barrier::Prerequisite {
+                flag: unmet.flag.clone(),
+                variants: unmet.variants.clone(),
+            });
+        }
+
+        let audience = target.map_or(&[][..], |rule| rule.conditions.as_slice());
+        let empty_audience = audience
+            .iter()
+            .find_map(|condition| self.empty_segment(environment, condition, Operator::InSegment));
+        if empty_audience.is_some() {
+            return empty_audience;
+        }
+
+        flag.rules
+            .iter()
+            .take_while(|rule| target.is_none_or(|target| target.id != rule.id))
+            .find_map(|rule| self.takes_audience(environment, rule, audience))
+    }
+
+    /// The barrier that a rule is, if it holds for everyone in an audience.
+    fn takes_audience(
+        &self,
+        environment: &str,
+        rule: &Rule,
+        audience: &[Condition],
+    ) -> Option<Barrier> {
+        let mut barrier = None;
+        for condition in &rule.conditions {
+            if !audience.contains(condition) {
+                barrier = Some(self.empty_segment(environment, condition, Operator::NotInSegment)?);
+            }
+        }
+
+        barrier.or_else(|| {
+            Some(Barrier::Rule {
+                id: rule.id.clone(),
+            })
+        })
+    }
+
+    /// The barrier of a condition with this operator, if none of its segments has a member.
+    fn empty_segment(
+        &self,
+        environment: &str,
+        condition: &Condition,
+        operator: Operator,
+    ) -> Option<Barrier> {
+        if condition.operator() != operator {
+            return None;
+        }
+
+        let mut segments = condition.values.iter().filter_map(|value| match &value.kind {
+            Some(Kind::StringValue(segment)) => Some(segment),
+            _ => None,
+        });
+        let is_empty = |segment: &String| {
+            let id = key(environment, segment);
+            let definition = self
+                .segments
+                .get(&id)
+                .and_then(|record| record.definition.as_ref());
+            definition.is_some_and(|definition| definition.clauses.is_empty())
+                && !self.segment_units.contains_key(&id)
+        };
+
+        let segment = segments.clone().next()?.clone();
+        segments
+            .all(is_empty)
+            .then_some(Barrier::EmptySegment { segment })
+    }
+
+    /// Whether the other flag's definition leaves no way to serve a wanted variant, apart from overrides.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_never_met(&self, environment: &str, wanted: &Prerequisite) -> bool {
+        self.never_serves(environment, wanted, &mut BTreeSet::new())
+    }
+
+    /// `asked` bounds the walk: a flag that is reached twice, or beyond the limit, counts as met.
+    fn never_serves(
+        &self,
+        environment: &str,
+        wanted: &Prerequisite,
+        asked: &mut BTreeSet<String>,
+    ) -> bool {
+        if asked.len() >= MAX_LEVELS || !asked.insert(wanted.flag.clone()) {
+            return false;
+        }
+        let record = self
+            .flag_record(environment, &wanted.flag)
+            .filter(|record| !record.archived);
+        let Some((record, flag)) = record.and_then(|record| Some((record, record.definition.as_ref()?)))
+        else {
+            return true;
+        };
+
+        let is_wanted = |variant: &str| wanted.variants.iter().any(|name| name == variant);
+        if record.trip.is_some() {
+            return !is_wanted(flag.safe_variant());
+        }
+        if flag.disabled {
+            return true;
+        }
+
+        let by_default = is_wanted(flag.default_variant());
+        let mut prerequisites = flag.prerequisites.iter();
+        if prerequisites.any(|prerequisite| self.never_serves(environment, prerequisite, asked)) {
+            return !by_default;
+        }
+
+        let by_rule = |rule: &Rule| match &rule.serve {
+            None => false,
+            Some(Serve::Variant(variant)) => is_wanted(variant),
+            Some(Serve::Split(split)) => split
+                .variants
+                .iter()
+                .any(|part| part.weight_basis_points > 0 && is_wanted(&part.variant)),
+            Some(Serve::Ramp(ramp)) => {
+                is_wanted(&ramp.variant) || is_wanted(&ramp.otherwise) || by_default
+            }
+        };
+
+        for rule in &flag.rules {
+            if by_rule(rule) {
+                return false;
+            }
+            if rule.conditions.is_empty() {
+                return !by_default || flag.prerequisites.is_empty();
+            }
+        }
+
+        let by_experiment = self
+            .allocation_of(record.experiment)
+            .is_some_and(|allocation| allocation.variants.iter().any(|variant| is_wanted(variant)));
+        !by_default && !by_experiment && flag.targeting.is_empty()
+    }
+}

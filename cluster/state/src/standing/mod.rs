@@ -1,0 +1,334 @@
+//! The standing of everything under way: whether it progresses, waits for someone or cannot finish, and why.
+//!
+//! `status`, the inbox and the console list from it, and the warnings about a write compare it before and after.
+//! It reads definitions and records, and analyzes no events, so it is cheap to ask about one flag.
+
+mod barriers;
+mod releases;
+mod requests;
+mod schedules;
+
+use featureops_proto::internal::names;
+use featureops_proto::log::FlagRecord;
+use featureops_proto::v1::Campaign;
+use featureops_proto::v1::campaign::State as CampaignState;
+use featureops_proto::{Collection, Name, unix_ms};
+use prost::Message as _;
+
+use crate::State;
+use crate::store::Resource as _;
+
+/// The kinds of things that can be under way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    KillSwitch,
+    Rollout,
+    Experiment,
+    /// A rule whose share grows with time.
+    Ramp,
+    /// A guardrail has reduced the traffic of a flag that has no rollout and no experiment.
+    Reduction,
+    Campaign,
+    Schedule,
+    /// A change request that waits for approval.
+    Request,
+    Freeze,
+}
+
+/// From the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Progress {
+    Progresses,
+    /// It stands still, and goes on by itself later.
+    Delayed,
+    /// It goes on when a person says so.
+    Waits,
+    /// As things stand, it fails or reaches no result.
+    CannotFinish,
+}
+
+/// What keeps every user from a variant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Barrier {
+    Off,
+    Archived,
+    /// The other flag serves none of these variants.
+    Prerequisite { flag: String, variants: Vec<String> },
+    /// An earlier rule takes the whole audience.
+    Rule { id: String },
+    /// The audience is a segment without members.
+    EmptySegment { segment: String },
+}
+
+/// Why something does not simply progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reason {
+    NoUsers(Barrier),
+    /// An experiment with a fixed split gives all traffic to this variant.
+    OneVariant { variant: String },
+    /// A variant of an experiment got another value, which blocks the result.
+    VariantsEdited,
+    /// The later schedule with this id has run, and this one would undo it.
+    Overtaken { by: String },
+    /// The later schedule with this id runs while a freeze still holds this one.
+    MissedInFreeze { until_ms: i64, by: String },
+    AuthorLacksRights,
+    /// The flag that a schedule archives is tripped, in an experiment, or required by another flag.
+    CannotArchive,
+    /// What a request's review rests on has changed since.
+    Outdated { changed: String },
+    /// A request's change was to end at a time that has passed.
+    EndPassed { end_ms: i64 },
+
+    Tripped,
+    /// A guardrail has undone the rollout.
+    Undone,
+    Paused,
+    /// Service-wide metrics got worse twice during the rollout.
+    Suspect,
+    /// A guardrail has reduced a variant's traffic, or removed the variant.
+    Reduced,
+    /// The rollout asks for the approval of a stage, or about a long watch.
+    Asks,
+    /// The newest decision that waits for approval, by name.
+    Proposal { decision: String },
+    /// A guardrail cannot judge the flag.
+    GuardrailsBlind,
+    NeedsApproval,
+    /// The campaign has paused itself, or is about to.
+    Interrupted { cause: String },
+    /// The environment allows a campaign too little autonomy.
+    AutonomyLimited,
+    /// The environment allows a campaign too little traffic on new variants.
+    NoBudget,
+    /// The schedule's time has come, and a freeze holds it.
+    Overdue { until_ms: i64 },
+
+    Frozen { until_ms: i64 },
+    /// A guardrail pauses traffic increases, and ends that pause by itself.
+    GuardrailPause,
+    /// The campaign waits for the end of an experiment that is not its own.
+    FlagInUse { experiment: String },
+
+    /// The flag's protection level lets its guardrails neither act nor propose.
+    GuardrailsOnlyRecord,
+}
+
+impl Reason {
+    const fn entry(&self) -> (&'static str, Progress) {
+        use Progress::{CannotFinish, Delayed, Progresses, Waits};
+        match self {
+            Self::NoUsers(_) => ("no_users", CannotFinish),
+            Self::OneVariant { .. } => ("one_variant", CannotFinish),
+            Self::VariantsEdited => ("variants_edited", CannotFinish),
+            Self::Overtaken { .. } => ("overtaken", CannotFinish),
+            Self::MissedInFreeze { .. } => ("missed_in_freeze", CannotFinish),
+            Self::AuthorLacksRights => ("author_lacks_rights", CannotFinish),
+            Self::CannotArchive => ("cannot_archive", CannotFinish),
+            Self::Outdated { .. } => ("outdated", CannotFinish),
+            Self::EndPassed { .. } => ("end_passed", CannotFinish),
+            Self::Tripped => ("tripped", Waits),
+            Self::Undone => ("undone", Waits),
+            Self::Paused => ("paused", Waits),
+            Self::Suspect => ("suspect", Waits),
+            Self::Reduced => ("reduced", Waits),
+            Self::Asks => ("asks", Waits),
+            Self::Proposal { .. } => ("proposal", Waits),
+            Self::GuardrailsBlind => ("guardrails_blind", Waits),
+            Self::NeedsApproval => ("needs_approval", Waits),
+            Self::Interrupted { .. } => ("interrupted", Waits),
+            Self::AutonomyLimited => ("autonomy_limited", Waits),
+            Self::NoBudget => ("no_budget", Waits),
+            Self::Overdue { .. } => ("overdue", Waits),
+            Self::Frozen { .. } => ("frozen", Delayed),
+            Self::GuardrailPause => ("guardrail_pause", Delayed),
+            Self::FlagInUse { .. } => ("flag_in_use", Delayed),
+            Self::GuardrailsOnlyRecord => ("guardrails_only_record", Progresses),
+        }
+    }
+
+    /// The reason's name in the API.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        self.entry().0
+    }
+
+    #[must_use]
+    pub const fn progress(&self) -> Progress {
+        self.entry().1
+    }
+}
+
+/// One thing under way. Its subject and name identify it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Standing {
+    pub subject: Subject,
+    /// The resource's name. A kill switch, a ramp and a reduction have their flag's.
+    pub name: String,
+    /// The keys of its flags. A freeze and an experiment that another system assigned have none.
+    pub flags: Vec<String>,
+    /// When it began, or when a schedule is due. 0 if that is not recorded.
+    pub time_ms: i64,
+    /// The worst first. Empty if it progresses.
+    pub reasons: Vec<Reason>,
+}
+
+impl Standing {
+    fn new(
+        subject: Subject,
+        name: String,
+        flag: &str,
+        time_ms: i64,
+        mut reasons: Vec<Reason>,
+    ) -> Self {
+        reasons.sort_by_key(|reason| std::cmp::Reverse(reason.progress()));
+        Self {
+            subject,
+            name,
+            flags: Vec::from_iter((!flag.is_empty()).then(|| flag.to_owned())),
+            time_ms,
+            reasons,
+        }
+    }
+
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        self.reasons
+            .first()
+            .map_or(Progress::Progresses, Reason::progress)
+    }
+
+    /// The key of its first flag, or the empty text.
+    #[must_use]
+    pub fn flag(&self) -> &str {
+        self.flags.first().map_or("", String::as_str)
+    }
+}
+
+/// The fields of a stored campaign that say whether to decode the rest, with its hundred rounds.
+#[derive(prost::Message)]
+struct CampaignHead {
+    #[prost(string, tag = "2")]
+    flag: String,
+    #[prost(int32, tag = "20")]
+    state: i32,
+}
+
+impl State {
+    /// What is under way on one flag, apart from change requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flag_standings(&self, environment: &str, flag: &str) -> Vec<Standing> {
+        let Some(record) = self.flag_record(environment, flag) else {
+            return Vec::new();
+        };
+
+        let mut all = self.record_standings(record);
+        all.extend(self.campaign_standings(environment, Some(flag)));
+        all
+    }
+
+    /// Everything that is under way in an environment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn standings(&self, environment: &str) -> Vec<Standing> {
+        let mut all = self.freeze_standings(environment);
+        for record in self.environment_flags(environment) {
+            all.extend(self.record_standings(record));
+        }
+
+        all.extend(self.loaded_experiment_standings(environment));
+        all.extend(self.campaign_standings(environment, None));
+        all.extend(self.request_standings(environment));
+        all
+    }
+
+    fn record_standings(&self, record: &FlagRecord) -> Vec<Standing> {
+        let kill_switch = record.trip.as_ref().map(|trip| {
+            Standing::new(
+                Subject::KillSwitch,
+                flag_name(record),
+                &record.flag,
+                trip.time.as_ref().map_or(0, unix_ms),
+                vec![Reason::Tripped],
+            )
+        });
+
+        let mut all = Vec::from_iter(kill_switch);
+        all.extend(self.release_standing(record));
+        all.extend(self.schedule_standings(record));
+        all
+    }
+
+    fn campaign_standings(&self, environment: &str, flag: Option<&str>) -> Vec<Standing> {
+        let is_wanted = |head: CampaignHead| {
+            head.state != CampaignState::Stopped as i32 && flag.is_none_or(|flag| head.flag == flag)
+        };
+
+        let table = self.store.tables.get(Campaign::COLLECTION).into_iter();
+        table
+            .flat_map(|table| table.oldest_first())
+            .filter(|record| record.environment == environment)
+            .filter(|record| CampaignHead::decode(record.value.as_slice()).is_ok_and(is_wanted))
+            .filter_map(|record| self.stored::<Campaign>(environment, &record.id))
+            .map(|stored| {
+                Standing::new(
+                    Subject::Campaign,
+                    names::resource(environment, Campaign::COLLECTION, &stored.id),
+                    &stored.value.flag,
+                    stored.create_ms,
+                    self.campaign_reasons(environment, &stored.value),
+                )
+            })
+            .collect()
+    }
+
+    /// The start and end of each of an environment's freezes.
+    fn freeze_windows(&self, environment: &str) -> impl Iterator<Item = std::ops::Range<i64>> {
+        let oversight = self.oversight.get(environment);
+        oversight
+            .and_then(|record| record.definition.as_ref())
+            .into_iter()
+            .flat_map(|definition| &definition.freezes)
+            .filter_map(|window| Some(unix_ms(window.start.as_ref()?)..unix_ms(window.end.as_ref()?)))
+    }
+
+    /// When the freezes that cover a time are over, including those that follow without a gap.
+    fn thaw_ms(&self, environment: &str, time_ms: i64) -> Option<i64> {
+        let end_of_freeze = |time_ms: &i64| {
+            self.freeze_windows(environment)
+                .filter(|window| window.contains(time_ms))
+                .map(|window| window.end)
+                .max()
+        };
+        std::iter::successors(end_of_freeze(&time_ms), end_of_freeze).last()
+    }
+
+    /// The reason of whatever moves by itself, while a freeze lasts.
+    fn frozen_now(&self, environment: &str) -> Option<Reason> {
+        self.thaw_ms(environment, self.log_time_ms())
+            .map(|until_ms| Reason::Frozen { until_ms })
+    }
+
+    fn freeze_standings(&self, environment: &str) -> Vec<Standing> {
+        let start_ms = self
+            .freeze_windows(environment)
+            .filter(|window| window.contains(&self.log_time_ms()))
+            .map(|window| window.start)
+            .min();
+
+        Vec::from_iter(start_ms.map(|start_ms| {
+            Standing::new(
+                Subject::Freeze,
+                names::oversight(environment),
+                "",
+                start_ms,
+                Vec::from_iter(self.frozen_now(environment)),
+            )
+        }))
+    }
+}
+
+fn flag_name(record: &FlagRecord) -> String {
+    Name::format(&record.environment, Collection::Flags, &record.flag)
+}

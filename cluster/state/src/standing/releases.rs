@@ -1,0 +1,264 @@
+//! The standing of what gives users a variant under test: rollouts, experiments, ramps and campaigns.
+
+use featureops_proto::log::{ExperimentRecord, FlagRecord};
+use featureops_proto::v1::campaign::State as CampaignState;
+use featureops_proto::v1::decision::Status;
+use featureops_proto::v1::experiment::{Policy, State as ExperimentState};
+use featureops_proto::v1::rollout::State as RolloutState;
+use featureops_proto::v1::{AutonomyLevel, Campaign, GuardAction, GuardHealth, Rollout};
+use featureops_proto::{Collection, Name, unix_ms};
+
+use super::{Reason, Standing, Subject, flag_name};
+use crate::State;
+use crate::access::oversight::ActionClass;
+use crate::experiments::allocation::{BUCKETS, weights_of};
+use crate::experiments::campaigns::open_round;
+use crate::experiments::is_external;
+use crate::guards::{rollouts, shares};
+use crate::state::key;
+
+/// A campaign starts no round with less traffic on new variants than this, in basis points.
+const LEAST_CAMPAIGN_BUDGET: u32 = 100;
+
+fn experiment_name(record: &ExperimentRecord) -> String {
+    Name::format(
+        &record.environment,
+        Collection::Experiments,
+        &record.experiment,
+    )
+}
+
+/// The variant that has all traffic, if the split never changes by itself.
+fn only_variant(record: &ExperimentRecord) -> Option<Reason> {
+    let definition = record
+        .definition
+        .as_ref()
+        .filter(|definition| definition.policy() == Policy::Fixed)?;
+    let weights = weights_of(&record.runs, definition.arms.len());
+    let position = weights.iter().position(|weight| *weight == BUCKETS)?;
+
+    Some(Reason::OneVariant {
+        variant: definition.arms.get(position)?.variant.clone(),
+    })
+}
+
+impl State {
+    /// A flag has at most one rollout or experiment. Without either, a guardrail's reduction or a ramp can be under way.
+    pub(super) fn release_standing(&self, record: &FlagRecord) -> Option<Standing> {
+        if let Some(rollout) = rollouts::active(record) {
+            return Some(self.rollout_standing(record, rollout));
+        }
+        if let Some(experiment) = self.experiments.get(&record.experiment) {
+            return Some(self.experiment_standing(record, experiment));
+        }
+        if record.archived {
+            return None;
+        }
+
+        self.ramp_standing(record)
+            .or_else(|| self.reduction_standing(record))
+    }
+
+    fn rollout_standing(&self, record: &FlagRecord, rollout: &Rollout) -> Standing {
+        let course = rollout.course.as_ref();
+        let has_stepped_back = course.is_some_and(|course| course.breach.is_some());
+        let is_suspect = has_stepped_back && course.is_some_and(|course| course.breaches >= 2);
+        let mut reasons = Vec::new();
+
+        if record.trip.is_some() || rollout.undone.is_some() {
+            reasons.extend(record.trip.is_some().then_some(Reason::Tripped));
+            reasons.extend(rollout.undone.is_some().then_some(Reason::Undone));
+        } else {
+            let mut rules = record.definition.iter().flat_map(|flag| &flag.rules);
+            let rule = rules.find(|rule| rule.id == rollout.rule);
+            reasons.extend(self.barrier(record, rule).map(Reason::NoUsers));
+            reasons.extend((rollout.state() == RolloutState::Paused).then_some(Reason::Paused));
+            reasons.extend(is_suspect.then_some(Reason::Suspect));
+            reasons.extend(self.guard_reasons(record, false));
+
+            let has_asked = course.is_some_and(|course| course.has_asked);
+            reasons.extend(has_asked.then_some(Reason::Asks));
+            if has_stepped_back && !is_suspect && !reasons.contains(&Reason::GuardrailPause) {
+                reasons.push(Reason::GuardrailPause);
+            }
+            reasons.extend(self.frozen_now(&record.environment));
+        }
+
+        Standing::new(
+            Subject::Rollout,
+            rollouts::name(&record.environment, &record.flag),
+            &record.flag,
+            rollout.start_time.as_ref().map_or(0, unix_ms),
+            reasons,
+        )
+    }
+
+    fn experiment_standing(&self, flag: &FlagRecord, record: &ExperimentRecord) -> Standing {
+        let definition = record.definition.as_ref();
+        let optimizer = record.optimizer.as_ref();
+        let is_edited = optimizer.is_some_and(|optimizer| optimizer.arms_edited);
+        let mut reasons = Vec::from_iter(is_edited.then_some(Reason::VariantsEdited));
+
+        if flag.trip.is_some() {
+            reasons.push(Reason::Tripped);
+        } else {
+            reasons.extend(self.barrier(flag, None).map(Reason::NoUsers));
+            reasons.extend(only_variant(record));
+            reasons.extend((record.state() == ExperimentState::Paused).then_some(Reason::Paused));
+
+            let has_guardrails = definition.is_some_and(|design| !design.guardrails.is_empty());
+            reasons.extend(self.guard_reasons(flag, has_guardrails));
+
+            // A fixed split collects its result in a freeze too.
+            if definition.is_some_and(|design| design.policy() == Policy::Fixed) {
+                reasons.retain(|reason| *reason != Reason::GuardrailPause);
+            } else {
+                reasons.extend(self.frozen_now(&flag.environment));
+            }
+        }
+
+        Standing::new(
+            Subject::Experiment,
+            experiment_name(record),
+            &flag.flag,
+            record.start_ms,
+            reasons,
+        )
+    }
+
+    /// The experiments that another system assigned. Nothing in a flag can stop them.
+    pub(super) fn loaded_experiment_standings(&self, environment: &str) -> Vec<Standing> {
+        self.unarchived_experiments()
+            .filter(|record| record.environment == environment)
+            .filter(|record| is_external(record) && record.end_ms == 0)
+            .map(|record| {
+                let name = experiment_name(record);
+                Standing::new(Subject::Experiment, name, "", record.start_ms, Vec::new())
+            })
+            .collect()
+    }
+
+    fn ramp_standing(&self, record: &FlagRecord) -> Option<Standing> {
+        let rules = &record.definition.as_ref()?.rules;
+        let is_paused = |id: &str| {
+            let mut paused = record.guard.iter().flat_map(|guard| &guard.paused_ramps);
+            paused.any(|rule| rule.id == id)
+        };
+        let ramp = rules
+            .iter()
+            .find(|rule| shares::is_growing(rule, self.log_time_ms()) || is_paused(&rule.id))?;
+
+        let mut reasons = Vec::new();
+        if record.trip.is_some() {
+            reasons.push(Reason::Tripped);
+        } else {
+            reasons.extend(self.barrier(record, Some(ramp)).map(Reason::NoUsers));
+            reasons.extend(self.guard_reasons(record, false));
+        }
+
+        let name = flag_name(record);
+        Some(Standing::new(Subject::Ramp, name, &record.flag, 0, reasons))
+    }
+
+    fn reduction_standing(&self, record: &FlagRecord) -> Option<Standing> {
+        let progress = record.guard.as_ref()?;
+        let is_reduced = progress.action() > GuardAction::Hold
+            && record.trip.is_none()
+            && self.guard_hold_ms(&key(&record.environment, &record.flag)) != 0;
+
+        is_reduced.then(|| {
+            Standing::new(
+                Subject::Reduction,
+                flag_name(record),
+                &record.flag,
+                progress.step_down_ms.values().copied().max().unwrap_or(0),
+                vec![Reason::Reduced],
+            )
+        })
+    }
+
+    /// What the guardrails and the automatic decisions of a flag that is not tripped wait for.
+    /// `has_other_guardrails` is set for an experiment that judges some guardrails itself.
+    fn guard_reasons(&self, record: &FlagRecord, has_other_guardrails: bool) -> Vec<Reason> {
+        let environment = record.environment.as_str();
+        let Some(plan) = self.guard_plan(environment, &record.flag) else {
+            return Vec::new();
+        };
+
+        let is_guarded = !plan.rules.is_empty();
+        let is_held = is_guarded && plan.progress.hold_until_ms > self.log_time_ms();
+        let is_reduced = is_held && plan.progress.action() > GuardAction::Hold;
+        let is_blind = is_guarded
+            && plan.active
+            && self
+                .stored::<GuardHealth>(environment, &record.flag)
+                .is_some_and(|health| !health.value.problems.is_empty());
+        let only_records =
+            (is_guarded || has_other_guardrails) && plan.autonomy < AutonomyLevel::A2Recommend;
+        let proposal = self
+            .flag_decisions(environment, &record.flag)
+            .find(|decision| decision.status() == Status::Proposed)
+            .map(|decision| Reason::Proposal {
+                decision: decision.name.clone(),
+            });
+
+        [
+            is_reduced.then_some(Reason::Reduced),
+            is_blind.then_some(Reason::GuardrailsBlind),
+            proposal,
+            (is_held && !is_reduced).then_some(Reason::GuardrailPause),
+            only_records.then_some(Reason::GuardrailsOnlyRecord),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+
+    /// The experiment of a campaign's running round has a standing of its own.
+    pub(super) fn campaign_reasons(&self, environment: &str, campaign: &Campaign) -> Vec<Reason> {
+        let id = key(environment, &campaign.flag);
+        let Some(record) = self.flags.get(&id) else {
+            return vec![Reason::NoUsers(super::Barrier::Archived)];
+        };
+        let mut reasons = Vec::from_iter(self.barrier(record, None).map(Reason::NoUsers));
+
+        if campaign.state() == CampaignState::Paused {
+            reasons.push(if campaign.paused_itself {
+                Reason::Interrupted {
+                    cause: campaign.status.clone(),
+                }
+            } else {
+                Reason::Paused
+            });
+            return reasons;
+        }
+
+        // While a round ends, the flag and the campaign disagree about the champion for a moment.
+        let is_ending_round = self.campaign_round_outcome(environment, campaign).is_some();
+        if !is_ending_round && let Some(cause) = self.campaign_interruption(environment, campaign) {
+            reasons.push(Reason::Interrupted { cause });
+        } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
+            && !is_ending_round
+        {
+            reasons.push(Reason::AutonomyLimited);
+        }
+        if self.campaign_needs_approval(environment, campaign) {
+            reasons.push(Reason::NeedsApproval);
+        }
+
+        let budget = self.oversight(environment).new_arm_budget_basis_points;
+        if budget.is_some_and(|budget| budget < LEAST_CAMPAIGN_BUDGET) {
+            reasons.push(Reason::NoBudget);
+        }
+        reasons.extend(self.frozen_now(environment));
+
+        if open_round(campaign).is_none()
+            && let Some(other) = self.experiments.get(&record.experiment)
+        {
+            reasons.push(Reason::FlagInUse {
+                experiment: other.experiment.clone(),
+            });
+        }
+        reasons
+    }
+}

@@ -1,0 +1,138 @@
+//! The standing of a flag's pending schedules.
+
+use std::sync::Arc;
+
+use featureops_proto::internal::flag::{FIELDS, Kind};
+use featureops_proto::log::{FlagRecord, ScheduleRecord};
+use featureops_proto::v1::GuardAction;
+use featureops_proto::v1::schedule::Action;
+use featureops_proto::{Collection, Name};
+
+use super::{Barrier, Reason, Standing, Subject};
+use crate::State;
+use crate::flags::schedules::{intent_of, time_ms};
+use crate::flags::stages::is_launch;
+use crate::state::key;
+
+fn action_of(record: &ScheduleRecord) -> Option<&Action> {
+    record.definition.as_ref()?.action.as_ref()
+}
+
+fn archives(record: &ScheduleRecord) -> bool {
+    matches!(action_of(record), Some(Action::Archive(_)))
+}
+
+/// Whether the schedule fails once a later one has run. An end does not, and neither does a change of labels.
+fn can_be_overtaken(record: &ScheduleRecord) -> bool {
+    let is_label = |path: &String| FIELDS.iter().any(|(name, kind)| name == path && *kind == Kind::Label);
+    let only_labels = match action_of(record) {
+        Some(Action::Change(change)) => change
+            .update_mask
+            .as_ref()
+            .is_some_and(|mask| !mask.paths.is_empty() && mask.paths.iter().all(is_label)),
+        _ => false,
+    };
+    !only_labels && intent_of(record).is_none_or(|intent| !intent.is_end)
+}
+
+impl State {
+    pub(super) fn schedule_standings(&self, flag: &FlagRecord) -> Vec<Standing> {
+        let queue = self
+            .schedules
+            .queue_of(&key(&flag.environment, &flag.flag));
+
+        let mut all = Vec::new();
+        for (position, record) in queue.iter().enumerate() {
+            let (earlier, rest) = queue.split_at(position);
+            let name = Name::format(&record.environment, Collection::Schedules, &record.schedule);
+            let mut reasons = Vec::from_iter(self.schedule_failure(flag, record, &name, earlier));
+            reasons.extend(self.schedule_freeze(record, rest));
+            reasons.extend(self.schedule_hold(flag, record));
+
+            all.push(Standing::new(
+                Subject::Schedule,
+                name,
+                &flag.flag,
+                time_ms(record),
+                reasons,
+            ));
+        }
+        all
+    }
+
+    /// Why the schedule would fail if its time came now, after the `earlier` ones of its flag.
+    fn schedule_failure(
+        &self,
+        flag: &FlagRecord,
+        record: &ScheduleRecord,
+        name: &str,
+        earlier: &[Arc<ScheduleRecord>],
+    ) -> Option<Reason> {
+        // Any earlier schedule but a launch may turn the flag on again.
+        let stays_off = flag.definition.iter().any(|definition| definition.disabled)
+            && earlier.iter().all(|other| other.was_on && is_launch(other));
+
+        if flag.archived || earlier.iter().any(|other| archives(other)) {
+            Some(Reason::NoUsers(Barrier::Archived))
+        } else if self.lacks_rights(record) {
+            Some(Reason::AuthorLacksRights)
+        } else if archives(record) && self.must_stay(flag) {
+            Some(Reason::CannotArchive)
+        } else if stays_off && self.is_launch(name) {
+            Some(Reason::NoUsers(Barrier::Off))
+        } else {
+            self.overtaking_schedule(&record.environment, &record.schedule)
+                .map(|by| Reason::Overtaken { by })
+        }
+    }
+
+    /// Whether the flag cannot be archived. A dependent flag's own schedule may still release it in time.
+    fn must_stay(&self, flag: &FlagRecord) -> bool {
+        let mut dependents = self.dependents.of(&flag.environment, &flag.flag);
+        flag.trip.is_some()
+            || flag.experiment != 0
+            || dependents.any(|other| self.schedules.pending_of(&key(&flag.environment, other)) == 0)
+    }
+
+    /// What a freeze does to the schedule. `rest` has the flag's schedules from this one on.
+    fn schedule_freeze(
+        &self,
+        record: &ScheduleRecord,
+        rest: &[Arc<ScheduleRecord>],
+    ) -> Option<Reason> {
+        let due_ms = time_ms(record);
+        let now_ms = self.log_time_ms();
+        let until_ms = self.thaw_ms(&record.environment, due_ms.max(now_ms))?;
+        if self.is_withdrawal(record) {
+            return None;
+        }
+
+        let overtaking = rest.iter().find(|later| {
+            (due_ms + 1..until_ms).contains(&time_ms(later)) && self.is_withdrawal(later)
+        });
+        Some(match overtaking {
+            Some(later) if can_be_overtaken(record) => Reason::MissedInFreeze {
+                until_ms,
+                by: later.schedule.clone(),
+            },
+            _ if due_ms <= now_ms => Reason::Overdue { until_ms },
+            _ => Reason::Frozen { until_ms },
+        })
+    }
+
+    /// What a kill switch or a guardrail does to a schedule that gives users a variant.
+    fn schedule_hold(&self, flag: &FlagRecord, record: &ScheduleRecord) -> Option<Reason> {
+        if flag.trip.is_some() {
+            return (is_launch(record) && !self.is_withdrawal(record)).then_some(Reason::Tripped);
+        }
+
+        let hold_ms = self.guard_hold_ms(&key(&flag.environment, &flag.flag));
+        if hold_ms <= time_ms(record) || self.may_run(record, true) {
+            return None;
+        }
+        Some(match &flag.guard {
+            Some(progress) if progress.action() > GuardAction::Hold => Reason::Reduced,
+            _ => Reason::GuardrailPause,
+        })
+    }
+}

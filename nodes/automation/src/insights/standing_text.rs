@@ -1,0 +1,220 @@
+//! The words for a standing: what is under way, why it does not progress, and what to do about it.
+//!
+//! Commands and names are quoted with backticks, which the console sets as code.
+
+use featureops_proto::internal::PRODUCTION;
+use featureops_proto::timestamp;
+use featureops_state::standing::{Barrier, Reason, Standing, Subject};
+use featureops_text::format::key_of;
+use featureops_text::span::moment_text;
+
+fn time_text(time_ms: i64) -> String {
+    moment_text(Some(&timestamp(time_ms)))
+}
+
+/// The environment in a standing's name.
+#[must_use]
+pub fn environment(standing: &Standing) -> &str {
+    standing.name.split('/').nth(1).unwrap_or_default()
+}
+
+/// A quoted command that acts in the standing's environment.
+#[must_use]
+pub fn command(standing: &Standing, words: &str) -> String {
+    match environment(standing) {
+        PRODUCTION => format!("`featureops {words}`"),
+        other => format!("`featureops {words} --environment {other}`"),
+    }
+}
+
+/// The start of a sentence, as in `The rollout of cart`.
+#[must_use]
+pub fn subject(standing: &Standing) -> String {
+    let flag = standing.flag();
+    let id = key_of(&standing.name);
+    match standing.subject {
+        Subject::KillSwitch => format!("The kill switch of {flag}"),
+        Subject::Rollout => format!("The rollout of {flag}"),
+        Subject::Experiment => format!("Experiment {id}"),
+        Subject::Ramp => format!("The ramp of {flag}"),
+        Subject::Reduction => format!("The release of {flag}"),
+        Subject::Campaign => format!("The campaign on {flag}"),
+        Subject::Schedule => format!("A scheduled change of {flag}"),
+        Subject::Request => format!("Change {id}"),
+        Subject::Freeze => format!("The freeze of {}", environment(standing)),
+    }
+}
+
+fn barrier_text(standing: &Standing, barrier: &Barrier) -> String {
+    let flag = standing.flag();
+    let what = match barrier {
+        Barrier::Off => format!("flag {flag} is off"),
+        Barrier::Archived => format!("flag {flag} is archived by then"),
+        Barrier::Prerequisite { flag, variants } => format!(
+            "its prerequisite {flag} serves `{}` to nobody",
+            variants.join("` or `")
+        ),
+        Barrier::Rule { id } => format!("rule `{id}` of {flag} takes every user first"),
+        Barrier::EmptySegment { segment } => format!("its audience, segment {segment}, is empty"),
+    };
+
+    match (standing.subject, barrier) {
+        (Subject::Schedule, Barrier::Archived) => what,
+        (_, Barrier::Archived) => format!("flag {flag} is archived"),
+        (Subject::Experiment | Subject::Campaign, _) => format!("{what}, so no user can enter"),
+        _ => format!("{what}, so it reaches no user"),
+    }
+}
+
+/// A clause that can follow `because`.
+#[must_use]
+pub fn cause(standing: &Standing, reason: &Reason) -> String {
+    let flag = standing.flag();
+    match reason {
+        Reason::NoUsers(barrier) => barrier_text(standing, barrier),
+        Reason::OneVariant { variant } => {
+            format!("all of its traffic goes to `{variant}`, so there is nothing to compare")
+        }
+        Reason::VariantsEdited => {
+            "a variant's value was changed while it ran, so its result mixes two values".to_owned()
+        }
+        Reason::Overtaken { by } => format!("the later schedule {by} ran while this one waited"),
+        Reason::MissedInFreeze { until_ms, .. } => format!(
+            "a freeze holds it until {}, and it is scheduled to end before then",
+            time_text(*until_ms)
+        ),
+        Reason::AuthorLacksRights => "its author no longer has the right to make it".to_owned(),
+        Reason::CannotArchive => format!(
+            "{flag} cannot be archived while it is tripped, in an experiment or required by another flag"
+        ),
+        Reason::Outdated { changed } => format!("{changed} has changed since it was reviewed"),
+        Reason::EndPassed { end_ms } => {
+            format!("it was to end at {}, which has passed", time_text(*end_ms))
+        }
+        Reason::Tripped => format!("the kill switch of {flag} is on"),
+        Reason::Undone => "a guardrail has undone it".to_owned(),
+        Reason::Paused => "it is paused".to_owned(),
+        Reason::Suspect => "service-wide metrics got worse during it twice".to_owned(),
+        Reason::Reduced => format!("a guardrail has reduced the traffic of {flag}"),
+        Reason::Asks => "it asks a person whether to go on".to_owned(),
+        Reason::Proposal { decision } => format!("decision {} needs approval", key_of(decision)),
+        Reason::GuardrailsBlind => "a guardrail cannot judge it".to_owned(),
+        Reason::NeedsApproval => "it needs approval".to_owned(),
+        Reason::Interrupted { cause } => cause.clone(),
+        Reason::AutonomyLimited => "the environment limits autonomy to less than A4".to_owned(),
+        Reason::NoBudget => {
+            "the environment allows less than 1% of traffic on new variants".to_owned()
+        }
+        Reason::Overdue { until_ms } => format!(
+            "it was due at {}, and a freeze holds it until {}",
+            time_text(standing.time_ms),
+            time_text(*until_ms)
+        ),
+        Reason::Frozen { until_ms } => format!("a freeze lasts until {}", time_text(*until_ms)),
+        Reason::GuardrailPause => "a guardrail pauses traffic increases".to_owned(),
+        Reason::FlagInUse { experiment } => format!("experiment {experiment} uses the flag"),
+        Reason::GuardrailsOnlyRecord => {
+            format!("the protection level of {flag} keeps its guardrails from acting")
+        }
+    }
+}
+
+/// The command that ends the thing.
+fn end_command(standing: &Standing) -> String {
+    let id = key_of(&standing.name);
+    let words = match standing.subject {
+        Subject::Rollout => format!("rollout cancel {id}"),
+        Subject::Experiment => format!("experiment stop {id}"),
+        Subject::Campaign => format!("campaign stop {id}"),
+        Subject::Schedule => format!("schedule cancel {id}"),
+        Subject::Request => format!("change cancel {id}"),
+        Subject::Ramp | Subject::Reduction | Subject::KillSwitch => format!("flag off {id}"),
+        Subject::Freeze => "freeze remove NUMBER".to_owned(),
+    };
+    command(standing, &words)
+}
+
+fn barrier_step(standing: &Standing, barrier: &Barrier) -> String {
+    let end = end_command(standing);
+    let remedy = match barrier {
+        Barrier::Archived => return format!("End it with {end}."),
+        Barrier::Off => {
+            let enable = command(standing, &format!("flag on {} --restore", standing.flag()));
+            format!("Turn the flag on again with {enable}")
+        }
+        Barrier::Prerequisite { flag, .. } => {
+            format!("Release {flag} first, or remove the prerequisite")
+        }
+        Barrier::Rule { id } => format!("Remove or narrow rule `{id}`"),
+        Barrier::EmptySegment { segment } => format!("Add users to {segment}"),
+    };
+    format!("{remedy}. To give up instead, run {end}.")
+}
+
+/// What a person can do, in whole sentences. Empty if the reason ends by itself.
+#[must_use]
+pub fn next_step(standing: &Standing, reason: &Reason) -> String {
+    let flag = standing.flag();
+    let id = key_of(&standing.name);
+    let run = |words: String| command(standing, &words);
+    let end = end_command(standing);
+
+    match reason {
+        Reason::NoUsers(barrier) => barrier_step(standing, barrier),
+        Reason::OneVariant { .. } => format!(
+            "Split its traffic again with `featureops experiment set-allocation`, or end it with {end}."
+        ),
+        Reason::VariantsEdited => format!("End it with {end}, and start a new one."),
+        Reason::Overtaken { .. } | Reason::AuthorLacksRights | Reason::EndPassed { .. } => {
+            format!("Cancel it with {end}, and make the change again if it is still wanted.")
+        }
+        Reason::MissedInFreeze { .. } | Reason::Overdue { .. } => format!(
+            "To keep its time, remove the freeze or make the change by hand. To drop it, run {end}."
+        ),
+        Reason::CannotArchive => format!("End that before its time, or cancel it with {end}."),
+        Reason::Outdated { .. } => {
+            format!("Its author must run {}.", run(format!("change refresh {id}")))
+        }
+        Reason::Tripped | Reason::Undone => format!(
+            "After the fix, run {}.",
+            run(format!("resume {flag} --reason TEXT"))
+        ),
+        Reason::Paused | Reason::Suspect | Reason::Interrupted { .. } => {
+            let resume = run(match standing.subject {
+                Subject::Experiment => format!("experiment start {id}"),
+                Subject::Campaign => format!("campaign resume {id}"),
+                _ => format!("rollout resume {flag}"),
+            });
+            format!("Resume it with {resume}, or end it with {end}.")
+        }
+        Reason::Reduced | Reason::GuardrailsBlind => format!(
+            "{} shows why, and how to go on.",
+            run(format!("guardrail get {flag}"))
+        ),
+        Reason::Asks => format!("To go on, run {}.", run(format!("rollout advance {flag}"))),
+        Reason::Proposal { decision } => format!(
+            "Review it with {}.",
+            run(format!("decision show {}", key_of(decision)))
+        ),
+        Reason::NeedsApproval => {
+            let show = run(match standing.subject {
+                Subject::Campaign => format!("campaign status {id}"),
+                _ => format!("change show {id}"),
+            });
+            format!("Review it with {show}.")
+        }
+        Reason::AutonomyLimited => format!(
+            "Raise the limit with {}, or end it with {end}.",
+            run("autonomy limit --growth A4".to_owned())
+        ),
+        Reason::NoBudget => format!(
+            "Raise the limit with {}, or end it with {end}.",
+            run("autonomy limit --new-arm-budget 20%".to_owned())
+        ),
+        Reason::GuardrailsOnlyRecord => format!(
+            "{} shows the level.",
+            run(format!("autonomy get {flag}"))
+        ),
+        Reason::Frozen { .. } | Reason::GuardrailPause | Reason::FlagInUse { .. } => String::new(),
+    }
+}
