@@ -29,6 +29,7 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_text::format;
 use featureops_text::format::{key_of, share_text, word_of};
+use featureops_text::internal::pause;
 use featureops_text::internal::result::planned_users;
 use featureops_text::span::{moment_text, span_text};
 use featureops_tools::uplift::live;
@@ -65,7 +66,7 @@ pub enum ExperimentCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Pause automatic decisions and keep the current traffic split.
+    /// Pause traffic changes and shipping. Users still get the variants, and guardrails keep acting.
     Pause {
         key: String,
         #[command(flatten)]
@@ -222,12 +223,21 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
                 ..Default::default()
             };
 
+            let level = session.read(v1::GetCallerRequest {}).await?.feature_level;
             let paused = writer.change(request).await?;
-            show_written(
-                session,
-                &paused,
-                verb(change.write.dry_run, "paused", "would pause"),
-            )
+            session.show(&paused, |page| {
+                let verb = verb(change.write.dry_run, "paused", "would pause");
+                page.line(Tone::Good, written_line(&paused, verb));
+                page.line(Tone::Plain, pause::who_is_served(&paused, level, str::to_owned));
+                page.line(
+                    Tone::Plain,
+                    format!(
+                        "To take the variants away, run: featureops trip {} --reason TEXT --environment {}",
+                        paused.flag,
+                        session.settings.environment
+                    ),
+                );
+            })
         }
         ExperimentCommand::Close { key, change } => close::run(session, &key, change).await,
         ExperimentCommand::AddMetric(args) => added_metrics::add(session, args).await,
@@ -263,7 +273,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
     }
 }
 
-pub(crate) async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> {
+async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> {
     read_pages(
         session,
         MAX_LISTED,
@@ -435,17 +445,18 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
     });
 }
 
+fn written_line(experiment: &v1::Experiment, verb: &str) -> String {
+    format!(
+        "{verb} experiment {}: {}, {}",
+        key_of(&experiment.name),
+        state(experiment).0,
+        allocation_text(experiment)
+    )
+}
+
 fn show_written(session: &Session, experiment: &v1::Experiment, verb: &str) -> Result<(), Failure> {
     session.show(experiment, |page| {
-        let (state, _) = state(experiment);
-        page.line(
-            Tone::Good,
-            format!(
-                "{verb} experiment {}: {state}, {}",
-                key_of(&experiment.name),
-                allocation_text(experiment)
-            ),
-        );
+        page.line(Tone::Good, written_line(experiment, verb));
 
         if experiment.state() == v1::experiment::State::Draft && verb == "created" {
             page.line(

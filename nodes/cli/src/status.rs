@@ -1,16 +1,18 @@
 //! `status`: what runs, and what waits for a person.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::inbox::{Item, item};
-use featureops_proto::v1::{self, FlagStatus};
-use featureops_terminal::failure::{Exit, Failure};
-use featureops_terminal::page::{Cell, Tone};
+use featureops_proto::v1::under_way::Progress;
+use featureops_proto::v1::{self, FlagStatus, UnderWay, under_way};
+use featureops_terminal::failure::Failure;
+use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render;
 use featureops_terminal::session::Session;
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::review;
+use featureops_text::span::moment_text;
 
 const MAX_DETAIL: usize = 60;
 
@@ -55,6 +57,10 @@ pub fn cell(status: &FlagStatus) -> Cell {
     Cell::new(review::status(status)).tone(tone)
 }
 
+fn environment_of(name: &str) -> &str {
+    name.split('/').nth(1).unwrap_or_default()
+}
+
 fn waiting(item: &Item) -> Vec<Cell> {
     let (what, command) = match item.kind() {
         item::Kind::Incident => ("open", "incident show"),
@@ -65,10 +71,20 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Removal => ("finished", "stale explain"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),
-        item::Kind::Campaign => ("needs approval", "campaign status"),
+        item::Kind::Campaign if item.reason == "needs_approval" => {
+            ("needs approval", "campaign status")
+        }
+        item::Kind::Campaign => ("waits", "campaign status"),
+        item::Kind::Schedule => ("waits", "schedule get"),
+        item::Kind::Release => ("waits", "flag get"),
         item::Kind::RejectedChange => ("rejected", "change show"),
         item::Kind::FailedChange if item.name.contains("/flags/") => ("failed", "flag get"),
         item::Kind::FailedChange => ("failed", "change show"),
+    };
+
+    let what = match item.progress() {
+        Progress::CannotFinish => "cannot finish",
+        _ => what,
     };
 
     // An experiment's summary says what is wrong, and its detail is too long for a table.
@@ -86,7 +102,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         None => item.detail.clone(),
     };
 
-    let environment = item.name.split('/').nth(1).unwrap_or_default();
+    let environment = environment_of(&item.name);
     [
         environment,
         what,
@@ -104,105 +120,168 @@ fn waiting(item: &Item) -> Vec<Cell> {
     .into()
 }
 
-/// The keys of this environment's running experiments that another system assigned. They have no flag.
-async fn loaded_experiments(session: &Session) -> Result<Vec<String>, Failure> {
-    let experiments = match crate::experiment::all(session).await {
-        Ok(listed) => listed.experiments,
-        // The status covers only the environments that the caller may see.
-        Err(failure) if matches!(failure.exit, Exit::NotPermitted | Exit::NotFound) => Vec::new(),
-        Err(failure) => return Err(failure),
+/// A line of the table of what runs.
+struct Running<'a> {
+    environment: &'a str,
+    flag: &'a str,
+    status: Cell,
+}
+
+/// The line of something under way. A kill switch and a request have none, because they are always in the inbox.
+fn running<'a>(thing: &'a UnderWay, flags: &Statuses) -> Option<Running<'a>> {
+    let environment = environment_of(&thing.name);
+    let flag = thing.flags.first().map_or("", String::as_str);
+    let id = key_of(&thing.name);
+    let status = flags.get(flag).and_then(|all| all.get(environment));
+
+    let what = match thing.kind() {
+        under_way::Kind::KillSwitch | under_way::Kind::Request | under_way::Kind::Unspecified => {
+            return None;
+        }
+        under_way::Kind::Experiment if flag.is_empty() => format!("{id} runs in another system"),
+        under_way::Kind::Experiment if thing.reason.is_empty() => "In an experiment".to_owned(),
+        under_way::Kind::Experiment => format!("In experiment {id}"),
+        under_way::Kind::Rollout | under_way::Kind::Ramp => status
+            .filter(|status| status.kind() == Kind::RollingOut)
+            .map_or_else(|| "In a rollout".to_owned(), review::status),
+        under_way::Kind::Reduction => status.map(review::status).unwrap_or_default(),
+        under_way::Kind::Campaign => format!("In campaign {id}"),
+        under_way::Kind::Schedule => {
+            format!("Change scheduled for {}", moment_text(thing.time.as_ref()))
+        }
+        under_way::Kind::Freeze => "Automatic increases wait".to_owned(),
     };
 
-    Ok(experiments
-        .iter()
-        .filter(|experiment| experiment.external.is_some() && experiment.end_time.is_none())
-        .map(|experiment| key_of(&experiment.name).to_owned())
-        .collect())
+    let cause = &thing.cause;
+    let (text, tone) = match thing.progress() {
+        _ if cause.is_empty() => (what, Tone::Good),
+        Progress::CannotFinish => (format!("{what}; cannot finish: {cause}"), Tone::Bad),
+        Progress::Waits => (format!("{what}; waits: {cause}"), Tone::Warn),
+        _ => (format!("{what}; {cause}"), Tone::Plain),
+    };
+    Some(Running {
+        environment,
+        flag,
+        status: Cell::new(text).tone(tone),
+    })
+}
+
+fn show_inbox(page: &mut Page, inbox: &v1::Inbox) {
+    let mine = || inbox.items.iter().filter(|item| !item.of_others);
+    page.heading("Inbox");
+    page.table(
+        &["ENVIRONMENT", "STATE", "WHAT", "SEE"],
+        mine().map(waiting).collect(),
+        "nothing waits for you",
+    );
+
+    if let more @ 1.. = (inbox.total - inbox.of_others).saturating_sub(inbox.items.len() as u64) {
+        page.line(Tone::Plain, format!("and {more} more"));
+    }
+    if inbox.of_others > 0 {
+        page.line(
+            Tone::Plain,
+            format!(
+                "other teams have {}; -o json lists them",
+                plural(inbox.of_others, "item")
+            ),
+        );
+    }
+
+    let steps = mine()
+        .filter(|item| !item.next_step.is_empty())
+        .map(|item| {
+            let detail = item.detail.trim_end_matches('.');
+            format!("{}: {detail}. {}", item.summary, item.next_step)
+        });
+    page.section("Next steps", Tone::Plain, steps);
 }
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let flags = statuses(session).await?;
-    let loaded = loaded_experiments(session).await?;
     let inbox = session.read(v1::GetInboxRequest {}).await?;
-    let each = flags.iter().flat_map(|(flag, flag_statuses)| {
-        flag_statuses
-            .iter()
-            .map(move |(environment, status)| (flag, environment, status))
-    });
-
-    let running: Vec<_> = each
-        .filter(|(.., status)| {
-            matches!(
-                status.kind(),
-                Kind::Share | Kind::RollingOut | Kind::InExperiment
-            )
+    let with_release: BTreeSet<(&str, &str)> = inbox
+        .under_way
+        .iter()
+        .filter(|thing| {
+            use under_way::Kind::{Experiment, Ramp, Reduction, Rollout};
+            matches!(thing.kind(), Experiment | Ramp | Reduction | Rollout)
         })
+        .filter_map(|thing| Some((thing.flags.first()?.as_str(), environment_of(&thing.name))))
         .collect();
 
-    let described = running.iter().map(|(flag, environment, status)| {
-        serde_json::json!({ "flag": flag, "environment": environment, "kind": status.kind().as_str_name(), "basisPoints": status.basis_points })
-    });
-    let waits: serde_json::Value = serde_json::from_str(&render::json(&inbox)?)
-        .map_err(|error| Failure::internal(error.to_string()))?;
-    let json = serde_json::json!({ "flags": flags.len(), "running": described.collect::<Vec<_>>(), "inbox": waits, "loadedExperiments": loaded });
+    // A flag that serves a fixed share has nothing under way, but is partly released.
+    let mut partly_released = Vec::new();
+    let mut described = Vec::new();
+    for (flag, by_environment) in &flags {
+        for (environment, status) in by_environment {
+            let has_release = with_release.contains(&(flag.as_str(), environment.as_str()));
+            let is_partial = matches!(
+                status.kind(),
+                Kind::Share | Kind::RollingOut | Kind::InExperiment
+            );
+            if has_release || is_partial {
+                described.push(serde_json::json!({ "flag": flag, "environment": environment, "kind": status.kind().as_str_name(), "basisPoints": status.basis_points }));
+            }
+            if is_partial && !has_release {
+                partly_released.push((environment, flag, status));
+            }
+        }
+    }
+
+    let loaded: Vec<&str> = inbox
+        .under_way
+        .iter()
+        .filter(|thing| thing.kind() == under_way::Kind::Experiment && thing.flags.is_empty())
+        .filter(|thing| environment_of(&thing.name) == session.settings.environment)
+        .map(|thing| key_of(&thing.name))
+        .collect();
+
+    let mut waits: serde_json::Map<String, serde_json::Value> =
+        serde_json::from_str(&render::json(&inbox)?)
+            .map_err(|error| Failure::internal(error.to_string()))?;
+    let things = waits
+        .remove("underWay")
+        .unwrap_or_else(|| serde_json::json!([]));
+    waits.remove("underWayLeftOut");
+    let left_out: u64 = inbox.under_way_left_out.values().sum();
+    let json = serde_json::json!({ "flags": flags.len(), "running": described, "underWay": things, "underWayLeftOut": left_out, "inbox": waits, "loadedExperiments": loaded });
+
     session.show_value(&json, |page| {
-        if flags.is_empty() && loaded.is_empty() && inbox.items.is_empty() {
+        if flags.is_empty() && inbox.under_way.is_empty() && inbox.items.is_empty() {
             return page.line(
                 Tone::Plain,
                 "no flags yet; create one with: featureops flag create KEY",
             );
         }
 
+        let shares = partly_released
+            .iter()
+            .map(|(environment, flag, status)| Running {
+                environment,
+                flag,
+                status: cell(status),
+            });
+        let things = inbox.under_way.iter();
+        let mut lines: Vec<Running<'_>> = things
+            .filter_map(|thing| running(thing, &flags))
+            .chain(shares)
+            .collect();
+        lines.sort_by_key(|line| (line.flag, line.environment));
+
         page.line(Tone::Plain, plural(flags.len() as u64, "flag"));
         page.heading("Running");
-        page.list(
-            running.iter(),
-            if loaded.is_empty() {
-                "no rollout and no experiment"
-            } else {
-                "no flag has a rollout or an experiment"
-            },
-            |(flag, environment, status)| {
-                [
-                    ("ENVIRONMENT", Cell::new(environment)),
-                    ("FLAG", Cell::new(flag)),
-                    ("STATUS", cell(status)),
-                ]
-            },
-        );
-
-        for key in &loaded {
-            page.line(
-                Tone::Plain,
-                format!("{key} runs in another system; see: featureops experiment analyze {key}"),
-            );
+        page.list(lines, "no rollout and no experiment", |line| {
+            [
+                ("ENVIRONMENT", Cell::new(line.environment)),
+                ("FLAG", Cell::new(line.flag)),
+                ("STATUS", line.status),
+            ]
+        });
+        if left_out > 0 {
+            page.line(Tone::Plain, format!("and {left_out} more"));
         }
 
-        page.heading("Inbox");
-        page.table(
-            &["ENVIRONMENT", "STATE", "WHAT", "SEE"],
-            inbox
-                .items
-                .iter()
-                .filter(|item| !item.of_others)
-                .map(waiting)
-                .collect(),
-            "nothing waits for you",
-        );
-
-        if let more @ 1.. = (inbox.total - inbox.of_others).saturating_sub(inbox.items.len() as u64)
-        {
-            page.line(Tone::Plain, format!("and {more} more"));
-        }
-
-        if inbox.of_others > 0 {
-            page.line(
-                Tone::Plain,
-                format!(
-                    "other teams have {}; -o json lists them",
-                    plural(inbox.of_others, "item")
-                ),
-            );
-        }
+        show_inbox(page, &inbox);
     })
 }

@@ -56,7 +56,8 @@ impl State {
         let mut barrier = None;
         for condition in &rule.conditions {
             if !audience.contains(condition) {
-                barrier = Some(self.empty_segment(environment, condition, Operator::NotInSegment)?);
+                barrier =
+                    Some(self.empty_segment(environment, condition, Operator::NotInSegment)?);
             }
         }
 
@@ -78,10 +79,13 @@ impl State {
             return None;
         }
 
-        let mut segments = condition.values.iter().filter_map(|value| match &value.kind {
-            Some(Kind::StringValue(segment)) => Some(segment),
-            _ => None,
-        });
+        let mut segments = condition
+            .values
+            .iter()
+            .filter_map(|value| match &value.kind {
+                Some(Kind::StringValue(segment)) => Some(segment),
+                _ => None,
+            });
         let is_empty = |segment: &String| {
             let id = key(environment, segment);
             let definition = self
@@ -118,7 +122,8 @@ impl State {
         let record = self
             .flag_record(environment, &wanted.flag)
             .filter(|record| !record.archived);
-        let Some((record, flag)) = record.and_then(|record| Some((record, record.definition.as_ref()?)))
+        let Some((record, flag)) =
+            record.and_then(|record| Some((record, record.definition.as_ref()?)))
         else {
             return true;
         };

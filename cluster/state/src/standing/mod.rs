@@ -53,11 +53,18 @@ pub enum Barrier {
     Off,
     Archived,
     /// The other flag serves none of these variants.
-    Prerequisite { flag: String, variants: Vec<String> },
+    Prerequisite {
+        flag: String,
+        variants: Vec<String>,
+    },
     /// An earlier rule takes the whole audience.
-    Rule { id: String },
+    Rule {
+        id: String,
+    },
     /// The audience is a segment without members.
-    EmptySegment { segment: String },
+    EmptySegment {
+        segment: String,
+    },
 }
 
 /// Why something does not simply progress.
@@ -65,20 +72,31 @@ pub enum Barrier {
 pub enum Reason {
     NoUsers(Barrier),
     /// An experiment with a fixed split gives all traffic to this variant.
-    OneVariant { variant: String },
+    OneVariant {
+        variant: String,
+    },
     /// A variant of an experiment got another value, which blocks the result.
     VariantsEdited,
     /// The later schedule with this id has run, and this one would undo it.
-    Overtaken { by: String },
+    Overtaken {
+        by: String,
+    },
     /// The later schedule with this id runs while a freeze still holds this one.
-    MissedInFreeze { until_ms: i64, by: String },
+    MissedInFreeze {
+        until_ms: i64,
+        by: String,
+    },
     AuthorLacksRights,
     /// The flag that a schedule archives is tripped, in an experiment, or required by another flag.
     CannotArchive,
     /// What a request's review rests on has changed since.
-    Outdated { changed: String },
+    Outdated {
+        changed: String,
+    },
     /// A request's change was to end at a time that has passed.
-    EndPassed { end_ms: i64 },
+    EndPassed {
+        end_ms: i64,
+    },
 
     Tripped,
     /// A guardrail has undone the rollout.
@@ -91,24 +109,34 @@ pub enum Reason {
     /// The rollout asks for the approval of a stage, or about a long watch.
     Asks,
     /// The newest decision that waits for approval, by name.
-    Proposal { decision: String },
+    Proposal {
+        decision: String,
+    },
     /// A guardrail cannot judge the flag.
     GuardrailsBlind,
     NeedsApproval,
     /// The campaign has paused itself, or is about to.
-    Interrupted { cause: String },
+    Interrupted {
+        cause: String,
+    },
     /// The environment allows a campaign too little autonomy.
     AutonomyLimited,
     /// The environment allows a campaign too little traffic on new variants.
     NoBudget,
     /// The schedule's time has come, and a freeze holds it.
-    Overdue { until_ms: i64 },
+    Overdue {
+        until_ms: i64,
+    },
 
-    Frozen { until_ms: i64 },
+    Frozen {
+        until_ms: i64,
+    },
     /// A guardrail pauses traffic increases, and ends that pause by itself.
     GuardrailPause,
     /// The campaign waits for the end of an experiment that is not its own.
-    FlagInUse { experiment: String },
+    FlagInUse {
+        experiment: String,
+    },
 
     /// The flag's protection level lets its guardrails neither act nor propose.
     GuardrailsOnlyRecord,
@@ -290,7 +318,9 @@ impl State {
             .and_then(|record| record.definition.as_ref())
             .into_iter()
             .flat_map(|definition| &definition.freezes)
-            .filter_map(|window| Some(unix_ms(window.start.as_ref()?)..unix_ms(window.end.as_ref()?)))
+            .filter_map(|window| {
+                Some(unix_ms(window.start.as_ref()?)..unix_ms(window.end.as_ref()?))
+            })
     }
 
     /// When the freezes that cover a time are over, including those that follow without a gap.

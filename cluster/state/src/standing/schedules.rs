@@ -24,7 +24,11 @@ fn archives(record: &ScheduleRecord) -> bool {
 
 /// Whether the schedule fails once a later one has run. An end does not, and neither does a change of labels.
 fn can_be_overtaken(record: &ScheduleRecord) -> bool {
-    let is_label = |path: &String| FIELDS.iter().any(|(name, kind)| name == path && *kind == Kind::Label);
+    let is_label = |path: &String| {
+        FIELDS
+            .iter()
+            .any(|(name, kind)| name == path && *kind == Kind::Label)
+    };
     let only_labels = match action_of(record) {
         Some(Action::Change(change)) => change
             .update_mask
@@ -37,9 +41,7 @@ fn can_be_overtaken(record: &ScheduleRecord) -> bool {
 
 impl State {
     pub(super) fn schedule_standings(&self, flag: &FlagRecord) -> Vec<Standing> {
-        let queue = self
-            .schedules
-            .queue_of(&key(&flag.environment, &flag.flag));
+        let queue = self.schedules.queue_of(&key(&flag.environment, &flag.flag));
 
         let mut all = Vec::new();
         for (position, record) in queue.iter().enumerate() {
@@ -91,7 +93,8 @@ impl State {
         let mut dependents = self.dependents.of(&flag.environment, &flag.flag);
         flag.trip.is_some()
             || flag.experiment != 0
-            || dependents.any(|other| self.schedules.pending_of(&key(&flag.environment, other)) == 0)
+            || dependents
+                .any(|other| self.schedules.pending_of(&key(&flag.environment, other)) == 0)
     }
 
     /// What a freeze does to the schedule. `rest` has the flag's schedules from this one on.

@@ -6,10 +6,13 @@ use featureops_decision::campaign::{self, Situation, Step, results};
 use featureops_proto::log::change_campaign::Change;
 use featureops_proto::log::{ChangeCampaign, entry};
 use featureops_proto::v1::campaign::State as Status;
+use featureops_proto::v1::decision::Status::Proposed;
 use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::{Campaign, CampaignRound, DecisionDigest, DecisionInputs};
 use featureops_state::State;
 use featureops_state::campaigns::open_round;
+
+use crate::insights::{attention, under_way};
 
 #[must_use]
 pub fn command(name: &str, etag: &str, change: Change) -> entry::Command {
@@ -106,11 +109,18 @@ pub fn digest(state: &State, environment: &str, window_ms: i64) -> DecisionDiges
         .filter_map(|stored| describe(state, environment, &stored.id));
     let decisions = state
         .newest_decisions(usize::MAX)
-        .filter(|decision| decision.name.starts_with(&prefix));
-    campaign::digest::digest(
+        .filter(|decision| decision.name.starts_with(&prefix))
+        .filter(|decision| {
+            decision.status() != Proposed || attention::awaits_approval(state, decision)
+        });
+
+    let mut digest = campaign::digest::digest(
         decisions,
         campaigns.collect(),
         start_ms,
         state.log_time_ms(),
-    )
+    );
+    let entries = under_way::entries(state, environment, "");
+    digest.summary.extend(under_way::digest_lines(&entries));
+    digest
 }

@@ -12,11 +12,13 @@ use featureops_proto::v1::{
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::rollouts::next_stage;
+use featureops_state::standing::{Reason, Subject};
 use featureops_text::format::{key_of, share_text};
 
 use super::inputs::Assessed;
 use super::read::Window;
 use super::{health, incidents, status};
+use crate::insights::standing_text;
 use crate::learning::millis;
 
 const LOOK_FOR_OUTAGE: &str =
@@ -181,6 +183,29 @@ fn for_person(state: &State, rollout: &Rollout, plan: &GuardPlan) -> Option<Wait
     } else {
         None
     }
+}
+
+/// The wait of a rollout whose variant no user gets, so that its guardrails get no evidence.
+fn for_barrier(state: &State, plan: &GuardPlan) -> Option<Waiting> {
+    if plan.rules.is_empty() {
+        return None;
+    }
+
+    let standings = state.flag_standings(&plan.environment, &plan.flag);
+    let standing = standings
+        .iter()
+        .find(|standing| standing.subject == Subject::Rollout)?;
+    let mut reasons = standing.reasons.iter();
+    let barrier = reasons.find(|reason| matches!(reason, Reason::NoUsers(_)))?;
+
+    let reason = format!(
+        "It cannot go on by itself: {}",
+        standing_text::cause(standing, barrier)
+    );
+    Some(
+        Waiting::new(Wait::Person, reason)
+            .advising(Advice::Cancel, "Change that, or cancel the rollout"),
+    )
 }
 
 /// The question that the rollout has put to a person at this stage, if any.
@@ -518,6 +543,7 @@ pub fn measure(
         };
 
         for_person(state, rollout, &plan)
+            .or_else(|| for_barrier(state, &plan))
             .or_else(guarded)
             .or_else(|| question(rollout))
             .unwrap_or_else(|| for_time(state, environment, &stage))

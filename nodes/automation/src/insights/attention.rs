@@ -1,13 +1,14 @@
-//! Why a running experiment cannot go on without a person, for the inbox.
+//! Why an experiment's result calls for a person.
 
 use featureops_decision::error::InputError;
+use featureops_decision::internal::result::Judgement;
 use featureops_decision::internal::result::judge;
 use featureops_decision::policy::promotion;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment_result::Reading;
-use featureops_proto::v1::{Decision, ExperimentResult, MetricCell, experiment};
+use featureops_proto::v1::{AutonomyLevel, Decision, ExperimentResult, MetricCell, experiment};
 use featureops_proto::{Collection, Name, unix_ms};
-use featureops_state::State;
+use featureops_state::{ExperimentView, State};
 use featureops_text::format::key_of;
 use featureops_text::internal::result::{interval_text, metric_key};
 
@@ -65,12 +66,68 @@ pub fn awaits_approval(state: &State, decision: &Decision) -> bool {
     decision.status() == Status::Proposed && !matches!(objection(state, decision), Ok(Some(_)))
 }
 
-/// What is the matter, continuing a sentence that starts with the experiment's key, and the details. `None` if it needs nobody.
+/// What an experiment's result asks of a person.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Problem {
+    Unreadable,
+    Blocked,
+    AwaitsLoad,
+    Mixed,
+    /// A metric is lost, so the winner is not proposed.
+    ShipByHand,
+    /// This variant has won, and neither a proposal nor the autopilot is about to ship it.
+    Winner(String),
+    NoWinner,
+    Undecided,
+    Unshipped,
+}
+
+impl Problem {
+    /// Its code in the API, and words that continue a sentence after the experiment's key.
+    #[must_use]
+    pub const fn code_and_words(&self) -> (&'static str, &'static str) {
+        match self {
+            Self::Unreadable => ("unreadable", "has a result that cannot be computed"),
+            Self::Blocked => ("result_blocked", "has data that cannot be trusted"),
+            Self::AwaitsLoad => ("result_awaits_load", "waits for a load"),
+            Self::Mixed => ("result_mixed", "has a mixed result"),
+            Self::ShipByHand => ("result_ship_by_hand", "must be shipped by hand"),
+            Self::Winner(_) => ("result_winner", "has a winner"),
+            Self::NoWinner => ("result_no_winner", "has no winner"),
+            Self::Undecided => (
+                "result_undecided",
+                "has no recommendation after eight weeks",
+            ),
+            Self::Unshipped => ("result_unshipped", "has not shipped after eight weeks"),
+        }
+    }
+}
+
+/// Whether the experiment has a winner, and only a person's command is missing to ship it.
+fn awaits_shipping(view: &ExperimentView, found: &Judgement) -> bool {
+    let optimizer = view.inputs.optimizer.as_ref();
+    let still_climbs = view.experiment.policy() == experiment::Policy::Ramp
+        && view.reallocate >= AutonomyLevel::A2Recommend;
+    let goes_on_by_itself = view.frozen_until_ms == 0
+        && (still_climbs || optimizer.is_some_and(|optimizer| optimizer.auto_promote));
+
+    !goes_on_by_itself
+        && found.assessment.winner().is_some()
+        && found.result.reading() == Reading::Better
+        && found.result.open_guardrails.is_empty()
+        && found.awaited_loads.is_empty()
+        && found.doubtful.is_empty()
+}
+
+/// What is the matter with an experiment's result, and the details. `None` if it needs nobody.
 #[must_use]
-pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, String)> {
+pub fn of(state: &State, environment: &str, id: &str) -> Option<(Problem, String)> {
     let material = Material::of(state, environment, id)?;
     let view = &material.view;
-    let found = material.outcome().ok()?.found;
+    let found = match material.outcome() {
+        Ok(outcome) => outcome.found,
+        Err(error) => return Some((Problem::Unreadable, error.message().to_owned())),
+    };
     let is_proposed = state
         .flag_decisions(environment, &view.experiment.flag)
         .any(|decision| {
@@ -90,14 +147,13 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
 
     let age_ms = view.inputs.log_time_ms - unix_ms(view.experiment.start_time.as_ref()?);
     let is_ending = optimizer.auto_promote && ends_by_itself(view, result);
+    let advice = || format!("{} {}", result.headline, result.action);
     Some(match mixed {
-        _ if result.reading() == Reading::Blocked => {
-            ("has data that cannot be trusted", result.headline.clone())
-        }
+        _ if result.reading() == Reading::Blocked => (Problem::Blocked, result.headline.clone()),
         _ if !found.stopped_loads.is_empty() => {
             let metrics = found.stopped_loads.join(", ");
             (
-                "waits for a load",
+                Problem::AwaitsLoad,
                 format!(
                     "The events of {metrics} are no longer loaded. Run `featureops event load` again."
                 ),
@@ -110,7 +166,7 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
                 .filter(|warning| ABOUT_LOADS.contains(&warning.id.as_str()));
 
             (
-                "waits for a load",
+                Problem::AwaitsLoad,
                 Vec::from_iter(warnings.map(|warning| warning.text.as_str())).join(" "),
             )
         }
@@ -120,7 +176,7 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
             let gain = metric_key(result.metrics.first()?);
             let harms = mixed.harmed_metrics.join(" and ");
             (
-                "has a mixed result",
+                Problem::Mixed,
                 format!(
                     "Decide whether the gain in {gain} under '{}' is worth the harm to {harms}.",
                     mixed.variant
@@ -128,16 +184,16 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
             )
         }
         None if has_winner && !found.lost_metrics().is_empty() => {
-            ("must be shipped by hand", result.action.clone())
+            (Problem::ShipByHand, result.action.clone())
+        }
+        None if awaits_shipping(view, &found) => {
+            (Problem::Winner(result.variant.clone()), advice())
         }
         None if (has_no_winner(result)
             || (is_exhausted(view, result) && found.last_look_ms().is_none()))
             && !is_ending =>
         {
-            (
-                "has no winner",
-                format!("{} {}", result.headline, result.action),
-            )
+            (Problem::NoWinner, advice())
         }
         None if age_ms > LONGEST_MS
             && !is_ending
@@ -145,17 +201,16 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(&'static str, S
             && !has_winner =>
         {
             (
-                "has no recommendation after eight weeks",
+                Problem::Undecided,
                 format!(
                     "{}Stop it, unless such a change would matter.",
                     remaining_effects(result)
                 ),
             )
         }
-        None if age_ms > LONGEST_MS && has_winner && !found.doubtful.is_empty() => (
-            "has not shipped after eight weeks",
-            format!("{} {}", result.headline, result.action),
-        ),
+        None if age_ms > LONGEST_MS && has_winner && !found.doubtful.is_empty() => {
+            (Problem::Unshipped, advice())
+        }
         None => return None,
     })
 }

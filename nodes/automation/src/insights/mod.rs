@@ -26,6 +26,8 @@ pub(crate) mod skew;
 pub mod standing_text;
 pub mod status;
 pub(crate) mod traffic;
+#[doc(hidden)]
+pub mod under_way;
 mod windows;
 
 use featureops_analysis::Method;

@@ -173,7 +173,10 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
         ),
         Reason::CannotArchive => format!("End that before its time, or cancel it with {end}."),
         Reason::Outdated { .. } => {
-            format!("Its author must run {}.", run(format!("change refresh {id}")))
+            format!(
+                "Its author must run {}.",
+                run(format!("change refresh {id}"))
+            )
         }
         Reason::Tripped | Reason::Undone => format!(
             "After the fix, run {}.",
@@ -186,6 +189,12 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
                 _ => format!("rollout resume {flag}"),
             });
             format!("Resume it with {resume}, or end it with {end}.")
+        }
+        Reason::Reduced | Reason::GuardrailsBlind if standing.subject == Subject::Rollout => {
+            format!(
+                "To go on anyway, run {}. To end it, run {end}.",
+                run(format!("rollout advance {flag}"))
+            )
         }
         Reason::Reduced | Reason::GuardrailsBlind => format!(
             "{} shows why, and how to go on.",
@@ -211,10 +220,9 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
             "Raise the limit with {}, or end it with {end}.",
             run("autonomy limit --new-arm-budget 20%".to_owned())
         ),
-        Reason::GuardrailsOnlyRecord => format!(
-            "{} shows the level.",
-            run(format!("autonomy get {flag}"))
-        ),
+        Reason::GuardrailsOnlyRecord => {
+            format!("{} shows the level.", run(format!("autonomy get {flag}")))
+        }
         Reason::Frozen { .. } | Reason::GuardrailPause | Reason::FlagInUse { .. } => String::new(),
     }
 }

@@ -2,6 +2,7 @@
 
 use v1::inbox::Item;
 use v1::inbox::item::Kind;
+use v1::under_way::Progress;
 
 use super::experiments::{effects, shipping};
 use super::{changes, decisions, flags, guardrails, incidents};
@@ -16,16 +17,28 @@ pub fn place(item: &Item) -> Option<(&str, String)> {
     let [_, environment, collection, id] = Vec::from_iter(item.name.split('/'))[..] else {
         return None;
     };
-    let collection = if item.kind() == Kind::Rollout {
-        "flags"
-    } else {
-        collection
+    let path = match item.kind() {
+        Kind::Rollout | Kind::Schedule => format!("flags/{}", item.flags.first()?),
+        _ => format!("{collection}/{id}"),
     };
-    Some((environment, format!("{collection}/{id}")))
+    Some((environment, path))
+}
+
+fn awaits_review(item: &Item) -> bool {
+    item.reason == "needs_approval"
+}
+
+/// Whether the item asks for a decision on an experiment's figures.
+pub fn is_about_result(item: &Item) -> bool {
+    item.reason.starts_with("result_")
 }
 
 fn badge(item: &Item) -> Markup {
     let (tone, label) = match item.kind() {
+        _ if item.progress() == Progress::CannotFinish => (Tone::Bad, "Cannot finish"),
+        _ if item.reason == "paused" && item.kind() != Kind::Rollout => (Tone::Warning, "Paused"),
+        Kind::Campaign if !awaits_review(item) => (Tone::Warning, "Waits"),
+        Kind::Schedule | Kind::Release => (Tone::Warning, "Waits"),
         Kind::Incident | Kind::Unspecified => (Tone::Bad, "Incident"),
         Kind::RolledBack => (Tone::Bad, "Rolled back"),
         Kind::Rollout => (Tone::Warning, "Rollout waits"),
@@ -77,7 +90,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let unlisted = inbox.total.saturating_sub(inbox.items.len() as u64);
     let content = html! {
         @if inbox.items.is_empty() {
-            (card("", ui::empty("Nothing waits for you", "Approvals, incidents, rollbacks, and stalled rollouts and experiments of all environments appear here.")))
+            (card("", ui::empty("Nothing waits for you", "Approvals, incidents, rollbacks, and stalled rollouts, experiments and schedules of all environments appear here.")))
         }
         @for item in detailed { (detail(cx, item).await?) }
         @if !brief.is_empty() { (card("Also waiting", html! { ul.feed { @for item in brief { (entry(cx, item)) } } })) }
@@ -105,7 +118,7 @@ async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
         .unwrap_or_else(|| {
             (
                 html! { p { (ui::prose(&item.detail)) } },
-                open(if item.kind() == Kind::Campaign {
+                open(if item.kind() == Kind::Campaign && awaits_review(item) {
                     "Review variants"
                 } else {
                     "Open"
@@ -193,11 +206,14 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         Kind::Rollout => {
             let rollout = flags::rollout::of_flag(cx, cx.key()).await?;
             (
-                flags::rollout::progress(cx, &rollout),
+                html! {
+                    @if item.progress() == Progress::CannotFinish { p { (ui::prose(&item.detail)) } }
+                    (flags::rollout::progress(cx, &rollout))
+                },
                 flags::rollout::buttons(cx, &rollout),
             )
         }
-        Kind::Experiment => {
+        Kind::Experiment if is_about_result(item) => {
             let result = shipping::result(cx, &name).await?;
             let evidence = html! { @if result.reading() == v1::experiment_result::Reading::Mixed {
                 p { "Decide whether the gain is worth the harm." } (effects::metrics(&cx.names, &result.metrics))
@@ -208,6 +224,9 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             )
         }
         Kind::Campaign
+        | Kind::Experiment
+        | Kind::Schedule
+        | Kind::Release
         | Kind::RejectedChange
         | Kind::FailedChange
         | Kind::WaitingEdit

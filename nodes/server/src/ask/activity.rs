@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::administration_service_server::AdministrationService as _;
+use featureops_automation::insights::under_way;
 use featureops_core::offload;
 use featureops_language::Intent;
 use featureops_language::request::Step;
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
+use featureops_state::standing::{Progress, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::span::moment_text;
 use featureops_text::words;
@@ -435,6 +437,35 @@ pub fn schedules(caller: &Caller) -> Vec<String> {
     )
 }
 
+/// The standing of everything under way, except what progresses and has another section in the digest.
+async fn standings(caller: &Caller) -> Result<Vec<String>, Status> {
+    caller.may_call("OverviewService/GetInbox")?;
+    let environment = caller.environment.clone();
+    let prefix = caller.grant().map_or("", |grant| grant.flag_prefix());
+    let prefix = prefix.to_owned();
+    let mut entries = offload(&caller.host, move |host| {
+        Ok(under_way::entries(
+            &host.replica.copy(),
+            &environment,
+            &prefix,
+        ))
+    })
+    .await?;
+
+    entries.retain(|entry| match entry.standing.subject {
+        Subject::Experiment | Subject::Schedule => entry.concern.is_some(),
+        Subject::Request => entry.progress() == Progress::CannotFinish,
+        _ => true,
+    });
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.progress()));
+
+    if entries.is_empty() {
+        return Ok(Vec::new());
+    }
+    let lines = entries.iter().map(under_way::Entry::sentence).collect();
+    Ok(list("Under way:".to_owned(), lines))
+}
+
 /// What needs attention, then what changed. Without a period, the last seven days.
 pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     let mut recent = Step::default();
@@ -458,6 +489,7 @@ pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
     let sections = [
         Box::pin(reports::incidents(caller, &with_value("open"))).await,
         Box::pin(reports::approvals(caller, &with_value(""))).await,
+        Box::pin(standings(caller)).await,
         Box::pin(experiments::listing(caller, &with_value("running"))).await,
         Ok(schedules(caller)),
         Box::pin(reports::automatic_decisions(caller, &recent)).await,

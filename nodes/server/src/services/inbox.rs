@@ -1,30 +1,31 @@
-//! What waits for a person, and each flag's status, over all environments that the caller may see.
+//! What is under way, what waits for a person, and each flag's status, over all environments that the caller may see.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_automation::campaigns::awaits_approval;
-use featureops_automation::guard::rollout;
-use featureops_automation::insights::attention;
+use featureops_automation::insights::under_way::{self, Entry};
+use featureops_automation::insights::{attention, standing_text};
 use featureops_core::access::grant::Grant;
 use featureops_evaluation::lint;
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::internal::names;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::change_request::State as Phase;
-use featureops_proto::v1::experiment::State::Running;
 use featureops_proto::v1::inbox::Item;
 use featureops_proto::v1::inbox::item::Kind;
 use featureops_proto::v1::list_flag_statuses_response::Row;
-use featureops_proto::v1::{self, Principal, decision, incident};
-use featureops_proto::{Collection, Name, unix_ms};
+use featureops_proto::v1::{self, Principal, UnderWay, decision, incident};
+use featureops_proto::{Collection, Name, timestamp_if_set, unix_ms};
 use featureops_state::State;
 use featureops_state::changes::missed_users;
+use featureops_state::standing::{Progress, Reason, Standing, Subject};
 use featureops_state::store::parse_record_name;
 use featureops_text::format::key_of;
 use prost_types::Timestamp;
 
 const MAX_ITEMS: usize = 200;
+const MAX_UNDER_WAY: usize = 5_000;
+const MAX_NAMED_FLAGS: usize = 20;
 /// How long a change that was not applied stays.
 const OUTCOME_MS: i64 = 3 * 86_400_000;
 
@@ -118,7 +119,10 @@ fn is_of_others(state: &State, me: &Principal, teams: &[String], item: &Item) ->
         state.is_named(me, &change.requested_reviewer)
             || change.author.iter().any(|author| author.id == me.id)
     });
-    let flags = state.flags_of_resource(&item.name).unwrap_or_default();
+    let flags = match item.kind() {
+        Kind::Schedule => item.flags.clone(),
+        _ => Vec::from_iter(state.flags_of_resource(&item.name).unwrap_or_default()),
+    };
     let is_theirs = |flag: &String| {
         state
             .team_of(flag)
@@ -139,22 +143,96 @@ fn has_tripped_its_flag(state: &State, environment: &str, incident: &v1::Inciden
     })
 }
 
+const fn progress_of(progress: Progress) -> v1::under_way::Progress {
+    match progress {
+        Progress::Progresses => v1::under_way::Progress::Progresses,
+        Progress::Delayed => v1::under_way::Progress::Delayed,
+        Progress::Waits => v1::under_way::Progress::Waits,
+        Progress::CannotFinish => v1::under_way::Progress::CannotFinish,
+    }
+}
+
+/// A subject's kind in the list of what is under way, and in the inbox. A freeze never waits for a person.
+const fn kinds_of(subject: Subject) -> (v1::under_way::Kind, Kind) {
+    use v1::under_way::Kind as Listed;
+    match subject {
+        Subject::KillSwitch => (Listed::KillSwitch, Kind::RolledBack),
+        Subject::Rollout => (Listed::Rollout, Kind::Rollout),
+        Subject::Experiment => (Listed::Experiment, Kind::Experiment),
+        Subject::Ramp => (Listed::Ramp, Kind::Release),
+        Subject::Reduction => (Listed::Reduction, Kind::Release),
+        Subject::Campaign => (Listed::Campaign, Kind::Campaign),
+        Subject::Schedule => (Listed::Schedule, Kind::Schedule),
+        Subject::Request => (Listed::Request, Kind::Change),
+        Subject::Freeze => (Listed::Freeze, Kind::Unspecified),
+    }
+}
+
+fn named_flags(standing: &Standing) -> Vec<String> {
+    let flags = standing.flags.iter().take(MAX_NAMED_FLAGS);
+    flags.cloned().collect()
+}
+
+fn under_way_message(entry: Entry) -> UnderWay {
+    let progress = progress_of(entry.progress()).into();
+    let (reason, cause) = entry
+        .concern
+        .map(|concern| (concern.code.to_owned(), concern.cause))
+        .unwrap_or_default();
+
+    UnderWay {
+        kind: kinds_of(entry.standing.subject).0.into(),
+        flags: named_flags(&entry.standing),
+        name: entry.standing.name,
+        progress,
+        reason,
+        cause,
+        time: timestamp_if_set(entry.standing.time_ms),
+    }
+}
+
+/// Lists what is under way, with equal room for each kind in each environment, and counts the rest.
+fn list_under_way(entries: Vec<Entry>) -> (Vec<UnderWay>, BTreeMap<String, u64>) {
+    let mut groups = BTreeMap::<(String, Subject), Vec<Entry>>::new();
+    for entry in entries {
+        let environment = standing_text::environment(&entry.standing).to_owned();
+        let group = groups.entry((environment, entry.standing.subject));
+        group.or_default().push(entry);
+    }
+
+    let room = MAX_UNDER_WAY.div_ceil(groups.len().max(1));
+    let mut listed = Vec::new();
+    let mut left_out = BTreeMap::new();
+    for ((environment, _), mut group) in groups {
+        if group.len() > room {
+            *left_out.entry(environment).or_default() += (group.len() - room) as u64;
+        }
+        group.sort_by_key(|entry| (Reverse(entry.progress()), entry.standing.time_ms));
+        listed.extend(group.into_iter().take(room).map(under_way_message));
+    }
+    (listed, left_out)
+}
+
 pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox {
+    let prefix = grant.map_or("", Grant::flag_prefix);
     let mut items = Vec::new();
+    let mut all_entries = Vec::new();
     for environment in &visible(state, grant) {
+        let entries = under_way::entries(state, environment, prefix);
         let mut collector = Collector {
             state,
             environment,
-            prefix: grant.map_or("", Grant::flag_prefix),
+            prefix,
             items: &mut items,
         };
+
         let in_incidents = collector.add_incidents();
-        collector.add_loaded_experiments();
-        collector.add_flags(&in_incidents);
+        collector.add_under_way(&entries, &in_incidents, me);
+        collector.add_flags();
         collector.add_failed_schedules();
-        collector.add_change_requests(me);
+        collector.add_ended_changes(me);
         collector.add_proposals();
-        collector.add_campaigns();
+        all_entries.extend(entries);
     }
 
     let teams = state.teams_of(me);
@@ -172,10 +250,13 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
     let total = items.len() as u64;
     let of_others = items.iter().filter(|item| item.of_others).count() as u64;
     items.truncate(MAX_ITEMS);
+    let (under_way, left_out) = list_under_way(all_entries);
     v1::Inbox {
         items,
         total,
         of_others,
+        under_way,
+        under_way_left_out: left_out.into_iter().collect(),
     }
 }
 
@@ -208,7 +289,7 @@ impl Collector<'_> {
             summary,
             detail,
             time,
-            of_others: false,
+            ..Item::default()
         });
     }
 
@@ -248,40 +329,55 @@ impl Collector<'_> {
         in_incidents
     }
 
-    /// Adds the experiments that another system assigned, and that need attention. They have no flag.
-    fn add_loaded_experiments(&mut self) {
-        let Self {
-            state,
-            environment,
-            prefix,
-            ..
-        } = *self;
-        let experiments = state.experiments(
-            environment,
-            "",
-            if prefix.is_empty() { usize::MAX } else { 0 },
-        );
-
-        for loaded in experiments
-            .into_iter()
-            .filter(|experiment| experiment.external.is_some() && experiment.state() == Running)
-        {
-            if let Some((problem, detail)) = attention::of(state, environment, key_of(&loaded.name))
-            {
-                let summary = format!("{} {problem}", key_of(&loaded.name));
-                self.add(
-                    Kind::Experiment,
-                    loaded.name,
-                    summary,
-                    detail,
-                    loaded.start_time,
-                );
+    /// Adds what waits for a person or cannot finish.
+    fn add_under_way(
+        &mut self,
+        entries: &[Entry],
+        in_incidents: &BTreeSet<String>,
+        me: &Principal,
+    ) {
+        for Entry { standing, concern } in entries {
+            let is_in_incident =
+                standing.subject == Subject::KillSwitch && in_incidents.contains(standing.flag());
+            let Some(concern) = concern.as_ref().filter(|concern| concern.is_for_inbox) else {
+                continue;
+            };
+            if is_in_incident {
+                continue;
             }
+
+            let next_step = match standing.reasons.first() {
+                Some(Reason::Outdated { .. }) if self.is_author(standing, me) => {
+                    let refresh = format!("change refresh {}", key_of(&standing.name));
+                    format!("Run {}.", standing_text::command(standing, &refresh))
+                }
+                _ => concern.next_step.clone(),
+            };
+
+            self.items.push(Item {
+                kind: kinds_of(standing.subject).1.into(),
+                name: standing.name.clone(),
+                summary: concern.summary.clone(),
+                detail: concern.detail.clone(),
+                time: timestamp_if_set(concern.time_ms),
+                of_others: false,
+                flags: named_flags(standing),
+                progress: progress_of(concern.progress).into(),
+                reason: concern.code.to_owned(),
+                next_step,
+            });
         }
     }
 
-    /// Adds each flag's waiting edit, stalled rollout, experiment, removal and kill switch.
-    fn add_flags(&mut self, in_incidents: &BTreeSet<String>) {
+    fn is_author(&self, request: &Standing, me: &Principal) -> bool {
+        self.state
+            .stored::<ChangeRecord>(self.environment, key_of(&request.name))
+            .and_then(|stored| stored.value.request?.author)
+            .is_some_and(|author| (author.kind, &author.id) == (me.kind, &me.id))
+    }
+
+    /// Adds each flag's waiting edit and removal.
+    fn add_flags(&mut self) {
         let Self {
             state,
             environment,
@@ -307,37 +403,6 @@ impl Collector<'_> {
                 );
             }
 
-            if let Some(why) = rollout::stalled(state, environment, &record.flag) {
-                let name = featureops_state::rollouts::name(environment, &record.flag);
-                self.add(
-                    Kind::Rollout,
-                    name,
-                    format!("The rollout of {} waits", record.flag),
-                    why,
-                    record
-                        .rollout
-                        .as_ref()
-                        .and_then(|rollout| rollout.stage_time),
-                );
-            }
-
-            let experiment = state
-                .experiment_by_number(record.experiment)
-                .filter(|experiment| experiment.state() == Running);
-            if let Some(experiment) = experiment
-                && let Some((problem, detail)) =
-                    attention::of(state, environment, key_of(&experiment.name))
-            {
-                let summary = format!("{} {problem}", key_of(&experiment.name));
-                self.add(
-                    Kind::Experiment,
-                    experiment.name,
-                    summary,
-                    detail,
-                    experiment.start_time,
-                );
-            }
-
             if let Some(end_time) = finished(state, record) {
                 let name = names::resource(environment, "stale", &record.flag);
                 let detail = format!(
@@ -353,23 +418,6 @@ impl Collector<'_> {
                     Some(end_time),
                 );
             }
-
-            let Some(trip) = record
-                .trip
-                .as_ref()
-                .filter(|_| !in_incidents.contains(&record.flag))
-            else {
-                continue;
-            };
-
-            let name = Name::format(environment, Collection::Flags, &record.flag);
-            self.add(
-                Kind::RolledBack,
-                name,
-                format!("{} serves its safe variant", record.flag),
-                trip.reason.clone(),
-                trip.time,
-            );
         }
     }
 
@@ -410,8 +458,8 @@ impl Collector<'_> {
         }
     }
 
-    /// Adds the requests that wait, those that failed recently, and the caller's own that were rejected recently.
-    fn add_change_requests(&mut self, me: &Principal) {
+    /// Adds the requests that failed recently, and the caller's own that were rejected recently.
+    fn add_ended_changes(&mut self, me: &Principal) {
         let Self {
             state,
             environment,
@@ -441,14 +489,6 @@ impl Collector<'_> {
                         || change.flags.iter().any(|flag| !flag.starts_with(prefix))) =>
                 {
                     continue;
-                }
-                Phase::Pending => {
-                    let author = change.author.as_ref().map_or("", |author| &author.id);
-                    (
-                        Kind::Change,
-                        format!("{author}: {}", change.reason),
-                        change.create_time,
-                    )
                 }
                 Phase::Rejected if is_news => (Kind::RejectedChange, change.comment, ended),
                 Phase::Failed if is_recent(state, ended) => {
@@ -503,42 +543,6 @@ impl Collector<'_> {
                 summary,
                 decision.reason.clone(),
                 decision.time,
-            );
-        }
-    }
-
-    /// Adds the campaigns that wait for a review, or that have paused themselves.
-    fn add_campaigns(&mut self) {
-        let Self {
-            state,
-            environment,
-            prefix,
-            ..
-        } = *self;
-        for stored in state.stored_in::<v1::Campaign>(environment, "") {
-            let campaign = stored.value;
-            let (summary, detail) = if !campaign.flag.starts_with(prefix) {
-                continue;
-            } else if awaits_approval(state, environment, &campaign) {
-                (
-                    format!("Review new variants for {}", campaign.flag),
-                    String::new(),
-                )
-            } else if campaign.paused_itself && campaign.state() == v1::campaign::State::Paused {
-                (
-                    format!("The campaign on {} cannot go on", campaign.flag),
-                    campaign.status,
-                )
-            } else {
-                continue;
-            };
-
-            self.add(
-                Kind::Campaign,
-                names::resource(environment, "campaigns", &stored.id),
-                summary,
-                detail,
-                None,
             );
         }
     }

@@ -3,6 +3,7 @@
 pub mod cap;
 pub mod dependents;
 pub mod effects;
+pub mod pause;
 pub mod proposal;
 pub mod result;
 pub mod review;

@@ -269,7 +269,11 @@ fn actions(
             })),
             State::Running => {
                 @if experiment.enrollment_close_time.is_none() { (traffic::dialogs(cx, experiment)) }
-                (cx.post(html! { button name="action" value="pause" title="Users keep their variants, and automatic decisions stop" { "Pause" } }))
+                (cx.confirm("pause", "Pause", "", html! {
+                    p { "The split no longer changes by itself, and nothing is shipped." }
+                    p { (who_is_served(cx, experiment)) }
+                    p { "To take the variants away, use the flag's kill switch, or stop the experiment." }
+                }))
             }
             State::Paused if cx.requires_approval => (cx.confirm("start", "Resume", "", change::reason(cx))),
             State::Paused => (cx.post(submit("start", "Resume", ""))),
@@ -281,6 +285,12 @@ fn actions(
             (shipping::dialog(cx, experiment, &result, check))
         }
     }
+}
+
+/// Who gets the experiment's variants while it is paused, and whether it is guarded then.
+fn who_is_served(cx: &Context, experiment: &v1::Experiment) -> String {
+    let name_of = |variant: &str| cx.variant_name(variant);
+    featureops_text::internal::pause::who_is_served(experiment, cx.caller.feature_level, name_of)
 }
 
 /// The analysis in the summary of an ended experiment, once that is final.

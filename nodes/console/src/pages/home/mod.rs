@@ -28,12 +28,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .await?;
     let is_connected = connect::is_connected(&connect::usage(cx).await?);
     let experiments = all_experiments(cx).await?;
+    let inbox = cx.read(v1::GetInboxRequest {}).await?;
     let mut shown = Shown::new();
 
     let content = html! {
         @if overview.flags == 0 || (!is_connected && overview.active_experiments == 0) { (first_steps(cx, overview.flags > 0)) }
-        (card("Needs you", waiting(cx, &mut shown).await?))
-        (card("Running", running::show(cx, &experiments, &shown).await?))
+        (card("Needs you", waiting(cx, &inbox, &mut shown).await?))
+        (card("Running", running::show(cx, &inbox, &experiments, &shown).await?))
         (card("Gained and prevented", outcomes::show(cx, &experiments, &shown).await?))
     };
 
@@ -72,7 +73,12 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
     else {
         return Ok(inbox::entry(cx, waiting));
     };
-    shown.insert(path.clone());
+
+    // A schedule links to its flag, which may also have a rollout to show.
+    shown.insert(match waiting.kind() {
+        Kind::Schedule => format!("schedules/{}", key_of(&waiting.name)),
+        _ => path.clone(),
+    });
 
     match waiting.kind() {
         Kind::Incident => {
@@ -103,7 +109,7 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
                 ));
             }
         }
-        Kind::Experiment => {
+        Kind::Experiment if inbox::is_about_result(waiting) => {
             let changes = headline::changes(
                 &cx.names
                     .in_result(&shipping::result(cx, &waiting.name).await?),
@@ -122,8 +128,7 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
     Ok(inbox::entry(cx, waiting))
 }
 
-async fn waiting(cx: &Context, shown: &mut Shown) -> Result<Markup> {
-    let inbox = cx.read(v1::GetInboxRequest {}).await?;
+async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<Markup> {
     let mut items = Vec::new();
     for waiting in inbox.items.iter().take(ITEMS_MAX) {
         items.push(waiting_item(cx, waiting, shown).await?);

@@ -1,61 +1,55 @@
-//! The home page's rollouts, experiments and schedules, each with its progress.
+//! What is under way, on the home page: rollouts, experiments, campaigns, schedules and a freeze, each with its progress.
 
 use featureops_text::internal::result::planned_users;
+use v1::UnderWay;
 use v1::experiment_result::Reading;
-use v1::list_flag_matches_request::Filter;
+use v1::under_way::{Kind, Progress};
 
 use super::{ITEMS_MAX, Shown, item};
-use crate::pages::changes;
 use crate::pages::experiments::{effects, headline, shipping};
 use crate::pages::prelude::*;
 
-pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -> Result<Markup> {
-    let is_new =
-        |collection: &str, name: &str| !shown.contains(&format!("{collection}/{}", key_of(name)));
-    let request = v1::ListFlagMatchesRequest {
-        filter: Filter::RollingOut.into(),
-        ..cx.first_page(ITEMS_MAX as i32)
-    };
-    let rolling_out = cx.read(request).await?;
+fn flag_of(thing: &UnderWay) -> &str {
+    thing.flags.first().map_or("", String::as_str)
+}
+
+/// The path by which an earlier card would have shown it.
+fn path_of(thing: &UnderWay) -> String {
+    let id = key_of(&thing.name);
+    match thing.kind() {
+        Kind::Experiment => format!("experiments/{id}"),
+        Kind::Campaign => format!("campaigns/{id}"),
+        Kind::Schedule => format!("schedules/{id}"),
+        Kind::Request => format!("changes/{id}"),
+        Kind::Freeze => "settings".to_owned(),
+        _ => format!("flags/{}", flag_of(thing)),
+    }
+}
+
+pub async fn show(
+    cx: &Context,
+    inbox: &v1::Inbox,
+    experiments: &[v1::Experiment],
+    shown: &Shown,
+) -> Result<Markup> {
+    // Kill switches and requests are always in the inbox, to which the first card links.
+    let parent = format!("{}/", cx.parent());
+    let things: Vec<&UnderWay> = inbox
+        .under_way
+        .iter()
+        .filter(|thing| thing.name.starts_with(&parent) && !shown.contains(&path_of(thing)))
+        .filter(|thing| !matches!(thing.kind(), Kind::KillSwitch | Kind::Request))
+        .collect();
 
     let mut items = Vec::new();
-    for flag in rolling_out
-        .flags
-        .iter()
-        .filter(|flag| is_new("flags", &flag.name))
-    {
-        items.push(rollout(cx, flag).await?);
+    for of_kind in things.chunk_by(|one, next| one.kind == next.kind) {
+        for thing in of_kind.iter().take(ITEMS_MAX) {
+            items.push(entry(cx, thing, experiments).await?);
+        }
     }
 
-    let running: Vec<&v1::Experiment> = experiments
-        .iter()
-        .filter(|experiment| {
-            experiment.state() == v1::experiment::State::Running
-                && is_new("experiments", &experiment.name)
-        })
-        .collect();
-    for running_experiment in running.iter().take(ITEMS_MAX) {
-        items.push(experiment(cx, running_experiment).await?);
-    }
-
-    let schedules = changes::schedules(cx, "").await?;
-    for schedule in schedules.iter().take(ITEMS_MAX) {
-        cx.read_flag_names(vec![&schedule.flag]).await?;
-        let when = ui::titled(
-            html! { "Scheduled " (cx.time(schedule.time)) },
-            text::moment(schedule.time),
-        );
-        items.push(item(
-            &cx.url_of("flags", &schedule.flag),
-            &cx.flag_name(&schedule.flag),
-            &schedule.description,
-            when,
-        ));
-    }
-
-    let has_more = rolling_out.total > ITEMS_MAX as u64
-        || running.len() > ITEMS_MAX
-        || schedules.len() > ITEMS_MAX;
+    let left_out = inbox.under_way_left_out.get(&cx.environment);
+    let more = (things.len() - items.len()) as u64 + left_out.copied().unwrap_or(0);
     Ok(html! {
         @if items.is_empty() {
             (ui::empty(
@@ -64,13 +58,70 @@ pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -
             ))
         }
         ul.feed { @for item in &items { (item) } }
-        @if has_more { small { "The lists of flags and experiments have more." } }
+        @if more > 0 { small { "The lists of flags and experiments have " (text::count(more)) " more." } }
     })
 }
 
-async fn rollout(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -> Result<Markup> {
+    let flag = flag_of(thing);
+    cx.read_flag_names(thing.flags.iter().map(String::as_str).collect())
+        .await?;
+    let is_stopped = thing.progress() >= Progress::Waits;
+    let found = experiments
+        .iter()
+        .find(|experiment| experiment.name == thing.name);
+
+    let (title, label) = match (thing.kind(), found) {
+        (Kind::Rollout, _) if thing.progress() != Progress::CannotFinish => {
+            return rollout(cx, flag).await;
+        }
+        (Kind::Schedule, _) => return schedule(cx, thing).await,
+        (Kind::Experiment, Some(found)) if !is_stopped => return experiment(cx, found).await,
+        (Kind::Experiment, _) => (key_of(&thing.name).to_owned(), "Experiment"),
+        (Kind::Freeze, _) => ("Automatic traffic increases wait".to_owned(), "Freeze"),
+        (Kind::Campaign, _) => (cx.flag_name(flag), "Campaign"),
+        _ => (cx.flag_name(flag), "Release"),
+    };
+
+    let badge = match thing.progress() {
+        Progress::CannotFinish => ui::badge(Tone::Bad, "Cannot finish"),
+        Progress::Waits => ui::badge(Tone::Warning, "Waits"),
+        _ => ui::badge(Tone::Info, label),
+    };
+    Ok(item(&cx.url(&path_of(thing)), &title, cause(thing), badge))
+}
+
+/// Why it does not simply progress, as a sentence. Empty if it does.
+fn cause(thing: &UnderWay) -> Markup {
+    let mut sentence = thing.cause.clone();
+    if let Some(first) = sentence.get_mut(..1) {
+        first.make_ascii_uppercase();
+        sentence.push('.');
+    }
+    ui::prose(&sentence)
+}
+
+async fn schedule(cx: &Context, thing: &UnderWay) -> Result<Markup> {
+    let request = v1::GetScheduleRequest {
+        name: thing.name.clone(),
+    };
+    let description = cx.read_or_empty(request).await?.description;
+    let when = ui::titled(
+        html! { "Scheduled " (cx.time(thing.time)) },
+        text::moment(thing.time),
+    );
+
+    Ok(item(
+        &cx.url(&format!("flags/{}", flag_of(thing))),
+        &cx.flag_name(flag_of(thing)),
+        html! { (description) @if !description.is_empty() && !thing.cause.is_empty() { ". " } (cause(thing)) },
+        when,
+    ))
+}
+
+async fn rollout(cx: &Context, flag: &str) -> Result<Markup> {
     let request = v1::GetRolloutRequest {
-        name: cx.name("rollouts", key_of(&flag.name)),
+        name: cx.name("rollouts", flag),
         ..Default::default()
     };
     let rollout = cx.read_or_empty(request).await?;
@@ -86,15 +137,14 @@ async fn rollout(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         )
     };
     Ok(item(
-        &cx.url_of("flags", &flag.name),
-        names::of_flag(flag),
+        &cx.url(&format!("flags/{flag}")),
+        &cx.flag_name(flag),
         next,
         progress,
     ))
 }
 
 async fn experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
-    cx.read_flag_names(vec![&experiment.flag]).await?;
     let result = cx
         .names
         .in_result(&shipping::result(cx, &experiment.name).await?);

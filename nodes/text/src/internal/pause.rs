@@ -1,0 +1,48 @@
+//! What a paused experiment still does.
+
+use featureops_proto::internal::levels;
+use featureops_proto::v1::Experiment;
+
+use crate::format::share_text;
+
+/// Of an experiment with more new variants, the rest are counted.
+const MAX_NAMED: usize = 5;
+
+/// Who gets the new variants of an experiment while it is paused, and whether its guardrails act then.
+/// `name_of` gives the words for a variant.
+#[must_use]
+pub fn who_is_served(
+    experiment: &Experiment,
+    feature_level: u32,
+    name_of: impl Fn(&str) -> String,
+) -> String {
+    let served = experiment.allocation.iter().flat_map(|allocation| {
+        let shares = allocation.weights_basis_points.iter();
+        allocation.variants.iter().zip(shares).skip(1)
+    });
+    let mut shares: Vec<String> = served
+        .filter(|(_, share)| **share > 0)
+        .map(|(variant, share)| format!("{} get '{}'", share_text(*share), name_of(variant)))
+        .collect();
+    if shares.len() > MAX_NAMED {
+        let others = shares.len() - MAX_NAMED;
+        shares.truncate(MAX_NAMED);
+        shares.push(format!("some get one of {others} more"));
+    }
+
+    let users = if shares.is_empty() || experiment.enrollment_close_time.is_some() {
+        "Enrolled users keep their variants, and no new user gets a new variant.".to_owned()
+    } else {
+        format!(
+            "Enrolled users keep their variants, and new users still enter: {}.",
+            shares.join(", ")
+        )
+    };
+
+    let guardrails = if feature_level >= levels::LASTING_GUARDS {
+        "Guardrails keep acting."
+    } else {
+        "Until the cluster's upgrade is finished, only guardrails on recent events keep acting."
+    };
+    format!("{users} {guardrails}")
+}
