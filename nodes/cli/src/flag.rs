@@ -720,6 +720,7 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
                             .unwrap_or_default(),
                     ),
                 ),
+                ("REASON", Cell::new(&version.description)),
             ]
         });
 

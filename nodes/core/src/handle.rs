@@ -221,6 +221,7 @@ impl Core {
             compiled_against,
             sent_hash: write.from.hash,
             title: self.title_of(&write.command),
+            reason: write.from.reason(),
             command: Some(write.command),
         };
 

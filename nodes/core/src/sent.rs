@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::audit;
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{self, Flag};
 use prost::Message;
@@ -49,6 +50,15 @@ impl Sent {
             hash,
             grant: granted(extensions).cloned(),
         }
+    }
+
+    /// The reason that the request's metadata gives, if any.
+    pub(crate) fn reason(&self) -> String {
+        let given = self.metadata.get_bin(audit::REASON_HEADER);
+        let bytes = given.and_then(|value| value.to_bytes().ok());
+        bytes.map_or_else(String::new, |bytes| {
+            audit::kept_reason(&String::from_utf8_lossy(&bytes))
+        })
     }
 
     /// This value, told apart by what the request's secrets were turned into.

@@ -9,6 +9,22 @@ use std::fmt;
 
 use crate::v1::AuditRecord;
 
+/// The request metadata that gives the reason for a write whose request has no field for one.
+pub const REASON_HEADER: &str = "featureops-reason-bin";
+/// The characters of a reason that a flag's history and the audit log keep.
+pub const MAX_REASON_CHARS: usize = 500;
+
+/// The part of a reason that is kept. An ellipsis ends one that was cut.
+#[must_use]
+pub fn kept_reason(reason: &str) -> String {
+    let reason = reason.trim();
+    if reason.chars().count() <= MAX_REASON_CHARS {
+        return reason.to_owned();
+    }
+    let start = reason.chars().take(MAX_REASON_CHARS - 1);
+    start.chain(['…']).collect()
+}
+
 macro_rules! audit_actions {
     ($($variant:ident = $text:literal,)*) => {
         /// What an audit record says was done.

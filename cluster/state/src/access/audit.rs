@@ -66,6 +66,14 @@ impl Audit {
             .collect()
     }
 
+    /// Whether the newest log entry, which is at `position`, has a record about a resource.
+    pub(crate) fn names(&self, position: u64, resource: &str) -> bool {
+        let newest_first = self.kept.iter().rev();
+        newest_first
+            .take_while(|record| record.position == position)
+            .any(|record| record.resource == resource)
+    }
+
     /// Oldest first, from a number on.
     pub fn from(&self, from: u64, limit: usize) -> Vec<AuditRecord> {
         let first = self.kept.front().map_or(1, |record| record.number);

@@ -1,30 +1,39 @@
 //! Writes the audit log's records.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::log::{NoteRefusal, Refusal, entry};
-use featureops_proto::v1::{AuditRecord, principal};
-use featureops_proto::{ErrorCode, timestamp};
+use featureops_proto::internal::audit::{AuditAction, MAX_REASON_CHARS, detail, kept_reason};
+use featureops_proto::internal::levels;
+use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::review_change::Verdict;
+use featureops_proto::log::{ChangeRecord, NoteRefusal, Refusal, entry};
+use featureops_proto::v1::{AuditRecord, ChangeRequest, FlagVersionRecord, principal, schedule};
+use featureops_proto::{Collection, ErrorCode, Name, timestamp};
 use prost::Message as _;
 
 use super::{Context, Outcome, described, not_permitted};
 use crate::State;
+use crate::access::changes::part;
 use crate::access::teams::LEVEL;
 use crate::effect::Effect;
+use crate::state::{Before, Key, key};
 
 const MAX_DETAIL_CHARS: usize = 1_000;
+/// What is left of a detail beside the longest reason and the words between them.
+const MAX_OUTCOME_CHARS: usize = MAX_DETAIL_CHARS - MAX_REASON_CHARS - 20;
 const MAX_TITLE_CHARS: usize = 300;
 
-/// An entry's title, without its command.
+/// An entry's title and reason, without its command.
 #[derive(prost::Message)]
-struct Titled {
+pub(super) struct Words {
     #[prost(string, tag = "6")]
-    title: String,
+    pub title: String,
+    #[prost(string, tag = "7")]
+    pub reason: String,
 }
 
-pub(super) fn title_of(entry: &[u8]) -> String {
-    Titled::decode(entry).unwrap_or_default().title
+pub(super) fn words_of(entry: &[u8]) -> Words {
+    Words::decode(entry).unwrap_or_default()
 }
 
 /// What a record says of flags, besides those of its resource.
@@ -32,6 +41,7 @@ pub(super) fn title_of(entry: &[u8]) -> String {
 pub(super) struct About {
     pub flags: BTreeSet<String>,
     pub title: String,
+    pub reason: String,
 }
 
 /// What was done, and to which resource.
@@ -96,6 +106,12 @@ impl State {
                 .extend(self.flags_of_resource(&act.resource).unwrap_or_default());
         }
 
+        let detail = if refused.is_empty() && self.feature_level() >= levels::CHANGES_TOLD {
+            self.full_detail(&act, &detail, &about.reason)
+        } else {
+            detail
+        };
+
         let number = self.audit.append(AuditRecord {
             position: ctx.position,
             time: Some(timestamp(ctx.now_ms)),
@@ -115,6 +131,151 @@ impl State {
         });
 
         effects.push(Effect::AuditAppended { number });
+    }
+
+    /// A command's detail with its reason, and with the variant that it shipped.
+    fn full_detail(&self, act: &Act, given: &str, reason: &str) -> String {
+        let stopped = (act.action == AuditAction::ExperimentStop.as_str())
+            .then(|| self.experiment(part(&act.resource, 1), part(&act.resource, 3)))
+            .flatten();
+        let outcome = match stopped {
+            Some(experiment) if !experiment.shipped_variant.is_empty() => {
+                detail::with_shipped(given, &experiment.shipped_variant)
+            }
+            _ => given.to_owned(),
+        };
+
+        let full = detail::with_reason(&outcome, reason);
+        if reason.is_empty() || full.chars().count() <= MAX_DETAIL_CHARS {
+            return full;
+        }
+
+        // A long summary must not push the reason out of the record.
+        let start: String = outcome.chars().take(MAX_OUTCOME_CHARS).collect();
+        detail::with_reason(&format!("{start}…"), reason)
+    }
+
+    /// The reason that a command gives, before it applies.
+    pub(super) fn reason_of(&self, command: &entry::Command) -> String {
+        if self.feature_level() < levels::CHANGES_TOLD {
+            return String::new();
+        }
+
+        let reason = match command {
+            C::TripFlag(trip) => Some(trip.reason.clone()),
+            C::ResumeFlag(resume) => Some(resume.reason.clone()),
+            C::ChangeRollout(change) => Some(change.reason.clone()),
+            C::ResolveDecision(resolve) => Some(resolve.note.clone()),
+            C::SubmitChange(submit) => {
+                let request = submit
+                    .record
+                    .as_ref()
+                    .and_then(|record| record.request.as_ref());
+                request.map(|request| request.reason.clone())
+            }
+            C::ReviewChange(review) if review.verdict() == Verdict::Approve => self
+                .stored_request(&review.name)
+                .map(|request| request.reason),
+            // The command line saves the reason as the experiment's conclusion, and then stops it.
+            C::StopExperiment(stop) => self
+                .conclusion(part(&stop.name, 1), part(&stop.name, 3))
+                .map(|written| written.conclusion),
+            _ => None,
+        };
+
+        reason.as_deref().map_or_else(String::new, kept_reason)
+    }
+
+    fn stored_request(&self, name: &str) -> Option<ChangeRequest> {
+        let stored = self.stored::<ChangeRecord>(part(name, 1), part(name, 3))?;
+        stored.value.request
+    }
+
+    /// Tells of everything that an accepted command has changed, whichever command it is.
+    ///
+    /// Its record names every flag that has a new version, and those versions get its reason. A schedule or a segment that
+    /// it has changed without naming it gets a record of its own.
+    pub(super) fn tell_changes(
+        &mut self,
+        ctx: &Context,
+        command: &entry::Command,
+        entry_reason: &str,
+        about: &mut About,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.feature_level() < levels::CHANGES_TOLD {
+            return;
+        }
+        if about.reason.is_empty() {
+            about.reason = kept_reason(entry_reason);
+        }
+
+        // A deleted environment has no flags to tell, and a record must not say which lists held an erased user.
+        if matches!(command, C::DeleteEnvironment(_) | C::EraseUnit(_)) {
+            return;
+        }
+
+        let credit = FlagVersionRecord {
+            description: about.reason.clone(),
+            approver: matches!(command, C::ReviewChange(_)).then(|| ctx.principal.clone()),
+            ..FlagVersionRecord::default()
+        };
+        for flag in self.flags_with_new_versions() {
+            if credit != FlagVersionRecord::default() {
+                self.credit_versions(&flag, ctx.position, &credit);
+            }
+            about.flags.insert(flag.1);
+        }
+
+        let (_, own_resource) = described(command);
+        for (resource, (action, outcome)) in self.side_effects() {
+            if resource == own_resource || self.audit.names(ctx.position, &resource) {
+                continue;
+            }
+            let side_effect = About {
+                reason: about.reason.clone(),
+                ..About::default()
+            };
+            let detail = format!("{outcome}, together with {own_resource}");
+            let act = Act::new(action, resource);
+            self.record_about(ctx, act, side_effect, detail, String::new(), effects);
+        }
+    }
+
+    /// The flags of which the command in hand has made a version.
+    fn flags_with_new_versions(&self) -> BTreeSet<Key> {
+        let changed = self.before.iter().filter_map(|before| {
+            let Before::Flag(flag, earlier) = before else {
+                return None;
+            };
+            let is_newer = self.flags.get(flag)?.flag_version > earlier.flag_version;
+            is_newer.then(|| flag.clone())
+        });
+        changed.collect()
+    }
+
+    /// The schedules that the command in hand has ended and the segments that it has changed, by name.
+    fn side_effects(&self) -> BTreeMap<String, (AuditAction, &'static str)> {
+        let changed = self.before.iter().filter_map(|before| match before {
+            Before::Schedule(earlier) if earlier.state() == schedule::State::Pending => {
+                let id = key(&earlier.environment, &earlier.schedule);
+                let what = match self.schedules.get(&id)?.state() {
+                    schedule::State::Cancelled => (AuditAction::ScheduleCancel, "cancelled"),
+                    schedule::State::Failed => (AuditAction::ScheduleExecute, "failed"),
+                    schedule::State::Done => (AuditAction::ScheduleExecute, "applied"),
+                    _ => return None,
+                };
+                Some((Name::format(&id.0, Collection::Schedules, &id.1), what))
+            }
+            Before::Segment(id, earlier, _) => {
+                let now = self.segments.get(id)?;
+                let is_changed = earlier.as_ref() != Some(now);
+                let name = Name::format(&id.0, Collection::Segments, &id.1);
+                is_changed.then_some((name, (AuditAction::SegmentSet, "written")))
+            }
+            _ => None,
+        });
+        changed.collect()
     }
 
     /// Records a write that a node has refused, in its caller's name.
@@ -148,7 +309,7 @@ impl State {
 
         let about = About {
             flags,
-            title: String::new(),
+            ..About::default()
         };
 
         self.record_about(

@@ -232,7 +232,7 @@ impl State {
                 }
 
                 let earlier = std::mem::replace(&mut self.position, position);
-                match self.control(&command, content_hash, audited::title_of(entry), effects) {
+                match self.control(&command, content_hash, audited::words_of(entry), effects) {
                     Ok(reply) => reply,
                     Err(violation) => {
                         self.restore_before();
@@ -296,7 +296,7 @@ impl State {
         &mut self,
         command: &Command,
         content_hash: u64,
-        title: String,
+        words: audited::Words,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Violation> {
         let ctx = Context {
@@ -330,7 +330,7 @@ impl State {
         }
 
         let is_audited = !self.is_unaudited(command);
-        let about = is_audited.then(|| self.about(&ctx, &command.kind, title));
+        let about = is_audited.then(|| self.about(&ctx, &command.kind, words.title));
         let first_effect = effects.len();
         let is_announced =
             matches!(&command.kind, entry::Command::EraseUnit(erase) if self.is_announced(erase));
@@ -354,6 +354,9 @@ impl State {
             about.flags.extend(crate::access::concerns::changed_flags(
                 effects.get(first_effect..).unwrap_or_default(),
             ));
+            if code.is_empty() {
+                self.tell_changes(&ctx, &command.kind, &words.reason, &mut about, effects);
+            }
             self.record_about(
                 &ctx,
                 self.act_of(&command.kind),
@@ -409,6 +412,7 @@ impl State {
         About {
             flags: concerns.flags,
             title: self.summary_of(command).unwrap_or(title),
+            reason: self.reason_of(command),
         }
     }
 

@@ -120,6 +120,7 @@ impl State {
 
         // Reallocations are many and have their own record, the decision.
         if change != Change::Other("reallocate") {
+            let is_told = self.feature_level() >= featureops_proto::internal::levels::CHANGES_TOLD;
             let history = self.histories.entry(key.clone()).or_insert_with(|| {
                 let (environment, flag) = key.clone();
                 Arc::new(FlagHistoryRecord {
@@ -137,6 +138,7 @@ impl State {
                 time: Some(timestamp(now)),
                 definition,
                 decision: decision.to_owned(),
+                position: if is_told { ctx.position } else { 0 },
                 ..FlagVersionRecord::default()
             };
 
@@ -361,6 +363,32 @@ fn shorten(history: &mut FlagHistoryRecord) {
 }
 
 impl State {
+    /// Adds the fields of `credit` to the flag's versions of this log position, unless they have a reason.
+    pub(crate) fn credit_versions(
+        &mut self,
+        flag: &Key,
+        position: u64,
+        credit: &FlagVersionRecord,
+    ) {
+        let Some(history) = self.histories.get_mut(flag).map(Arc::make_mut) else {
+            return;
+        };
+
+        let credit = credit.encode_to_vec();
+        for bytes in history.versions.iter_mut().rev() {
+            match FlagVersionRecord::decode(bytes.as_ref()) {
+                Ok(version) if version.position == position => {
+                    if version.description.is_empty() {
+                        *bytes = [bytes.as_ref(), credit.as_slice()].concat().into();
+                    }
+                }
+                _ => break,
+            }
+        }
+
+        shorten(history);
+    }
+
     /// Notes in the flag's newest version that this schedule made it.
     pub(crate) fn credit_schedule(
         &mut self,

@@ -17,7 +17,7 @@ use hmac::{Hmac, Mac as _};
 use serde_json::json;
 use sha2::Sha256;
 
-use super::{INTERVAL, TASK, template, wants};
+use super::{INTERVAL, TASK, flag_for, template, wants};
 use crate::http::{self, CLIENT, root_cause};
 
 /// Precedes the base64 key in a secret.
@@ -142,6 +142,13 @@ async fn send(core: &Core, webhook: &Webhook, event: &Stored<WebhookEvent>) -> R
     if core.log_time_ms() - event.create_ms > DAY_MS {
         return Err(permanent("an event waited for more than a day"));
     }
+
+    // An event about several flags names the one that this webhook listens to.
+    let mut event = event.clone();
+    if let Some(flag) = flag_for(webhook, &event.value).cloned() {
+        event.value.flag = flag;
+    }
+    let event = &event;
 
     // A restored cluster counts its events again from its backup, under a new id. The specification keeps dots out of ids.
     let cluster = core.replica.read(|state| state.cluster().to_owned());

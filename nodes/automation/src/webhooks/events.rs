@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use featureops_core::{Core, offload, store};
 use featureops_proto::internal::audit::{AuditAction, detail};
-use featureops_proto::internal::names;
 use featureops_proto::internal::units::{DAY_MS, WEEK_MS};
+use featureops_proto::internal::{levels, names};
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::guard_coverage::Problem;
@@ -19,7 +19,7 @@ use featureops_state::State;
 use featureops_state::store::{CLUSTER, Stored, put_record, record_name};
 use tonic::Status;
 
-use super::{TASK, publish};
+use super::{TASK, flag_changes, publish};
 use crate::campaigns;
 use crate::guard::health;
 use crate::learning::record_id;
@@ -84,12 +84,14 @@ pub const DECISION_STOP: &str = "decision.stop";
 pub const STALE_WEEKLY: &str = "stale.weekly";
 /// A person ended an experiment, with or without shipping a variant.
 pub const EXPERIMENT_STOP: &str = "experiment.stop";
+const CHANGE_APPLIED: &str = "change.applied";
+pub(super) const CHANGE_CANCELLED: &str = "change.cancelled";
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
 /// 1970-01-05.
 const FIRST_MONDAY_MS: i64 = 4 * DAY_MS;
 
-fn event(
+pub(super) fn event(
     id: String,
     event_type: &str,
     flag: &str,
@@ -141,7 +143,7 @@ fn applied_type(decision: &Decision) -> &'static str {
     }
 }
 
-fn of_decision(decision: &Decision) -> Option<WebhookEvent> {
+pub(super) fn of_decision(decision: &Decision) -> Option<WebhookEvent> {
     let (event_type, stage) = match decision.status() {
         DecisionStatus::Applied | DecisionStatus::Reverted => (applied_type(decision), "applied"),
         // A bandit below A4 renews its proposal every minute.
@@ -185,6 +187,45 @@ struct Audited<'a> {
     detail: &'a str,
 }
 
+/// The events of the audit records that one log entry wrote.
+fn of_entry(
+    state: &State,
+    webhooks: &[Stored<Webhook>],
+    records: &[AuditRecord],
+) -> Vec<WebhookEvent> {
+    let is_told = state.feature_level() >= levels::CHANGES_TOLD;
+    let cancels_request = records
+        .iter()
+        .any(|record| AuditAction::ChangeCancel.is_in(record));
+    let mut cancelled_flags = BTreeSet::new();
+    let mut events = Vec::new();
+    for record in records {
+        // One message tells a flag's webhooks of all its schedules that the entry has cancelled.
+        if AuditAction::ScheduleCancel.is_in(record)
+            && (!is_told || cancels_request || !cancelled_flags.insert(&record.flags))
+        {
+            continue;
+        }
+        of_audit(state, record, &mut events);
+    }
+
+    // A request's steps may change flags that it does not name, for example through a segment.
+    for applied in events
+        .iter_mut()
+        .filter(|event| event.r#type == CHANGE_APPLIED)
+    {
+        applied.other_flags = records
+            .iter()
+            .flat_map(|record| record.flags.clone())
+            .collect();
+    }
+
+    if is_told {
+        flag_changes::add(state, webhooks, records, &mut events);
+    }
+    events
+}
+
 /// Adds the events of an audit record. Most actions have none.
 fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>) -> Option<()> {
     let audited = Audited {
@@ -198,6 +239,13 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
     let notice = match audited.action {
         AuditAction::ExperimentStop => audited.experiment_stop(state),
         AuditAction::DecisionResolve => audited.resolved_decision(state, events),
+        AuditAction::DecisionSubmit => {
+            let submitted = detail::read_decision(audited.detail)?;
+            let decision = state.decision(submitted.environment, submitted.number.parse().ok()?)?;
+            events.extend(of_decision(&decision));
+            None
+        }
+        AuditAction::ScheduleCancel => audited.cancelled_schedule(state),
         AuditAction::ScheduleExecute => audited.executed_schedule(state),
         action if action == AuditAction::ChangeComment || action.moves_change_request() => {
             audited.change_request(state)
@@ -293,6 +341,19 @@ impl Audited<'_> {
         })
     }
 
+    fn cancelled_schedule(&self, state: &State) -> Option<Notice> {
+        let schedule = state.schedule(self.environment, self.id)?;
+        let summary = format!(
+            "{} cancelled the scheduled change {} of {}. {}",
+            self.author, self.id, schedule.flag, schedule.description
+        );
+        Some(Notice {
+            event_type: CHANGE_CANCELLED,
+            flag: schedule.flag,
+            summary,
+        })
+    }
+
     fn executed_schedule(&self, state: &State) -> Option<Notice> {
         let schedule = state.schedule(self.environment, self.id)?;
         let (event_type, result) = match schedule.state() {
@@ -336,10 +397,10 @@ impl Audited<'_> {
         let (reached, text) = detail::read_change_request(detail)?;
         let (event_type, verb) = match reached {
             change_request::State::Pending => ("change.requested", "requests approval of"),
-            change_request::State::Applied => ("change.applied", "applied"),
+            change_request::State::Applied => (CHANGE_APPLIED, "applied"),
             change_request::State::Scheduled => ("change.scheduled", "scheduled"),
             change_request::State::Rejected => ("change.rejected", "rejected"),
-            change_request::State::Cancelled => ("change.cancelled", "cancelled"),
+            change_request::State::Cancelled => (CHANGE_CANCELLED, "cancelled"),
             _ => return None,
         };
 
@@ -458,6 +519,7 @@ fn of_blind_guard(stored: &Stored<GuardHealth>) -> Option<WebhookEvent> {
 /// The events after the cursor, which moves past them. Nothing before `since_ms` is announced.
 fn collect(
     state: &State,
+    webhooks: &[Stored<Webhook>],
     cursor: &mut WebhookCursor,
     since_ms: i64,
     incidents_since_ms: i64,
@@ -471,18 +533,29 @@ fn collect(
         .collect();
 
     cursor.decision = decisions.first().copied().map_or(seen, number);
-    let mut events: Vec<_> = decisions
-        .into_iter()
-        .rev()
-        .filter_map(of_decision)
+
+    // A batch ends with a whole entry.
+    let mut records = state.audit_from(cursor.audit_record + 1, AUDIT_BATCH);
+    if let Some(last) = records
+        .last()
+        .filter(|last| last.number == cursor.audit_record + AUDIT_BATCH as u64)
+    {
+        let position = last.position;
+        let rest = state.audit_from(last.number + 1, AUDIT_BATCH).into_iter();
+        records.extend(rest.take_while(|record| record.position == position));
+    }
+    cursor.audit_record = records
+        .last()
+        .map_or(cursor.audit_record, |last| last.number);
+    records.retain(|record| record.refused.is_empty() && is_recent(record.time));
+
+    let entries = records.chunk_by(|one, next| one.position == next.position);
+    let mut events: Vec<_> = entries
+        .flat_map(|entry| of_entry(state, webhooks, entry))
         .collect();
 
-    for record in state.audit_from(cursor.audit_record + 1, AUDIT_BATCH) {
-        cursor.audit_record = record.number;
-        if record.refused.is_empty() && is_recent(record.time) {
-            of_audit(state, &record, &mut events);
-        }
-    }
+    // Most decisions are in their place above already, and an id is queued only once.
+    events.extend(decisions.into_iter().rev().filter_map(of_decision));
 
     for stored in state.incidents_since(incidents_since_ms.max(since_ms)) {
         of_incident(&stored, since_ms, &mut events);
@@ -520,7 +593,7 @@ pub(super) async fn announce(
     };
 
     let mut events =
-        replica.read(|state| collect(state, &mut cursor, since_ms, *incidents_since_ms));
+        replica.read(|state| collect(state, webhooks, &mut cursor, since_ms, *incidents_since_ms));
     if cursor.digest_week > saved.digest_week {
         let monday_ms = FIRST_MONDAY_MS + cursor.digest_week * WEEK_MS;
         let environments: BTreeSet<String> = webhooks

@@ -4,9 +4,11 @@
 
 mod delivery;
 mod events;
+mod flag_changes;
 mod result;
 pub mod template;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,10 +21,13 @@ pub use events::{
 use featureops_actors::supervisor::{Supervisor, Task, TaskSet, sleep};
 use featureops_core::replication::replica::Replica;
 use featureops_core::{Core, store};
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::{Webhook, WebhookEvent};
 use featureops_state::State;
 use featureops_state::store::{ABSENT, put_record};
+#[doc(hidden)]
+pub use flag_changes::CHANGE_FLAG;
 use tonic::{Code, Status};
 
 const TASK: &str = "webhooks";
@@ -38,20 +43,39 @@ pub fn selects(filter: &str, event_type: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
+fn wants_type(webhook: &Webhook, event_type: &str) -> bool {
+    if webhook.events.is_empty() {
+        return !matches!(event_type, "decision.reallocate" | "ping");
+    }
+    webhook
+        .events
+        .iter()
+        .any(|filter| selects(filter, event_type))
+}
+
+/// The event's first flag that the webhook listens to.
+fn flag_for<'a>(webhook: &Webhook, event: &'a WebhookEvent) -> Option<&'a String> {
+    let mut flags = std::iter::once(&event.flag).chain(&event.other_flags);
+    flags.find(|flag| webhook.flags.is_empty() || webhook.flags.contains(flag))
+}
+
 fn wants(id: &str, webhook: &Webhook, event: &WebhookEvent) -> bool {
-    let has_type = if webhook.events.is_empty() {
-        !matches!(event.r#type.as_str(), "decision.reallocate" | "ping")
-    } else {
-        webhook
-            .events
-            .iter()
-            .any(|filter| selects(filter, &event.r#type))
-    };
+    if event.webhooks.iter().any(|named| named == id) {
+        return true;
+    }
     let is_of_team = webhook.team.is_empty() || event.teams.contains(&webhook.team);
-    event.webhooks.iter().any(|named| named == id)
-        || (has_type
-            && is_of_team
-            && (webhook.flags.is_empty() || webhook.flags.contains(&event.flag)))
+    event.r#type != CHANGE_FLAG
+        && wants_type(webhook, &event.r#type)
+        && is_of_team
+        && flag_for(webhook, event).is_some()
+}
+
+/// Every flag that an event is about.
+fn flags_of(state: &State, event: &WebhookEvent) -> BTreeSet<String> {
+    let mut flags = state.flags_of_resource(&event.resource).unwrap_or_default();
+    flags.insert(event.flag.clone());
+    flags.extend(event.other_flags.iter().cloned());
+    flags
 }
 
 /// The command that queues an event, unless no webhook wants it or its id is queued already.
@@ -60,20 +84,30 @@ pub(crate) fn queue_command(
     environment: &str,
     mut event: WebhookEvent,
 ) -> Option<Command> {
-    let flags = state
-        .flags_of_resource(&event.resource)
-        .into_iter()
-        .flatten()
-        .chain([event.flag.clone()]);
-
-    let teams: std::collections::BTreeSet<&str> =
-        flags.filter_map(|flag| state.team_of(&flag)).collect();
+    let flags = flags_of(state, &event);
+    let teams: BTreeSet<&str> = flags
+        .iter()
+        .filter_map(|flag| state.team_of(flag))
+        .collect();
     event.teams = teams
         .into_iter()
         .filter(|team| !team.is_empty())
         .take(MAX_TEAMS)
         .map(str::to_owned)
         .collect();
+
+    // A change may have thousands of flags, and each webhook needs only one to select it.
+    event.other_flags.clear();
+    if state.feature_level() >= levels::CHANGES_TOLD {
+        for webhook in state.stored_in::<Webhook>(environment, "") {
+            if flag_for(&webhook.value, &event).is_none() {
+                let mut named = webhook.value.flags.into_iter();
+                event
+                    .other_flags
+                    .extend(named.find(|flag| flags.contains(flag)));
+            }
+        }
+    }
 
     let is_needed = state
         .stored::<WebhookEvent>(environment, &event.id)

@@ -8,7 +8,7 @@ use crate::pages::prelude::*;
 
 /// Prefixes of event types.
 const EVENTS: [(&str, &str); 9] = [
-    ("change", "Change requests"),
+    ("change", "Changes and change requests"),
     ("flag", "Kill switch"),
     ("rollout", "Rollout steps"),
     ("decision", "Automatic decisions"),

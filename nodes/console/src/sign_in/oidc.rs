@@ -232,7 +232,7 @@ impl Provider {
             .await
             .map_err(admin_failed)?
             .feature_level
-            >= 5;
+            >= featureops_proto::internal::levels::CHANGE_REQUESTS;
 
         let earlier = admin
             .call(v1::GetTokenRequest {

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use featureops_api::rpc::ask_service_server::AskService;
 use featureops_core::request::{Reply, request_id, required};
+use featureops_proto::internal::audit;
 use featureops_proto::v1::{ApplyPlanRequest, ApplyPlanResponse, AskRequest, AskResponse};
 use featureops_serving::host::Host;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response};
 
 use crate::ask;
@@ -24,9 +26,17 @@ impl AskService for Asks {
     }
 
     async fn apply_plan(&self, request: Request<ApplyPlanRequest>) -> Reply<ApplyPlanResponse> {
-        let (metadata, extensions, request) = request.into_parts();
-        let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
+        let (mut metadata, extensions, request) = request.into_parts();
         let plan = required(request.plan.clone(), "plan")?;
+
+        // Each step is a request of its own, and most of them have no field for a reason.
+        let reason = audit::kept_reason(&plan.reason);
+        metadata.insert_bin(
+            audit::REASON_HEADER,
+            MetadataValue::from_bytes(reason.as_bytes()),
+        );
+
+        let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
         let id = request_id(&request.request_id)?;
         let caller = match plan.environment.as_str() {
             "" => caller,

@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use featureops_api::rpc::webhook_service_server::WebhookService;
 use featureops_automation::webhooks::template::{check_headers, check_template};
 use featureops_automation::webhooks::{
-    CHANGE_TYPES, DECISION_STOP, EXPERIMENT_STOP, GUARDRAIL_TYPES, ROLLOUT_TYPES, SECRET_PREFIX,
-    STALE_WEEKLY, TYPES, selects,
+    CHANGE_FLAG, CHANGE_TYPES, DECISION_STOP, EXPERIMENT_STOP, GUARDRAIL_TYPES, ROLLOUT_TYPES,
+    SECRET_PREFIX, STALE_WEEKLY, TYPES, selects,
 };
 use featureops_core::request::Reply;
 use featureops_core::sent::sent;
@@ -75,6 +75,10 @@ fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
         return Err(Status::failed_precondition(
             "headers and body templates need feature level 5; see 'featureops upgrade plan'",
         ));
+    }
+
+    if given.events.iter().any(|filter| filter == CHANGE_FLAG) {
+        host.require_level(levels::CHANGES_TOLD, "the event change.flag needs")?;
     }
 
     if !given.console_url.is_empty() {
@@ -158,7 +162,7 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
         GUARDRAIL_TYPES,
         CHANGE_TYPES,
         ROLLOUT_TYPES,
-        &[STALE_WEEKLY, EXPERIMENT_STOP, DECISION_STOP],
+        &[STALE_WEEKLY, EXPERIMENT_STOP, DECISION_STOP, CHANGE_FLAG],
     ]
     .concat();
 

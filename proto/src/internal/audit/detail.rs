@@ -75,6 +75,30 @@ pub fn gives_reason(detail: &str) -> bool {
     !detail.is_empty() && !detail.starts_with(VERSION)
 }
 
+/// A detail with the reason that was given, unless it has that already.
+#[must_use]
+pub fn with_reason(detail: &str, reason: &str) -> String {
+    let reason_start = reason.trim_end_matches('…');
+    if reason.is_empty() || (gives_reason(detail) && detail.contains(reason_start)) {
+        detail.to_owned()
+    } else if detail.is_empty() {
+        format!("reason: {reason}")
+    } else if gives_reason(detail) {
+        format!("{detail}; reason: {reason}")
+    } else {
+        format!("reason: {reason}; {detail}")
+    }
+}
+
+/// The detail of an `experiment.stop` that shipped a variant.
+#[must_use]
+pub fn with_shipped(detail: &str, variant: &str) -> String {
+    match detail {
+        "" => format!("shipped {variant}"),
+        _ => format!("{detail}; shipped {variant}"),
+    }
+}
+
 /// The detail of `experiment.set_allocation`.
 #[must_use]
 pub fn allocation(basis_points: &[u32], new_users_only: bool) -> String {
@@ -179,6 +203,19 @@ mod tests {
     fn a_version_alone_is_no_reason() {
         assert!(!gives_reason(&flag_version(3)));
         assert!(gives_reason("checkout fails"));
+    }
+
+    #[test]
+    fn a_reason_is_added_once_and_leaves_the_detail_readable() {
+        let written = with_reason(&flag_version(3), "legal signed off");
+        assert_eq!(written, "reason: legal signed off; version 3");
+        assert!(gives_reason(&written));
+        assert_eq!(with_reason(&written, "legal signed off"), written);
+        assert_eq!(with_reason("paused", ""), "paused");
+        assert!(completes_rollout(&with_reason(
+            &rollout_advance(None, "by ana"),
+            "done"
+        )));
     }
 
     #[test]
