@@ -2,6 +2,7 @@
 
 mod bypasses;
 mod holds;
+mod pauses;
 
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::resolve_decision::Resolution;
