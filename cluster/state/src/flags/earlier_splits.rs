@@ -124,12 +124,14 @@ fn predecessor<'a>(present: &'a [Rule], rule: &Rule) -> Option<&'a Rule> {
 /// The remembered buckets for a sticky split's weights. `None` leaves the split with the map that it has.
 fn remembered_runs(rule: &Rule, present: &[Rule], earlier: &[Rule]) -> Option<Vec<Run>> {
     let split = split_of(rule).filter(|split| split.sticky)?;
-    let divided = predecessor(present, rule).filter(|old| is_divided(old));
-    let has_given_map = BucketMap::of(split) != BucketMap::in_listed_order(split);
-    if divided.is_none() && has_given_map {
+    let previous = predecessor(present, rule);
+    let listed = BucketMap::in_listed_order(split);
+    let has_given_map = previous.and_then(split_of).is_none() && BucketMap::of(split) != listed;
+    if has_given_map {
         return None;
     }
 
+    let divided = previous.filter(|old| is_divided(old));
     let audience = divided.map_or(&rule.conditions, |old| &old.conditions);
     let own = earlier
         .iter()
@@ -140,8 +142,12 @@ fn remembered_runs(rule: &Rule, present: &[Rule], earlier: &[Rule]) -> Option<Ve
 
     let wanted = weights(split);
     let served = divided.and_then(map_of);
+
+    // From 0% or 100% every map moves equally few users, so a split without a past starts as a new one does.
+    let first_map = if divided.is_none() { listed } else { None };
     own.chain(wider)
         .filter_map(|known| map_of(known)?.at(&wanted))
+        .chain(first_map)
         .filter(|next| served.as_ref().is_none_or(|map| map.moves_fewest_to(next)))
         .find_map(|next| next.runs_in(split))
 }

@@ -9,11 +9,17 @@ use super::assert_says;
 const SPAIN: &str = r#"'country = "ES"'"#;
 const TEAM: &str = r#"'plan = "team"'"#;
 
-#[derive(Debug, PartialEq)]
+#[derive(PartialEq)]
 struct Served {
     country: &'static str,
     plan: &'static str,
     variant: String,
+}
+
+impl std::fmt::Debug for Served {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&self.variant)
+    }
 }
 
 /// What 120 users get. Every evaluation must succeed.
