@@ -9,7 +9,7 @@
 //! The rules, in the order in which they apply:
 //! 1. One change in flight. An unanswered one is unknown: it is repeated under its own sequence, never made anew.
 //! 2. After an accepted change nothing is decided before a view shows it; after a refusal, before a newer view.
-//! 3. Harm first: a trip ignores cool-down, freeze windows, blocks and the pace.
+//! 3. Harm first: a trip ignores a pause, cool-down, freeze windows, blocks and the pace.
 //! 4. Growth needs a running experiment, no cool-down, no freeze window, no block, and one second of log time since the last decision.
 //! 5. The level says what becomes of it: A1 recorded as shadow, A2 proposed, A3 proposed unless it only takes traffic from new
 //!    arms, A4 and A5 applied; a promotion is applied only at A5 after its confirmation; otherwise it is proposed, as is
@@ -71,7 +71,7 @@ pub struct FrozenView {
     pub flag: String,
     /// Resource name of the experiment.
     pub experiment: String,
-    /// The experiment's state. Only a running experiment gets decisions.
+    /// The experiment's state. A paused experiment gets only rollbacks, and one that is not under way gets no decisions.
     pub state: v1::experiment::State,
     /// The experiment's counts and sums at the frozen position, with the log time and the flag's version.
     pub inputs: v1::DecisionInputs,
@@ -312,7 +312,8 @@ impl Owner {
     }
 
     fn decide(&self, view: &FrozenView) -> Result<v1::Decision, Wait> {
-        if view.state != v1::experiment::State::Running {
+        let is_paused = view.state == v1::experiment::State::Paused;
+        if view.state != v1::experiment::State::Running && !is_paused {
             return Err(Wait::Quiet);
         }
         let inputs = &view.inputs;
@@ -322,7 +323,7 @@ impl Owner {
         };
 
         if let Some(trip) = trip {
-            if let Some(retirement) = self.retire(view)? {
+            if !is_paused && let Some(retirement) = self.retire(view)? {
                 return Ok(retirement);
             }
             let note = format!(
@@ -335,6 +336,9 @@ impl Owner {
             return self.protect(view, trip).ok_or(Wait::Because(note));
         }
 
+        if is_paused {
+            return Err(Wait::Quiet);
+        }
         self.grow(view)
     }
 

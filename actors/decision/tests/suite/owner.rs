@@ -280,6 +280,20 @@ fn growth_is_held_by_cool_down_freeze_pace_blocks_and_state() {
 }
 
 #[test]
+fn a_paused_experiment_is_rolled_back_and_never_shipped() {
+    let paused = |view| FrozenView {
+        state: State::Paused,
+        ..view
+    };
+    let rollback = decide(&paused(harmful())).unwrap();
+    assert_eq!(
+        (rollback.action(), rollback.status()),
+        (v1::decision::Action::Trip, Status::Applied)
+    );
+    assert!(decide(&paused(won())).is_none());
+}
+
+#[test]
 fn a_reason_is_noted_once() {
     let mut owner = Owner::new(Config::default());
     let mut view = view();

@@ -10,6 +10,7 @@
 //! ```
 
 use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::levels;
 use featureops_proto::log::{Done, ExperimentRecord, OwnerRecord, Refusal, SubmitDecision, reply};
 use featureops_proto::v1::Experiment;
 use featureops_proto::v1::decision::{Action, Status};
@@ -135,6 +136,10 @@ impl State {
             }
         };
 
+        // A paused experiment still serves its variants, so its owner may still roll it back.
+        if !(class == ActionClass::Trip && self.needs_owner(record)) {
+            check_is_running(record, decision)?;
+        }
         check_is_current(record, decision, expected_flag_version, flag_version)?;
         check_size(decision)?;
 
@@ -454,6 +459,19 @@ impl State {
         self.supersede_except(ctx, flag, 0, effects);
     }
 
+    /// Marks this flag's waiting proposals as outdated, except those that would protect its users.
+    pub(super) fn supersede_growth(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
+        for number in self.decisions.proposed(flag) {
+            let protects = self.feature_level() >= levels::LASTING_GUARDS
+                && self.decisions.get(number).is_some_and(|(_, proposal)| {
+                    proposal.guard.is_some() || proposal.action() == Action::Trip
+                });
+            if !protects {
+                self.resolve(ctx, number, Status::Superseded, "", effects);
+            }
+        }
+    }
+
     pub(super) fn supersede_except(
         &mut self,
         ctx: &Context,
@@ -507,6 +525,22 @@ impl State {
     }
 }
 
+fn check_is_running(record: &ExperimentRecord, decision: &Decision) -> Result<(), Refusal> {
+    match record.state() {
+        Phase::Running => Ok(()),
+        Phase::Tripped => tripped(
+            "decision.experiment",
+            &decision.experiment,
+            "the flag is tripped",
+        ),
+        other => wrong_state(
+            "decision.experiment",
+            other.as_str_name(),
+            "the experiment does not run",
+        ),
+    }
+}
+
 /// Refuses a decision that was made for an earlier state of the experiment or its flag.
 ///
 /// This is the fence: an actor that decided on old data cannot overwrite what happened since.
@@ -516,24 +550,6 @@ fn check_is_current(
     expected_flag_version: u64,
     flag_version: u64,
 ) -> Result<(), Refusal> {
-    match record.state() {
-        Phase::Running => {}
-        Phase::Tripped => {
-            return tripped(
-                "decision.experiment",
-                &decision.experiment,
-                "the flag is tripped",
-            );
-        }
-        other => {
-            return wrong_state(
-                "decision.experiment",
-                other.as_str_name(),
-                "the experiment does not run",
-            );
-        }
-    }
-
     if expected_flag_version != flag_version {
         let message = format!("the flag is at version {flag_version} now");
         return refuse(

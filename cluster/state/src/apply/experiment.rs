@@ -369,7 +369,7 @@ impl State {
             record.version += 1;
         }
         self.change_flag(ctx, &flag, Change::Other("pause"), "");
-        self.supersede(ctx, &flag, effects);
+        self.supersede_growth(ctx, &flag, effects);
         effects.push(flag_changed(&flag));
         Ok(self.experiment_done(number, effects))
     }

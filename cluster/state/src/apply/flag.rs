@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use featureops_proto::Collection;
 use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::levels;
 use featureops_proto::log::{ArchiveFlag, FlagRecord, Refusal, RevertFlag, SetFlag};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::token::Role;
@@ -17,7 +18,7 @@ use crate::State;
 use crate::effect::Effect;
 use crate::flags::prerequisites::Serves;
 use crate::flags::{Change, check_etag, etag, parse, sticky};
-use crate::state::{Key, MAX_FLAGS};
+use crate::state::{Before, Key, MAX_FLAGS};
 
 /// Bytes of one encoded definition.
 const MAX_FLAG_BYTES: usize = 1 << 20;
@@ -258,8 +259,7 @@ impl State {
     ) -> Outcome {
         let version = self.change_flag(ctx, key, change, "");
         if serves == Serves::Otherwise {
-            self.yield_to_edit(ctx, key, effects);
-            self.overrule(ctx, key, effects);
+            self.follow_edit(ctx, key, effects);
         }
 
         let touched = self
@@ -288,6 +288,47 @@ impl State {
             detail,
             touched,
         }
+    }
+
+    /// Carries an edit of what a flag serves over to its rollout, its guardrails and its proposals.
+    fn follow_edit(&mut self, ctx: &Context, key: &Key, effects: &mut Vec<Effect>) {
+        let had_rollout = self.active_rollout(key).is_some();
+        self.yield_to_edit(ctx, key, effects);
+        let has_ended_rollout = had_rollout && self.active_rollout(key).is_none();
+        if has_ended_rollout || self.feature_level() < levels::LASTING_GUARDS {
+            return self.overrule(ctx, key, effects);
+        }
+
+        let earlier = self.record_before_edit(key);
+        match earlier.as_ref().and_then(|record| record.definition.as_ref()) {
+            Some(earlier) if !self.overrules_guard(key, earlier) => {
+                self.restart_stage_for_new_value(ctx, key, earlier);
+                self.interrupt_growth(ctx, key, effects);
+            }
+            _ => self.overrule(ctx, key, effects),
+        }
+    }
+
+    /// The flag's record before the command in hand gave it its present definition. `None` for a new flag.
+    fn record_before_edit(&self, key: &Key) -> Option<Arc<FlagRecord>> {
+        let present = self.flags.get(key)?;
+        self.before.iter().rev().find_map(|before| match before {
+            Before::Flag(changed, record) if changed == key => {
+                let differs = record.definition != present.definition || record.archived != present.archived;
+                differs.then(|| Arc::clone(record))
+            }
+            _ => None,
+        })
+    }
+
+    /// Answers a command that leaves the guarded shares alone: growth rests for a while, and proposals to grow are overtaken.
+    /// A guardrail's pause, its evidence and the proposals that protect users stay.
+    pub(super) fn interrupt_growth(&mut self, ctx: &Context, key: &Key, effects: &mut Vec<Effect>) {
+        if self.feature_level() < levels::LASTING_GUARDS {
+            return self.overrule(ctx, key, effects);
+        }
+        self.cool_down(ctx, key);
+        self.supersede_growth(ctx, key, effects);
     }
 
     /// A command from outside the loop wins: growth rests for a while and what was proposed is overtaken.

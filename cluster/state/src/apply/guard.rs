@@ -3,11 +3,12 @@
 //! Every node runs this when a guardrail's decision reaches it through the log.
 //! The flag's autonomy level says whether the decision applies, waits for a person, or is only recorded.
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{
-    AutonomyLevel, Decision, Flag, GuardAction, GuardDecision, GuardProgress, GuardTurn, Inverse,
+    AutonomyLevel, Decision, Flag, FlagVersionRecord, GuardAction, GuardDecision, GuardProgress, GuardTurn, Inverse,
     Rule,
 };
 use featureops_proto::{Collection, ErrorCode, Name};
@@ -540,6 +541,49 @@ impl State {
         Ok(())
     }
 
+    /// Whether the shares that a guard's decision left are still those of the flag, so that it can be reverted.
+    fn is_still_in_force(&self, flag: &Key, decision: &Decision) -> bool {
+        let history = self.history(flag);
+        let is_undone = |name: &str| {
+            self.decisions.of_flag(flag).any(|(_, flag_decision)| {
+                flag_decision.name == name && flag_decision.status() == Status::Reverted
+            })
+        };
+
+        let rules_after = history
+            .newest_first()
+            .skip_while(|version| version.flag_version > decision.flag_version_after)
+            .find_map(|version| version.definition)
+            .map(|definition| definition.rules);
+        let experiment = self.named_experiment(&decision.experiment).unwrap_or(0);
+        let record = self.flags.get(flag).filter(|record| {
+            self.feature_level() >= levels::LASTING_GUARDS
+                && record.experiment == experiment
+                && !record.archived
+        });
+        let restores_rules = decision
+            .guard
+            .iter()
+            .any(|guard| !guard.rules_before.is_empty());
+        let has_same_shares = record
+            .and_then(|record| record.definition.as_ref())
+            .is_some_and(|present| !restores_rules || rules_after.as_ref() == Some(&present.rules));
+
+        // An edit that leaves a guardrail's pause in place must also leave the way to end it.
+        let leaves_shares = |version: &FlagVersionRecord| {
+            has_same_shares && version.decision.is_empty() && version.change != "set allocation"
+        };
+
+        history
+            .newest_first()
+            .take_while(|version| version.flag_version > decision.flag_version_after)
+            .all(|version| {
+                matches!(version.change.as_str(), "trip" | "resume")
+                    || is_undone(&version.decision)
+                    || leaves_shares(&version)
+            })
+    }
+
     /// Reverts a guard's decision, by restoring the shares from before it paused, reduced or removed traffic.
     pub(super) fn revert_guard_decision(
         &mut self,
@@ -551,19 +595,7 @@ impl State {
         let Some(record) = self.flags.get(flag).cloned() else {
             return Ok(());
         };
-        let history = self.history(flag);
-        let is_undone = |name: &str| {
-            self.decisions.of_flag(flag).any(|(_, flag_decision)| {
-                flag_decision.name == name && flag_decision.status() == Status::Reverted
-            })
-        };
-
-        let mut later = history
-            .newest_first()
-            .take_while(|version| version.flag_version > decision.flag_version_after);
-        if !later.all(|version| {
-            matches!(version.change.as_str(), "trip" | "resume") || is_undone(&version.decision)
-        }) {
+        if !self.is_still_in_force(flag, decision) {
             return stale(
                 decision,
                 "the flag changed since; revert the later decisions first, or set its shares by hand",

@@ -1,7 +1,8 @@
 //! Holds that no decision begins or ends: after an outage, a person's edit, or the removal of the guardrails.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::v1::{Guard, GuardAction, GuardProgress};
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Flag, Guard, GuardAction, GuardProgress, Rule};
 
 use super::{Context, flag_changed, flag_name};
 use crate::State;
@@ -23,7 +24,37 @@ pub(super) fn end(progress: &mut GuardProgress) {
     progress.paused_ramps.clear();
 }
 
+/// Whether an edit sets anew who gets which variant. A rule for another audience, an override or a new value does not.
+fn sets_shares(earlier: &Flag, present: &Flag) -> bool {
+    let is_in = |flag: &Flag, rule: &Rule| {
+        let mut rules = flag.rules.iter();
+        rules.any(|other| other.conditions == rule.conditions && other.serve == rule.serve)
+    };
+    let splits = |rule: &Rule| matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_)));
+    let has_split = earlier.rules.iter().any(splits);
+    let mut guarded = earlier.rules.iter().filter(|rule| !has_split || splits(rule));
+    let mut for_everyone = present.rules.iter().filter(|rule| rule.conditions.is_empty());
+
+    earlier.default_variant != present.default_variant
+        || earlier.targeting != present.targeting
+        || guarded.any(|rule| !is_in(present, rule))
+        || for_everyone.any(|rule| !is_in(earlier, rule))
+}
+
 impl State {
+    /// Whether a person's edit takes the place of what the flag's guardrails have decided. A rollout and an experiment
+    /// have their own commands for that.
+    pub(super) fn overrules_guard(&self, flag: &Key, earlier: &Flag) -> bool {
+        let Some(record) = self.flags.get(flag).filter(|record| !record.archived) else {
+            return true;
+        };
+        let has_own_shares =
+            record.experiment != 0 || crate::guards::rollouts::active(record).is_some();
+        let mut present = record.definition.iter();
+
+        !has_own_shares && present.any(|present| sets_shares(earlier, present))
+    }
+
     /// Ends a hold and lets its paused ramps go on.
     pub(super) fn end_guard_hold(
         &mut self,

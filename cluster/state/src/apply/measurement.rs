@@ -190,6 +190,17 @@ impl State {
         }
     }
 
+    /// Discards the users that the flag's rollout is counting, and counts anew at the same share.
+    pub(super) fn recount_users(&mut self, ctx: &Context, flag: &Key) {
+        let open = self
+            .active_rollout(flag)
+            .and_then(|(rollout, _)| self.open_measurement_of(rollout));
+        if let Some(number) = open.map(|measurement| measurement.number) {
+            self.drop_measurement(number);
+            self.update_measurement(ctx, flag);
+        }
+    }
+
     /// Discards what rollouts have counted under a metric's earlier definition. They count their users anew.
     pub(super) fn restart_measurements_of(
         &mut self,

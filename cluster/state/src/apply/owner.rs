@@ -1,7 +1,9 @@
 //! Assigns experiments to owner nodes. Every assignment raises the epoch, which fences off the previous
 //! owner's commands.
 
-use featureops_proto::log::{AssignOwners, OwnerRecord, Refusal};
+use featureops_proto::internal::levels;
+use featureops_proto::log::{AssignOwners, ExperimentRecord, OwnerRecord, Refusal};
+use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::principal;
 
 use super::{Context, Outcome, limit_reached, not_permitted};
@@ -10,6 +12,15 @@ use crate::effect::Effect;
 use crate::members::placement::MAX_ASSIGNMENTS;
 
 impl State {
+    /// Whether an owner watches the experiment. One that is paused still serves its variants, so its guardrails must act.
+    pub(crate) fn needs_owner(&self, record: &ExperimentRecord) -> bool {
+        match record.state() {
+            Phase::Running => true,
+            Phase::Paused => self.feature_level() >= levels::LASTING_GUARDS,
+            Phase::Draft | Phase::Tripped | Phase::Stopped | Phase::Unspecified => false,
+        }
+    }
+
     pub(super) fn assign_owners(
         &mut self,
         ctx: &Context,

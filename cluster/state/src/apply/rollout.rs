@@ -355,6 +355,30 @@ impl State {
         );
     }
 
+    /// A new value of the rollout's variant or control is untested, so the stage starts again, as it does after a deploy.
+    pub(super) fn restart_stage_for_new_value(&mut self, ctx: &Context, flag: &Key, earlier: &Flag) {
+        let Some((rollout, definition)) = self.active_rollout(flag) else {
+            return;
+        };
+        let is_unchanged =
+            |variant: &String| earlier.variants.get(variant) == definition.variants.get(variant);
+        // A resume starts from the first stage anyway.
+        let is_rolled_back = rollout.undone.is_some()
+            || self.flags.get(flag).is_some_and(|record| record.trip.is_some());
+        if is_rolled_back || (is_unchanged(&rollout.variant) && is_unchanged(&rollout.control)) {
+            return;
+        }
+
+        if let Some(rollout) = self.rollout_mut(flag) {
+            rollout.stage_time = Some(timestamp(ctx.now_ms));
+            if let Some(course) = &mut rollout.course {
+                course.evidence_ms = ctx.now_ms;
+            }
+        }
+        self.note_share_reached(ctx.now_ms, flag);
+        self.recount_users(ctx, flag);
+    }
+
     /// After a rollback, the rollout starts from its first stage.
     pub(super) fn restart_rollout(&mut self, ctx: &Context, flag: &Key, decision: &str) {
         let first = |(rollout, definition): (&Rollout, &Flag)| {

@@ -21,7 +21,6 @@ pub(crate) mod view;
 
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::Experiment;
-use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::{Collection, Name, timestamp_if_set};
 
 use crate::State;
@@ -143,11 +142,11 @@ impl State {
             .count()
     }
 
-    /// Experiments whose owner may decide, by number.
+    /// Experiments whose owner may decide, by number. That of a paused one may only roll back.
     #[must_use]
     pub fn running_experiments(&self) -> Vec<Owned> {
         self.unarchived_experiments()
-            .filter(|record| record.state() == Phase::Running && !is_external(record))
+            .filter(|record| self.needs_owner(record) && !is_external(record))
             .map(|record| {
                 let (node, epoch) = record
                     .owner
@@ -162,14 +161,14 @@ impl State {
             .collect()
     }
 
-    /// The node that is assigned the flag's running experiment.
+    /// The node that is assigned the flag's running or paused experiment.
     #[must_use]
     pub fn experiment_owner_of(&self, environment: &str, flag: &str) -> Option<u64> {
         let record = self
             .experiments
             .get(&self.flag_record(environment, flag)?.experiment)?;
         Some(record.owner.as_ref()?.node)
-            .filter(|node| *node != 0 && record.state() == Phase::Running)
+            .filter(|node| *node != 0 && self.needs_owner(record))
     }
 
     pub(crate) fn experiment_message(&self, record: &ExperimentRecord) -> Experiment {

@@ -154,6 +154,7 @@ impl State {
         } else {
             reasons.extend(self.barrier(record, Some(ramp)).map(Reason::NoUsers));
             reasons.extend(self.guard_reasons(record, false));
+            reasons.extend(self.frozen_now(&record.environment));
         }
 
         let name = flag_name(record);
@@ -164,6 +165,7 @@ impl State {
         let progress = record.guard.as_ref()?;
         let is_reduced = progress.action() > GuardAction::Hold
             && record.trip.is_none()
+            && record.definition.iter().all(|flag| !flag.disabled)
             && self.guard_hold_ms(&key(&record.environment, &record.flag)) != 0;
 
         is_reduced.then(|| {

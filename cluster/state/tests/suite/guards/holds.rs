@@ -1,6 +1,8 @@
 //! Holds that the owner ends, outages, and the pace of scheduled stages.
 
+use featureops_proto::internal::levels;
 use featureops_proto::v1::schedule::Action;
+use featureops_state::standing::Reason;
 
 use super::*;
 
@@ -370,4 +372,83 @@ fn an_agent_cannot_widen_a_held_flag_through_its_segment() {
     );
 
     done(driver.command_as(crate::driver::human("ana"), add(2)));
+}
+
+fn reduced_at(level: u32) -> (Driver, String) {
+    let mut driver = at_25_percent();
+    driver.raise(level);
+    let step = done(act(&mut driver, GuardAction::StepDown, 1_000)).decision;
+    pass(&mut driver, 1);
+    (driver, step)
+}
+
+#[test]
+fn only_an_edit_of_the_guarded_share_ends_a_reduction() {
+    let unrelated: [fn(&mut v1::Flag); 4] = [
+        |flag| drop(flag.forced.insert("tester".into(), "on".into())),
+        |flag| flag.for_clients = true,
+        |flag| flag.safe_variant = Some("off".into()),
+        |flag| {
+            let is_staff = v1::Condition {
+                attribute: "staff".into(),
+                operator: v1::condition::Operator::Exists.into(),
+                ..Default::default()
+            };
+            let rule = v1::Rule {
+                id: "staff".into(),
+                conditions: vec![is_staff],
+                serve: Some(Serve::Variant("on".into())),
+                ..Default::default()
+            };
+            flag.rules.insert(0, rule);
+        },
+    ];
+
+    for change in unrelated {
+        let (mut driver, _) = reduced_at(levels::LASTING_GUARDS);
+        let before = plan(&driver).progress;
+        edit(&mut driver, crate::driver::human("ana"), change);
+        assert_eq!(plan(&driver).progress, before);
+        let standings = driver.state.flag_standings("production", "checkout");
+        assert_eq!(standings[0].reasons, [Reason::Reduced]);
+
+        edit(&mut driver, crate::driver::human("ana"), |flag| {
+            flag.rules.last_mut().unwrap().serve = Some(Serve::Variant("on".into()));
+        });
+        assert_eq!(plan(&driver).progress.hold_until_ms, 0);
+        assert_eq!(driver.state.flag_standings("production", "checkout"), []);
+
+        // Old logs replay as they were applied.
+        let (mut driver, _) = reduced_at(levels::LASTING_GUARDS - 1);
+        edit(&mut driver, crate::driver::human("ana"), change);
+        assert_eq!(plan(&driver).progress.hold_until_ms, 0);
+    }
+}
+
+#[test]
+fn a_reduction_can_be_reverted_after_an_override() {
+    let (mut driver, step) = reduced_at(levels::LASTING_GUARDS);
+    edit(&mut driver, crate::driver::human("ana"), |flag| {
+        drop(flag.forced.insert("tester".into(), "on".into()))
+    });
+
+    driver.done(resolve(&step, Resolution::Revert));
+    let flag = driver.state.flag("production", "checkout").unwrap();
+    assert_eq!((shares(&driver), flag.forced.len()), (vec![7_500, 2_500], 1));
+    assert_eq!(plan(&driver).progress.hold_until_ms, 0);
+}
+
+#[test]
+fn an_override_leaves_a_guardrails_proposal_waiting() {
+    let mut driver = at_25_percent();
+    driver.raise(levels::LASTING_GUARDS);
+    let (stamp, mut decision) = proposal(&driver, GuardAction::StepDown, 1_000);
+    decision.guard.as_mut().unwrap().needs_approval = true;
+    let proposed = done(driver.submit(stamp, decision)).decision;
+    edit(&mut driver, crate::driver::human("ana"), |flag| {
+        drop(flag.forced.insert("tester".into(), "on".into()))
+    });
+
+    driver.done(resolve(&proposed, Resolution::Approve));
+    assert_eq!(shares(&driver), [9_000, 1_000]);
 }

@@ -15,5 +15,6 @@ mod releases;
 mod routes;
 mod shop;
 mod stages;
+mod standing;
 mod surroundings;
 mod vanished;

@@ -1,0 +1,302 @@
+//! Whatever is under way is listed, and is in the inbox with a step that works once it waits or cannot finish.
+
+use featureops_proto::v1::under_way::{Kind, Progress};
+use featureops_proto::v1::{self, inbox};
+use featureops_simulation::story::{DAY, HOUR, MINUTE, Person, SECOND, Story};
+use prost_types::Struct;
+
+use crate::stories::{assert_says, users_with};
+
+fn inbox_of(person: &Person<'_>) -> v1::Inbox {
+    person.call(v1::GetInboxRequest {}).unwrap()
+}
+
+#[track_caller]
+fn only_item(person: &Person<'_>, reason: &str) -> inbox::Item {
+    let mut items = inbox_of(person).items;
+    let reasons: Vec<&str> = items.iter().map(|item| item.reason.as_str()).collect();
+    assert_eq!(reasons, [reason], "{items:#?}");
+
+    let item = items.remove(0);
+    assert_says(&person.run("status"), &item.summary);
+    item
+}
+
+/// Runs the first command that an item suggests.
+#[track_caller]
+fn follow(person: &Person<'_>, item: &inbox::Item) {
+    let (_, rest) = item.next_step.split_once("`featureops ").unwrap();
+    person.run(rest.split_once('`').unwrap().0);
+}
+
+#[track_caller]
+fn assert_all_clear(person: &Person<'_>) {
+    assert_eq!(inbox_of(person).items, []);
+}
+
+fn standing_of(person: &Person<'_>, kind: Kind) -> (Progress, String) {
+    let all = inbox_of(person).under_way;
+    let thing = all.iter().find(|thing| thing.kind() == kind).unwrap();
+    (thing.progress(), thing.reason.clone())
+}
+
+fn start_test(operator: &Person<'_>) {
+    operator.run("metric set purchase --kind proportion --window 1h");
+    operator.run("metric set refund --kind proportion --direction lower --window 1h");
+    operator.run("flag create cart");
+    operator.run("experiment run cart --metric purchase --guardrail refund");
+}
+
+/// Lets 1,000 users in, and sends an event for `percents[0]` of those with `off` and `percents[1]` of those with `on`.
+fn visit(story: &Story, metric: &str, percents: [usize; 2]) {
+    let operator = story.operator();
+    let mut outcomes = Vec::new();
+    for user in 0..1_000 {
+        let unit = format!("visitor-{user}");
+        let request = v1::EvaluateRequest {
+            environment: "production".into(),
+            flag: "cart".into(),
+            context: Some(Struct {
+                fields: [("targetingKey".to_owned(), unit.as_str().into())].into(),
+            }),
+            ..Default::default()
+        };
+
+        let is_on = operator.call(request).unwrap().variant() == "on";
+        if user % 100 < percents[usize::from(is_on)] {
+            outcomes.push(v1::Outcome {
+                metric: metric.into(),
+                unit,
+                ..Default::default()
+            });
+        }
+    }
+
+    story.wait(5 * SECOND);
+    let report = v1::ReportActivityRequest {
+        batch_id: format!("{:020}", story.now_ms()),
+        outcomes,
+        ..Default::default()
+    };
+    operator.call(report).unwrap();
+    story.wait(5 * SECOND);
+}
+
+#[test]
+fn healthy_work_is_listed_and_leaves_the_inbox_empty() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        start_test(&operator);
+        operator.run("flag create search");
+        operator.run("rollout start search --by-time --stages 10:1d,100");
+        operator.run("flag create sale");
+        operator.run("flag on sale --at +3d --until +4d");
+        operator.run("freeze add --for 1d --reason Holidays");
+
+        let listed: Vec<_> = inbox_of(&operator)
+            .under_way
+            .iter()
+            .map(|thing| (thing.kind(), thing.progress()))
+            .collect();
+        assert_eq!(
+            listed,
+            [
+                (Kind::Rollout, Progress::Delayed),
+                (Kind::Experiment, Progress::Progresses),
+                (Kind::Schedule, Progress::Progresses),
+                (Kind::Schedule, Progress::Progresses),
+                (Kind::Freeze, Progress::Delayed),
+            ]
+        );
+
+        let status = operator.run("status");
+        assert_says(&status, "sale Change scheduled for");
+        assert_says(&status, "nothing waits for you");
+    });
+}
+
+#[test]
+fn a_paused_experiment_is_listed_and_rolled_back_when_it_does_harm() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        start_test(&operator);
+        let paused = operator.run("experiment pause cart-test");
+        assert_says(&paused, "new users still enter: 50% get 'on'");
+        assert_says(&only_item(&operator, "paused").detail, "Guardrails keep acting");
+
+        visit(story, "refund", [2, 50]);
+        story.wait_until(5 * MINUTE, || users_with(&operator, "cart", 20) == 0);
+        assert_eq!(standing_of(&operator, Kind::Experiment).1, "tripped");
+        assert_eq!(operator.json("decision replay 1")["same"], true);
+
+        operator.run("resume cart --reason fixed");
+        assert_eq!(standing_of(&operator, Kind::Experiment).1, "paused");
+    });
+}
+
+#[test]
+fn an_experiment_that_no_user_can_enter_says_why() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        start_test(&operator);
+
+        operator.run("flag off cart");
+        let item = only_item(&operator, "no_users");
+        assert_says(&item.detail, "Flag cart is off");
+        assert_eq!(operator.json("status")["running"][0]["flag"], "cart");
+        follow(&operator, &item);
+        assert_all_clear(&operator);
+
+        operator.run("flag create wallet");
+        operator.run("flag set cart --update --prerequisite wallet=on");
+        assert_says(&only_item(&operator, "no_users").detail, "prerequisite wallet");
+        operator.run("flag on wallet --share 10%");
+        assert_all_clear(&operator);
+
+        operator.run("experiment pause cart-test");
+        follow(&operator, &only_item(&operator, "paused"));
+        assert_all_clear(&operator);
+
+        operator.run("flag set cart --update --rule 'always -> off'");
+        let item = only_item(&operator, "no_users");
+        assert_says(&item.detail, "takes every user first");
+        follow(&operator, &item);
+        assert_eq!(inbox_of(&operator).under_way, []);
+    });
+}
+
+#[test]
+fn a_rollout_behind_a_prerequisite_that_was_turned_off_is_in_the_inbox() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create wallet");
+        operator.run("flag on wallet");
+        operator.run("flag create cart");
+        operator.run("flag set cart --update --prerequisite wallet=on");
+        operator.run("rollout start cart --by-time --stages 10:1d,100");
+        assert_all_clear(&operator);
+
+        operator.run("flag off wallet");
+        let item = only_item(&operator, "no_users");
+        assert_eq!(item.summary, "The rollout of cart reaches no user");
+    });
+}
+
+#[test]
+fn a_winner_is_in_the_inbox_without_a_proposal() {
+    for obstacle in ["freeze add --for 30d --reason Holidays", "autonomy set cart --growth observe"] {
+        Story::play(1, |story| {
+            let operator = story.operator();
+            operator.run("metric set purchase --kind proportion --window 1h");
+            operator.run("flag create cart");
+            operator.run("experiment run cart --metric purchase");
+            operator.run(obstacle);
+            visit(story, "purchase", [20, 60]);
+            story.skip(8 * DAY);
+
+            follow(&operator, &only_item(&operator, "result_winner"));
+            assert_eq!(users_with(&operator, "cart", 20), 20);
+        });
+    }
+}
+
+#[test]
+fn a_launch_in_a_freeze_is_in_the_inbox_once_it_is_late_or_lost() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create sale");
+        operator.run("flag create banner");
+        operator.run("freeze add --for 7d --reason Holidays");
+
+        operator.run("flag on sale --at +1d --until +3d");
+        let item = only_item(&operator, "missed_in_freeze");
+        assert_says(&operator.run("decision digest"), "sale cannot finish");
+        assert_says(&operator.run("ask 'catch me up'"), "sale cannot finish");
+        follow(&operator, &item);
+        assert_all_clear(&operator);
+
+        operator.run("flag on banner --at +1d");
+        assert_eq!(
+            standing_of(&operator, Kind::Schedule),
+            (Progress::Delayed, "frozen".to_owned())
+        );
+        story.skip(DAY + HOUR);
+        only_item(&operator, "overdue");
+
+        story.skip(6 * DAY);
+        assert_all_clear(&operator);
+        assert_eq!(users_with(&operator, "banner", 20), 20);
+    });
+}
+
+#[test]
+fn a_schedule_that_will_fail_says_so_before_its_time() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let editor = admin.invite("editor", "--role edit");
+        admin.run("flag create sale");
+        admin.run("flag on sale --share 20%");
+
+        admin.run("flag on sale --share 60% --at +1d");
+        admin.run("flag on sale --share 5%");
+        follow(&admin, &only_item(&admin, "will_fail"));
+
+        editor.run("flag on sale --share 60% --at +1d");
+        assert_all_clear(&admin);
+        admin.run("token revoke editor");
+        follow(&admin, &only_item(&admin, "author_lacks_rights"));
+        assert_all_clear(&admin);
+    });
+}
+
+#[test]
+fn a_request_that_cannot_be_approved_asks_its_author() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let author = admin.invite("author", "--role edit");
+        let reviewer = admin.invite("reviewer", "--role approve");
+        admin.run("flag create cart");
+        admin.run("change policy --require-approval");
+        author.run("change submit --id trial --reason Trial -- flag on cart --share 10%");
+        admin.run("change submit --id other --reason Test -- flag on cart --for 'plan = 1'");
+        reviewer.run("change approve other");
+
+        assert_says(&only_item(&reviewer, "outdated").next_step, "Its author must run");
+        assert!(!reviewer.run("status").contains("needs approval"));
+        follow(&author, &only_item(&author, "outdated"));
+        only_item(&reviewer, "needs_approval");
+        reviewer.run("change approve trial");
+
+        author.run("flag on cart --until +2h --reason Demo");
+        story.skip(3 * HOUR);
+        follow(&author, &only_item(&author, "end_passed"));
+        assert_all_clear(&reviewer);
+    });
+}
+
+#[test]
+fn a_new_value_starts_the_stage_again_and_an_override_does_not() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        for flag in ["edited", "forced"] {
+            operator.run(&format!("flag create {flag} --variant old=a --variant new=b"));
+            operator.run(&format!(
+                "rollout start {flag} --variant new --by-time --stages 10:10m,100:10m"
+            ));
+        }
+
+        story.wait(8 * MINUTE);
+        operator.run("flag set edited --update --put-variant new=c");
+        operator.run("flag force forced --unit qa --variant new");
+        let shares = || {
+            ["edited", "forced"].map(|flag| {
+                operator.json(&format!("rollout status {flag}"))["basisPoints"].clone()
+            })
+        };
+
+        story.wait(6 * MINUTE);
+        assert_eq!(shares(), [1_000, 10_000]);
+        story.wait(6 * MINUTE);
+        assert_eq!(shares(), [10_000, 10_000]);
+    });
+}
