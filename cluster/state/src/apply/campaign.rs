@@ -427,7 +427,7 @@ impl State {
         Ok(format!("resumed at {}", level.as_str_name()))
     }
 
-    /// Lowers autonomy rather than pausing the experiment, because a paused experiment has no guardrails.
+    /// Lowers autonomy rather than pausing the experiment, because below level 10 a paused experiment has no guardrails per user.
     pub(super) fn pause_campaign(
         &mut self,
         ctx: &Context,

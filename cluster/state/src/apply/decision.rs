@@ -460,7 +460,12 @@ impl State {
     }
 
     /// Marks this flag's waiting proposals as outdated, except those that would protect its users.
-    pub(super) fn supersede_growth(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
+    pub(super) fn supersede_growth(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        effects: &mut Vec<Effect>,
+    ) {
         for number in self.decisions.proposed(flag) {
             let protects = self.feature_level() >= levels::LASTING_GUARDS
                 && self.decisions.get(number).is_some_and(|(_, proposal)| {

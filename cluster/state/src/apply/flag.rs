@@ -300,7 +300,10 @@ impl State {
         }
 
         let earlier = self.record_before_edit(key);
-        match earlier.as_ref().and_then(|record| record.definition.as_ref()) {
+        match earlier
+            .as_ref()
+            .and_then(|record| record.definition.as_ref())
+        {
             Some(earlier) if !self.overrules_guard(key, earlier) => {
                 self.restart_stage_for_new_value(ctx, key, earlier);
                 self.interrupt_growth(ctx, key, effects);
@@ -314,7 +317,8 @@ impl State {
         let present = self.flags.get(key)?;
         self.before.iter().rev().find_map(|before| match before {
             Before::Flag(changed, record) if changed == key => {
-                let differs = record.definition != present.definition || record.archived != present.archived;
+                let differs =
+                    record.definition != present.definition || record.archived != present.archived;
                 differs.then(|| Arc::clone(record))
             }
             _ => None,

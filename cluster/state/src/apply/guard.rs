@@ -8,8 +8,8 @@ use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{
-    AutonomyLevel, Decision, Flag, FlagVersionRecord, GuardAction, GuardDecision, GuardProgress, GuardTurn, Inverse,
-    Rule,
+    AutonomyLevel, Decision, Flag, FlagVersionRecord, GuardAction, GuardDecision, GuardProgress,
+    GuardTurn, Inverse, Rule,
 };
 use featureops_proto::{Collection, ErrorCode, Name};
 use prost::Message as _;

@@ -32,8 +32,14 @@ fn sets_shares(earlier: &Flag, present: &Flag) -> bool {
     };
     let splits = |rule: &Rule| matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_)));
     let has_split = earlier.rules.iter().any(splits);
-    let mut guarded = earlier.rules.iter().filter(|rule| !has_split || splits(rule));
-    let mut for_everyone = present.rules.iter().filter(|rule| rule.conditions.is_empty());
+    let mut guarded = earlier
+        .rules
+        .iter()
+        .filter(|rule| !has_split || splits(rule));
+    let mut for_everyone = present
+        .rules
+        .iter()
+        .filter(|rule| rule.conditions.is_empty());
 
     earlier.default_variant != present.default_variant
         || earlier.targeting != present.targeting

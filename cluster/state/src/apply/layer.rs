@@ -513,7 +513,7 @@ impl State {
 
         let flag = key(&record.environment, &flag);
         self.change_flag(ctx, &flag, Change::Other(change), "");
-        self.overrule(ctx, &flag, effects);
+        self.interrupt_growth(ctx, &flag, effects);
         effects.push(Effect::ExperimentChanged { number });
         effects.push(flag_changed(&flag));
     }

@@ -356,7 +356,12 @@ impl State {
     }
 
     /// A new value of the rollout's variant or control is untested, so the stage starts again, as it does after a deploy.
-    pub(super) fn restart_stage_for_new_value(&mut self, ctx: &Context, flag: &Key, earlier: &Flag) {
+    pub(super) fn restart_stage_for_new_value(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        earlier: &Flag,
+    ) {
         let Some((rollout, definition)) = self.active_rollout(flag) else {
             return;
         };
@@ -364,7 +369,10 @@ impl State {
             |variant: &String| earlier.variants.get(variant) == definition.variants.get(variant);
         // A resume starts from the first stage anyway.
         let is_rolled_back = rollout.undone.is_some()
-            || self.flags.get(flag).is_some_and(|record| record.trip.is_some());
+            || self
+                .flags
+                .get(flag)
+                .is_some_and(|record| record.trip.is_some());
         if is_rolled_back || (is_unchanged(&rollout.variant) && is_unchanged(&rollout.control)) {
             return;
         }

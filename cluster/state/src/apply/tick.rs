@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::{ExperimentRecord, Tick};
-use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{Principal, Verdict, principal};
 
 use super::Context;
@@ -121,7 +120,7 @@ impl State {
     fn freeze(&mut self, before_ms: i64, now_ms: i64, effects: &mut Vec<Effect>) {
         let running: Vec<(u32, bool, bool)> = self
             .unarchived_experiments()
-            .filter(|record| record.state() == Phase::Running)
+            .filter(|record| self.needs_owner(record))
             .map(|record| {
                 let held = ramps::hold_ends_within(record, before_ms, now_ms)
                     || self.review_is_due(record, before_ms);

@@ -167,8 +167,7 @@ impl State {
         let record = self
             .experiments
             .get(&self.flag_record(environment, flag)?.experiment)?;
-        Some(record.owner.as_ref()?.node)
-            .filter(|node| *node != 0 && self.needs_owner(record))
+        Some(record.owner.as_ref()?.node).filter(|node| *node != 0 && self.needs_owner(record))
     }
 
     pub(crate) fn experiment_message(&self, record: &ExperimentRecord) -> Experiment {

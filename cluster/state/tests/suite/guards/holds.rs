@@ -434,7 +434,10 @@ fn a_reduction_can_be_reverted_after_an_override() {
 
     driver.done(resolve(&step, Resolution::Revert));
     let flag = driver.state.flag("production", "checkout").unwrap();
-    assert_eq!((shares(&driver), flag.forced.len()), (vec![7_500, 2_500], 1));
+    assert_eq!(
+        (shares(&driver), flag.forced.len()),
+        (vec![7_500, 2_500], 1)
+    );
     assert_eq!(plan(&driver).progress.hold_until_ms, 0);
 }
 

@@ -122,7 +122,10 @@ fn a_paused_experiment_is_listed_and_rolled_back_when_it_does_harm() {
         start_test(&operator);
         let paused = operator.run("experiment pause cart-test");
         assert_says(&paused, "new users still enter: 50% get 'on'");
-        assert_says(&only_item(&operator, "paused").detail, "Guardrails keep acting");
+        assert_says(
+            &only_item(&operator, "paused").detail,
+            "Guardrails keep acting",
+        );
 
         visit(story, "refund", [2, 50]);
         story.wait_until(5 * MINUTE, || users_with(&operator, "cart", 20) == 0);
@@ -149,7 +152,10 @@ fn an_experiment_that_no_user_can_enter_says_why() {
 
         operator.run("flag create wallet");
         operator.run("flag set cart --update --prerequisite wallet=on");
-        assert_says(&only_item(&operator, "no_users").detail, "prerequisite wallet");
+        assert_says(
+            &only_item(&operator, "no_users").detail,
+            "prerequisite wallet",
+        );
         operator.run("flag on wallet --share 10%");
         assert_all_clear(&operator);
 
@@ -184,7 +190,10 @@ fn a_rollout_behind_a_prerequisite_that_was_turned_off_is_in_the_inbox() {
 
 #[test]
 fn a_winner_is_in_the_inbox_without_a_proposal() {
-    for obstacle in ["freeze add --for 30d --reason Holidays", "autonomy set cart --growth observe"] {
+    for obstacle in [
+        "freeze add --for 30d --reason Holidays",
+        "autonomy set cart --growth observe",
+    ] {
         Story::play(1, |story| {
             let operator = story.operator();
             operator.run("metric set purchase --kind proportion --window 1h");
@@ -261,7 +270,10 @@ fn a_request_that_cannot_be_approved_asks_its_author() {
         admin.run("change submit --id other --reason Test -- flag on cart --for 'plan = 1'");
         reviewer.run("change approve other");
 
-        assert_says(&only_item(&reviewer, "outdated").next_step, "Its author must run");
+        assert_says(
+            &only_item(&reviewer, "outdated").next_step,
+            "Its author must run",
+        );
         assert!(!reviewer.run("status").contains("needs approval"));
         follow(&author, &only_item(&author, "outdated"));
         only_item(&reviewer, "needs_approval");
@@ -279,7 +291,9 @@ fn a_new_value_starts_the_stage_again_and_an_override_does_not() {
     Story::play(1, |story| {
         let operator = story.operator();
         for flag in ["edited", "forced"] {
-            operator.run(&format!("flag create {flag} --variant old=a --variant new=b"));
+            operator.run(&format!(
+                "flag create {flag} --variant old=a --variant new=b"
+            ));
             operator.run(&format!(
                 "rollout start {flag} --variant new --by-time --stages 10:10m,100:10m"
             ));
@@ -289,9 +303,8 @@ fn a_new_value_starts_the_stage_again_and_an_override_does_not() {
         operator.run("flag set edited --update --put-variant new=c");
         operator.run("flag force forced --unit qa --variant new");
         let shares = || {
-            ["edited", "forced"].map(|flag| {
-                operator.json(&format!("rollout status {flag}"))["basisPoints"].clone()
-            })
+            ["edited", "forced"]
+                .map(|flag| operator.json(&format!("rollout status {flag}"))["basisPoints"].clone())
         };
 
         story.wait(6 * MINUTE);
