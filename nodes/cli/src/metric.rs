@@ -8,7 +8,7 @@ use featureops_proto::Collection::Metrics;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Aggregation;
 pub use featureops_terminal::calls::metric as fetch;
-use featureops_terminal::failure::Failure;
+use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::{render, session};
@@ -21,8 +21,7 @@ use featureops_text::window::{window_seconds, window_text};
 
 use super::listing::{MAX_LISTED, read_pages};
 
-const NEEDS_DEFINITION: &str =
-    "a definition needs --kind, --event, --step or --file; `metric set` replaces the whole metric";
+const NEEDS_DEFINITION: &str = "a definition needs --kind, --event, --step or --file";
 
 #[derive(Debug, Subcommand)]
 pub enum MetricCommand {
@@ -152,12 +151,19 @@ fn parse_window(text: &str) -> Result<Window, String> {
   featureops metric set book-revenue --event 'Order Completed' --where 'category = \"books\"' --value total
   featureops metric set page-time --kind event-mean --event page-load --value ms --direction lower
   featureops metric set checkout --step 'Cart Viewed' --step 'Order Completed'
-  featureops metric set week-two --kind retention --event visit --window-start 7d --window 14d")]
+  featureops metric set week-two --kind retention --event visit --window-start 7d --window 14d
+  featureops metric set page-time --update --event page-view
+
+--kind, --event, --value, --step, --quantile and --window-start define the whole metric anew, unless you add --update.
+Without any of them, only the given fields of an existing metric change.")]
 pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "direction", "scale", "window", "late_limit", "late_rule", "display_name", "description", "unit", "numerator", "denominator", "cap", "event", "filter", "value", "quantile", "step", "window_start"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "direction", "scale", "window", "late_limit", "late_rule", "display_name", "description", "unit", "numerator", "denominator", "cap", "event", "filter", "value", "quantile", "step", "window_start", "update"])]
     file: Option<PathBuf>,
+    /// Change only the given fields of an existing metric instead of replacing its definition.
+    #[arg(long)]
+    update: bool,
     /// [default: mean with --value, proportion with --event, funnel with --step]
     #[arg(long, value_enum)]
     kind: Option<Shape>,
@@ -179,7 +185,7 @@ pub struct SetArgs {
     /// For retention: the time after the first exposure from which events count, such as 7d.
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     window_start: Option<Duration>,
-    /// Whether higher or lower values are better. Given alone, it changes only that in an existing metric. If a guardrail's metric has no direction and changes, the experiment waits until you give one [default: higher]
+    /// Whether higher or lower values are better. If a guardrail's metric has no direction and changes, the experiment waits until you give one [default: higher]
     #[arg(long, value_enum)]
     direction: Option<Direction>,
     /// Decimal places kept, 0 to 9 [default: 6].
@@ -195,8 +201,7 @@ pub struct SetArgs {
     /// Whether late events count until the late limit, or only until the experiment ends.
     #[arg(long, value_enum)]
     late_rule: Option<LateRule>,
-    /// What the console calls it, such as 'Revenue per user'. Given without a definition, it changes only that in an
-    /// existing metric. So do --description and --unit.
+    /// What the console calls it, such as 'Revenue per user'.
     #[arg(long, value_name = "NAME")]
     display_name: Option<String>,
     #[arg(long)]
@@ -221,31 +226,101 @@ pub struct SetArgs {
     write: WriteArgs,
 }
 
+fn seconds(span: Duration) -> i64 {
+    i64::try_from(span.as_secs()).unwrap_or(i64::MAX)
+}
+
 impl SetArgs {
-    const fn direction(&self) -> v1::metric::Direction {
-        match self.direction {
-            Some(Direction::Lower) => v1::metric::Direction::LowerIsBetter,
-            Some(Direction::Higher) | None => v1::metric::Direction::HigherIsBetter,
-        }
+    /// The kind of metric that the options define. `None` if they define none.
+    fn shape(&self) -> Option<Shape> {
+        let implied = [
+            (!self.step.is_empty(), Shape::Funnel),
+            (self.quantile.is_some(), Shape::Quantile),
+            (self.window_start.is_some(), Shape::Retention),
+            (self.value.is_some(), Shape::Mean),
+            (self.event.is_some(), Shape::Proportion),
+        ];
+        let mut shapes = implied.into_iter();
+        self.kind
+            .or_else(|| shapes.find_map(|(applies, shape)| applies.then_some(shape)))
     }
 
-    /// Whether the options only say how to read a metric, and not what it counts.
-    fn has_only_labels(&self) -> bool {
-        let labels = [&self.display_name, &self.description, &self.unit];
-        let sources = [&self.event, &self.value, &self.numerator, &self.denominator];
-
-        (self.direction.is_some() || labels.iter().any(|label| label.is_some()))
-            && sources.iter().all(|source| source.is_none())
+    /// Whether no option names a field.
+    fn is_empty(&self) -> bool {
+        let texts = [
+            &self.display_name,
+            &self.description,
+            &self.unit,
+            &self.numerator,
+            &self.denominator,
+        ];
+        self.shape().is_none()
+            && texts.iter().all(|text| text.is_none())
             && self.filter.is_empty()
-            && self.step.is_empty()
-            && self.kind.is_none()
-            && self.quantile.is_none()
-            && self.window_start.is_none()
+            && self.direction.is_none()
             && self.window.is_none()
             && self.scale.is_none()
             && self.late_limit.is_none()
             && self.late_rule.is_none()
             && self.cap.is_none()
+    }
+
+    /// The metric with the fields that the options name, apart from its kind.
+    fn over(&self, mut metric: v1::Metric) -> Result<v1::Metric, Failure> {
+        for (given, field) in [
+            (&self.display_name, &mut metric.display_name),
+            (&self.description, &mut metric.description),
+            (&self.unit, &mut metric.unit),
+            (&self.numerator, &mut metric.numerator),
+            (&self.denominator, &mut metric.denominator),
+            (&self.event, &mut metric.event),
+            (&self.value, &mut metric.value_property),
+        ] {
+            if let Some(text) = given {
+                field.clone_from(text);
+            }
+        }
+
+        if let Some(direction) = self.direction {
+            metric.direction_assumed = false;
+            metric.set_direction(match direction {
+                Direction::Lower => v1::metric::Direction::LowerIsBetter,
+                Direction::Higher => v1::metric::Direction::HigherIsBetter,
+            });
+        }
+        if let Some(window) = self.window {
+            metric.whole_experiment_window = window == Window::Experiment;
+            metric.attribution_window_seconds = match window {
+                Window::Span(span) => seconds(span),
+                Window::Experiment => 0,
+            };
+        }
+        if let Some(late_rule) = self.late_rule {
+            metric.set_late_rule(match late_rule {
+                LateRule::UntilLimit => v1::metric::LateRule::CountUntilLimit,
+                LateRule::UntilEnd => v1::metric::LateRule::CountUntilEnd,
+            });
+        }
+        if let Some(cap) = self.cap {
+            metric.cap = cap.value();
+            metric.cap_quantile = cap.quantile().unwrap_or_default();
+        }
+        if !self.filter.is_empty() {
+            metric.filter = crate::query::conditions("--where", &self.filter)?;
+        }
+        if !self.step.is_empty() {
+            metric.steps.clone_from(&self.step);
+        }
+
+        Ok(v1::Metric {
+            decimal_scale: self.scale.or(metric.decimal_scale),
+            quantile: self.quantile.unwrap_or(metric.quantile),
+            late_limit_seconds: self.late_limit.map_or(metric.late_limit_seconds, seconds),
+            window_start_seconds: self
+                .window_start
+                .map_or(metric.window_start_seconds, seconds),
+            ..metric
+        })
     }
 }
 
@@ -286,14 +361,21 @@ async fn list(session: &Session) -> Result<(), Failure> {
 
 fn describe(page: &mut Page, metric: &v1::Metric) {
     page.line(Tone::Strong, key_of(&metric.name));
+    let mut all = vec![("name", metric.name.clone())];
+    all.extend(facts(metric));
+    all.push(("etag", metric.etag.clone()));
+    page.listed_facts(all);
+}
+
+/// The fields of a definition, in words. A field that is left out reads as its default.
+fn facts(metric: &v1::Metric) -> Vec<(&'static str, String)> {
     let parts = if metric.numerator.is_empty() {
         String::new()
     } else {
         format!("{} / {}", metric.numerator, metric.denominator)
     };
 
-    page.facts([
-        ("name", metric.name.clone()),
+    vec![
         ("display name", metric.display_name.clone()),
         ("kind", kind_text(metric)),
         ("event", metric.event.clone()),
@@ -338,43 +420,51 @@ fn describe(page: &mut Page, metric: &v1::Metric) {
                 metric.late_limit_seconds
             }),
         ),
+        (
+            "late rule",
+            match metric.late_rule() {
+                v1::metric::LateRule::CountUntilEnd => "until-end".to_owned(),
+                _ => String::new(),
+            },
+        ),
         ("description", metric.description.clone()),
-        ("etag", metric.etag.clone()),
-    ]);
+    ]
 }
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let name = session.name(Metrics, &args.key)?;
     let mut etag = args.etag.clone();
+    let mut warning = None;
     let mut metric = match &args.file {
         Some(path) => {
             let metric: v1::Metric = render::read_message(path)?;
             crate::check_defines(&metric.name, &name)?;
             metric
         }
-        None if args.has_only_labels() => {
-            let stored = fetch(session, &args.key)
-                .await
-                .map_err(|failure| match failure.exit {
-                    featureops_terminal::failure::Exit::NotFound => {
-                        Failure::usage(NEEDS_DEFINITION)
-                    }
-                    _ => failure,
-                })?;
-            etag.get_or_insert_with(|| stored.etag.clone());
-
-            v1::Metric {
-                direction: args
-                    .direction
-                    .map_or(stored.direction, |_| args.direction().into()),
-                direction_assumed: stored.direction_assumed && args.direction.is_none(),
-                display_name: args.display_name.clone().unwrap_or(stored.display_name),
-                description: args.description.clone().unwrap_or(stored.description),
-                unit: args.unit.clone().unwrap_or(stored.unit),
-                ..stored
+        None if args.update || args.shape().is_none() => {
+            if args.is_empty() {
+                return Err(Failure::usage(NEEDS_DEFINITION));
             }
+            let stored = match fetch(session, &args.key).await {
+                Err(failure) if failure.exit == Exit::NotFound && !args.update => {
+                    return Err(Failure::usage(NEEDS_DEFINITION));
+                }
+                fetched => fetched?,
+            };
+            etag.get_or_insert_with(|| stored.etag.clone());
+            let metric = args.over(with_fitting_kind(stored.clone(), args.kind))?;
+            let reset = reset_fields(&with_kind(args.over(stored)?, args.kind), &metric);
+            warning = reset.map(|reset| format!("note: the new kind does without {reset}"));
+            metric
         }
-        None => definition(&args)?,
+        None => {
+            let metric = definition(&args)?;
+            if let Some(stored) = present(fetch(session, &args.key).await)? {
+                let reset = reset_fields(&with_kind(args.over(stored)?, args.kind), &metric);
+                warning = reset.map(|reset| format!("warning: this replaces the whole metric, and so resets {reset}; --update changes only what you give"));
+            }
+            metric
+        }
     };
 
     metric.name = name;
@@ -386,6 +476,9 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
 
     let metric = session.writer(&args.write)?.change(request).await?;
+    warning
+        .iter()
+        .for_each(|warning| session::progress(warning));
     session.show(&metric, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         page.line(
@@ -409,71 +502,74 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     })
 }
 
-fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
-    let implied = [
-        (!args.step.is_empty(), Shape::Funnel),
-        (args.quantile.is_some(), Shape::Quantile),
-        (args.window_start.is_some(), Shape::Retention),
-        (args.value.is_some(), Shape::Mean),
-        (args.event.is_some(), Shape::Proportion),
-    ];
+fn with_kind(mut metric: v1::Metric, shape: Option<Shape>) -> v1::Metric {
+    if let Some((kind, aggregation)) = shape.map(Shape::parts) {
+        metric.set_kind(kind.message());
+        metric.set_aggregation(aggregation);
+    }
+    metric
+}
 
-    let shape = args.kind.or_else(|| {
-        implied
-            .into_iter()
-            .find_map(|(applies, shape)| applies.then_some(shape))
-    });
-
-    let Some((kind, aggregation)) = shape.map(Shape::parts) else {
-        return Err(Failure::usage(NEEDS_DEFINITION));
+/// The stored metric with the kind that `--kind` names, and without the settings that only other kinds have.
+fn with_fitting_kind(stored: v1::Metric, shape: Option<Shape>) -> v1::Metric {
+    let mut metric = with_kind(stored, shape);
+    let Some(shape) = shape else {
+        return metric;
     };
+    if shape != Shape::Quantile {
+        metric.quantile = 0.0;
+    }
+    if shape != Shape::Funnel {
+        metric.steps.clear();
+    }
+    if shape != Shape::Retention {
+        metric.window_start_seconds = 0;
+    }
+    if shape != Shape::Ratio {
+        metric.numerator.clear();
+        metric.denominator.clear();
+    }
+    if !matches!(shape, Shape::Mean | Shape::Count) {
+        metric.cap = None;
+    }
+    if !matches!(shape, Shape::Mean | Shape::Count | Shape::Ratio) {
+        metric.cap_quantile = 0.0;
+    }
+    if matches!(shape, Shape::Funnel | Shape::Ratio) {
+        metric.event.clear();
+        metric.filter.clear();
+        metric.value_property.clear();
+    }
+    metric
+}
 
-    if (kind == Kind::Ratio) != (args.numerator.is_some() && args.denominator.is_some()) {
+/// Names each field in which `written` differs from `asked`, which is the stored metric with only the given options.
+fn reset_fields(asked: &v1::Metric, written: &v1::Metric) -> Option<String> {
+    let pairs = facts(asked).into_iter().zip(facts(written));
+    let reset: Vec<String> = pairs
+        .filter(|(before, after)| before != after)
+        .map(|((label, before), _)| match before.as_str() {
+            "" => format!("its {label}"),
+            before => format!("its {label} (was {before:.80})"),
+        })
+        .collect();
+    (!reset.is_empty()).then(|| reset.join(", "))
+}
+
+fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
+    if (args.kind == Some(Shape::Ratio)) != (args.numerator.is_some() && args.denominator.is_some())
+    {
         return Err(Failure::usage(
             "--kind ratio needs both --numerator and --denominator; other kinds take neither",
         ));
     }
 
-    let seconds = |span: Option<Duration>| {
-        span.map_or(0, |duration| {
-            i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
-        })
-    };
-
-    let late_rule = match args.late_rule {
-        None => v1::metric::LateRule::Unspecified,
-        Some(LateRule::UntilLimit) => v1::metric::LateRule::CountUntilLimit,
-        Some(LateRule::UntilEnd) => v1::metric::LateRule::CountUntilEnd,
-    };
-
-    Ok(v1::Metric {
-        kind: kind.message().into(),
-        direction: args.direction().into(),
-        direction_assumed: args.direction.is_none(),
-        decimal_scale: args.scale,
-        attribution_window_seconds: match args.window {
-            Some(Window::Span(span)) => seconds(Some(span)),
-            Some(Window::Experiment) | None => 0,
-        },
-        whole_experiment_window: args.window == Some(Window::Experiment),
-        late_rule: late_rule.into(),
-        late_limit_seconds: seconds(args.late_limit),
-        display_name: args.display_name.clone().unwrap_or_default(),
-        description: args.description.clone().unwrap_or_default(),
-        unit: args.unit.clone().unwrap_or_default(),
-        cap: args.cap.and_then(Cap::value),
-        cap_quantile: args.cap.and_then(Cap::quantile).unwrap_or_default(),
-        numerator: args.numerator.clone().unwrap_or_default(),
-        denominator: args.denominator.clone().unwrap_or_default(),
-        event: args.event.clone().unwrap_or_default(),
-        filter: crate::query::conditions("--where", &args.filter)?,
-        value_property: args.value.clone().unwrap_or_default(),
-        aggregation: aggregation.into(),
-        quantile: args.quantile.unwrap_or_default(),
-        steps: args.step.clone(),
-        window_start_seconds: seconds(args.window_start),
+    let new = v1::Metric {
+        direction: v1::metric::Direction::HigherIsBetter.into(),
+        direction_assumed: true,
         ..v1::Metric::default()
-    })
+    };
+    args.over(with_kind(new, args.shape()))
 }
 
 /// Says which way a metric is better, when something starts to optimize it.

@@ -2,17 +2,19 @@
 
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Schedules;
+use featureops_proto::internal::flag::{copy, differing};
 use featureops_proto::v1::schedule::{Action, State};
 use featureops_proto::v1::{self, ScheduledChange};
-use featureops_terminal::failure::Failure;
+use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, principal_text, verb};
-use featureops_terminal::surroundings;
+use featureops_terminal::{calls, surroundings};
 use featureops_text::format::{key_of, word_of};
 use featureops_text::span::{moment_text, parse_moment_from};
 use featureops_text::stored;
 use prost_types::{FieldMask, Timestamp};
 
+use super::flag::definition::items::{self, ItemArgs};
 use super::flag::{Fields, named};
 use super::listing::{MAX_LISTED, read_pages};
 
@@ -49,8 +51,9 @@ pub enum ScheduleCommand {
   featureops schedule create checkout --at +2h --default on
   featureops schedule create checkout --at 2027-01-01T00:00:00Z --archive
 
-The given fields are applied to the flag at the scheduled time, with your permissions. If the change is then
-invalid or not permitted, the schedule records the error and the flag is unchanged. A freeze window delays it.")]
+The given fields are applied to the flag at the scheduled time, with your permissions. Rules, variants and other items
+that someone adds or changes until then stay. If the change conflicts with such an edit, is invalid or is not permitted,
+the schedule records the error and the flag is unchanged. A freeze window delays it.")]
 pub struct CreateArgs {
     /// The flag.
     flag: String,
@@ -68,6 +71,8 @@ pub struct CreateArgs {
     note: Option<String>,
     #[command(flatten)]
     fields: Fields,
+    #[command(flatten)]
+    items: ItemArgs,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -108,8 +113,46 @@ pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Fail
     }
 }
 
+/// An option such as `--put-variant` copies the other items from today's flag, so that is the base of its edit.
+fn base_of_items(
+    today: &v1::Flag,
+    edited: &v1::Flag,
+    paths: &[String],
+    replaced_lists: &[String],
+) -> Option<v1::Flag> {
+    let mut base = v1::Flag {
+        name: today.name.clone(),
+        flag_version: today.flag_version,
+        ..v1::Flag::default()
+    };
+    for path in paths {
+        copy(&mut base, today, path);
+    }
+    let edits_items = differing(&base, edited)
+        .iter()
+        .any(|path| !replaced_lists.contains(path));
+    edits_items.then_some(base)
+}
+
 async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
-    let (flag, paths) = named(&args.fields, String::new())?;
+    let (mut flag, mut paths) = named(&args.fields, String::new())?;
+    let replaced_lists = paths.clone();
+    let mut base = None;
+    let today = if args.items.is_empty() {
+        // The node names a missing flag in its own words.
+        present(calls::flag(session, &args.flag).await)?
+    } else {
+        Some(calls::flag(session, &args.flag).await?)
+    };
+    if let Some(today) = &today {
+        if paths.iter().any(|path| path == "rules") {
+            items::keep_audience(today, &mut flag);
+        }
+        args.items.apply(today, &mut flag, &mut paths)?;
+        base = base_of_items(today, &flag, &paths, &replaced_lists);
+    }
+
+    let named_flag = flag.clone();
     let action = match (args.archive, paths.is_empty()) {
         (true, true) => Action::Archive(true),
         (true, false) => {
@@ -126,7 +169,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         (false, false) => {
             let update_mask = Some(FieldMask { paths });
             Action::Change(ScheduledChange {
-                base: None,
+                base,
                 flag: Some(flag),
                 update_mask,
             })
@@ -150,6 +193,9 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     };
 
     let schedule = writer.change(request).await?;
+    if let Some(today) = &today {
+        items::note_replaced_lists(today, &named_flag, &replaced_lists);
+    }
     let verb = verb(args.write.dry_run, "scheduled", "would schedule");
     let id = key_of(&schedule.name);
     let when = moment_text(schedule.time.as_ref());

@@ -8,12 +8,14 @@ use featureops_proto::v1;
 use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render;
-use featureops_terminal::session::{Session, WriteArgs, verb};
+use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_text::format::{count_text, key_of};
 use featureops_text::rule::{describe_clause, parse_clause};
 use featureops_text::span::moment_text;
+use featureops_text::three_way::{Item, listed};
 use featureops_tools::segment_units as units;
 
+use super::flag::definition::items::TagArgs;
 use super::flag::{ContextArgs, show_steps};
 use super::listing::{MAX_LISTED, read_pages};
 
@@ -61,11 +63,17 @@ Clauses: conditions joined by 'and', as in flag rules; an alternative is another
 pub struct SetArgs {
     key: String,
     /// The whole segment as JSON or YAML, as `segment get -o yaml` prints it; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["clause", "no_clauses", "description", "owner", "tag"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["clause", "no_clauses", "add_clause", "remove_clause", "description", "owner", "tag", "add_tag", "remove_tag"])]
     file: Option<PathBuf>,
     /// Conditions that must all match. Replaces the existing clauses. Repeatable.
     #[arg(long, value_name = "CONDITIONS")]
     clause: Vec<String>,
+    /// Add this clause, and keep the others. Repeatable.
+    #[arg(long, value_name = "CONDITIONS", conflicts_with_all = ["clause", "no_clauses"])]
+    add_clause: Vec<String>,
+    /// Remove this clause, and keep the others. Repeatable.
+    #[arg(long, value_name = "CONDITIONS", conflicts_with_all = ["clause", "no_clauses"])]
+    remove_clause: Vec<String>,
     /// Remove all clauses and keep only the list.
     #[arg(long, conflicts_with = "clause")]
     no_clauses: bool,
@@ -76,6 +84,8 @@ pub struct SetArgs {
     /// A tag. Replaces the existing tags. Repeatable.
     #[arg(long)]
     tag: Vec<String>,
+    #[command(flatten)]
+    tags: TagArgs,
     /// Fail if the segment changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
@@ -174,6 +184,7 @@ fn describe(page: &mut Page, segment: &v1::Segment) {
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let name = session.name(Segments, &args.key)?;
+    let mut notes = Vec::new();
     let segment = match &args.file {
         Some(path) => {
             let segment: v1::Segment = render::read_message(path)?;
@@ -182,13 +193,13 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         }
         None => {
             let held = present(fetch(session, &args.key).await)?;
-            changed(
-                held.unwrap_or(v1::Segment {
-                    name,
-                    ..v1::Segment::default()
-                }),
-                &args,
-            )?
+            let held = held.unwrap_or(v1::Segment {
+                name,
+                ..v1::Segment::default()
+            });
+            let segment = changed(held.clone(), &args)?;
+            notes = replaced_lists(&held, &segment, &args);
+            segment
         }
     };
 
@@ -201,6 +212,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
 
     let segment = session.writer(&args.write)?.change(request).await?;
+    notes.iter().for_each(|note| progress(note));
     let verb = verb(args.write.dry_run, "set", "would set");
     let version = segment.segment_version;
     let etag = &segment.etag;
@@ -213,23 +225,62 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     )
 }
 
+/// Names what `--clause` and `--tag` remove, which replace a whole list.
+fn replaced_lists(before: &v1::Segment, after: &v1::Segment, args: &SetArgs) -> Vec<String> {
+    let note = |list: &str, removed: Vec<Item>| {
+        (!removed.is_empty()).then(|| {
+            let removed = listed(&removed, ", ");
+            format!("note: this replaces the {list}s, and so removes {removed}; --add-{list} keeps the others")
+        })
+    };
+
+    let mut notes = Vec::new();
+    if !args.clause.is_empty() {
+        let removed = before
+            .clauses
+            .iter()
+            .filter(|clause| !after.clauses.contains(clause));
+        let item = |clause: &v1::SegmentClause| Item::Clause(describe_clause(&clause.conditions));
+        notes.extend(note("clause", removed.map(item).collect()));
+    }
+    if !args.tag.is_empty() {
+        let removed = before.tags.iter().filter(|tag| !after.tags.contains(tag));
+        notes.extend(note("tag", removed.cloned().map(Item::Tag).collect()));
+    }
+    notes
+}
+
+fn parse_clauses(option: &str, texts: &[String]) -> Result<Vec<v1::SegmentClause>, Failure> {
+    let clause = |(at, text): (usize, &String)| {
+        parse_clause(text)
+            .map(|conditions| v1::SegmentClause { conditions })
+            .map_err(|error| Failure::usage(format!("{option} {}: {error}", at + 1)))
+    };
+    texts.iter().enumerate().map(clause).collect()
+}
+
 /// The segment with what the options name.
 fn changed(mut segment: v1::Segment, args: &SetArgs) -> Result<v1::Segment, Failure> {
     if !args.clause.is_empty() || args.no_clauses {
-        let clause = |(at, text): (usize, &String)| {
-            parse_clause(text)
-                .map(|conditions| v1::SegmentClause { conditions })
-                .map_err(|error| Failure::usage(format!("--clause {}: {error}", at + 1)))
-        };
-
-        segment.clauses = args
-            .clause
-            .iter()
-            .enumerate()
-            .map(clause)
-            .collect::<Result<_, _>>()?;
+        segment.clauses = parse_clauses("--clause", &args.clause)?;
+    }
+    for removed in parse_clauses("--remove-clause", &args.remove_clause)? {
+        if !segment.clauses.contains(&removed) {
+            return Err(Failure::usage(format!(
+                "--remove-clause: the segment has no clause {}; see 'featureops segment get {}'",
+                describe_clause(&removed.conditions),
+                args.key
+            )));
+        }
+        segment.clauses.retain(|clause| *clause != removed);
+    }
+    for added in parse_clauses("--add-clause", &args.add_clause)? {
+        if !segment.clauses.contains(&added) {
+            segment.clauses.push(added);
+        }
     }
 
+    args.tags.apply(&mut segment.tags)?;
     if let Some(description) = &args.description {
         segment.description.clone_from(description);
     }
@@ -290,10 +341,13 @@ mod tests {
             key: "beta".to_owned(),
             file: None,
             clause: clause.iter().map(|text| (*text).to_owned()).collect(),
+            add_clause: Vec::new(),
+            remove_clause: Vec::new(),
             no_clauses,
             description: None,
             owner: Some("people".to_owned()),
             tag: Vec::new(),
+            tags: TagArgs::default(),
             etag: None,
             write: WriteArgs {
                 request: featureops_terminal::session::RequestArgs { request_id: None },

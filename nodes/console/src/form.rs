@@ -2,13 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use featureops_text::three_way::{self, Conflict, Sides};
+use maud::{Markup, html};
 use prost_types::{Struct, Timestamp};
 use tonic::Status;
 
 use crate::Result;
-use crate::context::invalid;
+use crate::context::{Context, invalid};
+use crate::ui::{self, Tone};
 
 const FIELDS_MAX: usize = 60_000;
+/// Starts the name of the hidden field that has what another field first showed.
+const OPENED: &str = "opened.";
 
 #[derive(Default)]
 pub struct Form(BTreeMap<String, Vec<String>>);
@@ -45,6 +50,30 @@ impl Form {
     /// Trimmed; empty if missing.
     pub fn text(&self, name: &str) -> String {
         self.raw(name).trim().to_owned()
+    }
+
+    /// Like [`Self::text`], but `stored` itself if the field still shows it. A browser changes line breaks, and drops them from a
+    /// field of one line.
+    pub fn text_or_kept(&self, name: &str, stored: &str) -> String {
+        if shows(self.raw(name), stored) || self.raw(name) == stored.replace(['\r', '\n'], "") {
+            stored.to_owned()
+        } else {
+            self.text(name)
+        }
+    }
+
+    /// The current list with the edit of a field, whose [`opened`] says what it first showed.
+    pub fn merged_list(&self, name: &str, current: &[String]) -> Vec<String> {
+        let opened = format!("{OPENED}{name}");
+        if self.get(&opened).is_none() {
+            return self.list(name);
+        }
+        let sides = Sides {
+            base: &self.list(&opened)[..],
+            edited: &self.list(name),
+            current,
+        };
+        three_way::set(sides, String::clone)
     }
 
     /// The id of a new resource.
@@ -124,6 +153,38 @@ impl Form {
         }
         Ok(featureops_text::json::object(fields))
     }
+}
+
+/// Whether a text area's content is the stored text, as a browser sends it back.
+pub fn shows(submitted: &str, stored: &str) -> bool {
+    submitted == stored.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Remembers what a field first showed, so that saving it keeps what others have changed since.
+pub fn opened(cx: &Context, name: &str, shown: &str) -> Markup {
+    let name = format!("{OPENED}{name}");
+    ui::hidden(&name, cx.form.get(&name).unwrap_or(shown))
+}
+
+/// Says what saving does to the edits that someone else made while a form was open.
+pub fn edited_meanwhile(what: &str, conflicts: &[Conflict]) -> Markup {
+    let title = format!("Someone else changed this {what} while you were editing");
+    if conflicts.is_empty() {
+        return ui::banner(
+            Tone::Neutral,
+            &title,
+            "The review shows what saving changes. Their other edits stay.",
+        );
+    }
+    let named = three_way::listed(conflicts, "; ");
+    ui::banner(
+        Tone::Warning,
+        &title,
+        html! { p {
+            "Your edit conflicts with theirs: " (named) ". "
+            "Your input is kept, and has not been saved. Saving replaces their version as the review shows. To start from their version, discard yours."
+        } },
+    )
 }
 
 pub fn number(field: &str, text: &str) -> Result<Option<f64>> {

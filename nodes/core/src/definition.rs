@@ -5,9 +5,10 @@ use featureops_proto::v1::{
     BackupRecord, ChangeRequest, Condition, Environment, Experiment, Flag, Guard, Holdout, Layer,
     Metric, Rule, ScheduledChange, Segment, Token, ask_step, rule,
 };
+use featureops_text::three_way::{self, Merged, Sides};
 use tonic::Status;
 
-use crate::refusal;
+use crate::{rebase, refusal};
 
 /// What a person defines of a flag; all that the log adds is left out.
 pub fn flag(mut flag: Flag) -> Flag {
@@ -51,35 +52,49 @@ pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, St
     Ok(held)
 }
 
-/// The flag as the change leaves it: its fields over those of the flag as it stands, or all of it.
+/// The flag as the change leaves it: its edit of the flag as it stands, or its whole definition. The change wins a conflict over
+/// one item.
 ///
 /// # Errors
-/// A path of the mask is no field that can be written.
+/// A path of the mask is no field that can be written, or the rules cannot be merged.
 pub fn changed(held: Flag, change: &ScheduledChange) -> Result<Flag, Status> {
+    let merged = merged(&held, change)?;
+    rebase::let_edit_win(merged.conflicts).map_err(Status::failed_precondition)?;
+    Ok(keep_buckets(flag(merged.value), &held))
+}
+
+/// `held` with a change, and the conflicts between the two.
+pub(crate) fn merged(held: &Flag, change: &ScheduledChange) -> Result<Merged<Flag>, Status> {
     let mut written = Flag {
         name: held.name.clone(),
         ..change.flag.clone().unwrap_or_default()
     };
+    let paths = rebase::named_paths(change.update_mask.as_ref());
 
     if let Some(base) = &change.base {
-        written.rules = crate::rebase::rules(&base.rules, &written.rules, &held.rules)
+        // A base from before feature level 10 has no name, and only the rules.
+        if let Some(paths) = paths
+            && !base.name.is_empty()
+        {
+            let sides = Sides {
+                base,
+                edited: &written,
+                current: held,
+            };
+            return Ok(three_way::flag(sides, paths));
+        }
+        written.rules = rebase::rules(&base.rules, &written.rules, &held.rules)
             .map_err(Status::failed_precondition)?;
     }
 
-    let paths = change
-        .update_mask
-        .as_ref()
-        .map(|mask| mask.paths.as_slice())
-        .unwrap_or_default();
-
-    let whole = paths.is_empty() || paths.iter().any(|path| path == "*");
-    let after = flag(if whole {
-        written
-    } else {
-        merge(held.clone(), written, paths)?
-    });
-
-    Ok(keep_buckets(after, &held))
+    let value = match paths {
+        Some(paths) => merge(held.clone(), written, paths)?,
+        None => written,
+    };
+    Ok(Merged {
+        value,
+        conflicts: Vec::new(),
+    })
 }
 
 /// Whether everyone who meets the `narrow` conditions is known to meet the `wide` ones.

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{FIELDS, clear_maps, copy, definition, differing};
-use featureops_proto::v1::{Flag, Rule};
+use featureops_proto::v1::{Environment, Flag, Rule};
+use featureops_text::three_way::{self, Merged, Sides};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -14,6 +15,10 @@ use crate::targeting::share::is_partial;
 
 pub const TARGETING: &str = "targeting";
 pub const STATE: &str = "state";
+/// The parts that hold lists or maps. Two edits of one of them are merged item by item.
+pub const LIST_PARTS: [&str; 4] = [TARGETING, "forced", "metadata", "tags"];
+/// How much one change records of what its file said.
+pub const MAX_SAID_BYTES: usize = 512 << 10;
 
 /// By part.
 pub type Digests = BTreeMap<String, u64>;
@@ -48,6 +53,36 @@ pub fn part_of(field: &str) -> &str {
         "disabled" | "disabled_serves_safe" | "disabled_serves_off" => STATE,
         _ => field,
     }
+}
+
+/// The paths of a part's fields.
+pub fn fields_of(part: &str) -> impl Iterator<Item = &'static str> {
+    let paths = FIELDS.iter().map(|(path, _)| *path);
+    paths.filter(move |path| part_of(path) == part)
+}
+
+/// Copies the fields of one part.
+pub fn copy_part(into: &mut Flag, from: &Flag, part: &str) {
+    for path in fields_of(part) {
+        copy(into, from, path);
+    }
+}
+
+/// The live flag with the file's edit of one part. `None` if the result would not compile, as when the file removes a variant
+/// that a new rule serves.
+#[must_use]
+pub fn merged_part(sides: Sides<&Flag>, part: &str) -> Option<Merged<Flag>> {
+    let mut paths = differing(sides.base, sides.edited);
+    paths.retain(|path| part_of(path) == part);
+    let merged = three_way::flag(sides, &paths);
+
+    let mut targeting = Flag {
+        name: sides.current.name.clone(),
+        ..Flag::default()
+    };
+    copy_part(&mut targeting, &merged.value, TARGETING);
+    let compiles = featureops_evaluation::check(&targeting, &Environment::default()).is_ok();
+    (compiles || part != TARGETING).then_some(merged)
 }
 
 #[must_use]

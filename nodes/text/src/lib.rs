@@ -15,6 +15,8 @@ pub mod secret;
 pub mod span;
 pub mod stored;
 #[doc(hidden)]
+#[doc(hidden)]
+pub mod three_way;
 pub mod title;
 pub mod window;
 pub mod words;

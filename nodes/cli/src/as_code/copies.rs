@@ -3,8 +3,9 @@
 //! Both differ from what was last applied. But a copy must never be written back: someone may have switched the flag off while
 //! the copy waited for its review. So for the parts that it copied, an export takes the place of the last `apply`.
 
-use featureops_core::merge::{TARGETING, digests};
+use featureops_core::merge::{LIST_PARTS, TARGETING, copy_part, digests};
 use featureops_proto::unix_ms;
+use featureops_proto::v1::applied_file::entry::Said;
 use featureops_proto::v1::{self, AppliedFile, Flag};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::Session;
@@ -46,18 +47,34 @@ pub async fn count_as_applied(
             continue;
         }
 
-        let exported = definition_at(session, present, export_ms)
-            .await?
-            .as_ref()
-            .map(digests)
-            .unwrap_or_default();
-        for (part, digest) in digests(said) {
-            if exported.get(&part) == Some(&digest) {
-                if part == TARGETING {
-                    entry.parts.remove(SETTLED);
-                }
-                entry.parts.insert(part, digest);
+        let Some(exported) = definition_at(session, present, export_ms).await? else {
+            // Without the exported version, a merge could take a copy for an edit.
+            entry.said = None;
+            continue;
+        };
+
+        let in_file = digests(said);
+        let empty = digests(&Flag::default());
+        for (part, digest) in digests(&exported) {
+            let settled = match part.as_str() {
+                TARGETING => entry.parts.get(SETTLED),
+                _ => None,
+            };
+            let last_applied = settled.or(entry.parts.get(&part)).or(empty.get(&part));
+
+            // A list that had drifted was copied item by item, also if the file has edits of its own.
+            let has_copied_items =
+                LIST_PARTS.contains(&part.as_str()) && last_applied != Some(&digest);
+            if !has_copied_items && in_file.get(&part) != Some(&digest) {
+                continue;
             }
+            if part == TARGETING {
+                entry.parts.remove(SETTLED);
+            }
+            if let Some(Said::Flag(base)) = &mut entry.said {
+                copy_part(base, &exported, &part);
+            }
+            entry.parts.insert(part, digest);
         }
     }
     Ok(())

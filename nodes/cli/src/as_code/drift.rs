@@ -2,10 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::merge::{self, Changed, Digests, STATE, TARGETING, digests, part_of};
-use featureops_proto::internal::flag::{FIELDS, copy};
+use featureops_core::definition;
+use featureops_core::merge::{
+    self, Changed, Digests, LIST_PARTS, MAX_SAID_BYTES, STATE, TARGETING, copy_part, digests,
+};
 use featureops_proto::v1::applied_file::Entry;
-use featureops_proto::v1::{AppliedFile, Flag};
+use featureops_proto::v1::applied_file::entry::Said;
+use featureops_proto::v1::{AppliedFile, Flag, Segment};
+use featureops_text::three_way::{self, Conflict, Merged, Sides};
+use prost::Message as _;
 use prost_types::Timestamp;
 
 use super::file::Definitions;
@@ -34,6 +39,12 @@ pub struct Drift<'a> {
     environment: &'a str,
     choice: Choice<'a>,
     base: BTreeMap<String, Entry>,
+    /// Before the first `apply`: what an export had and the files no longer have, as if it had been applied.
+    deleted: BTreeMap<String, Entry>,
+    /// The flags that files of other names have.
+    other_flags: Vec<String>,
+    /// How much more `record` can hold of what the file said.
+    room_bytes: usize,
     /// The entries that differ from `base` once the plan is applied.
     pub record: AppliedFile,
     /// What stays as it was changed in the environment.
@@ -41,6 +52,19 @@ pub struct Drift<'a> {
     pub conflicts: Vec<String>,
     /// The entries other than flags that stay as they were changed in the environment.
     pub drifted: BTreeSet<Place>,
+    /// The segments that get both the file's edit and the environment's.
+    pub merged_segments: BTreeMap<String, Segment>,
+    /// Flags that an export had and that files with a name lack. They may have moved to files of another name.
+    pub unclaimed: Vec<String>,
+}
+
+/// The record of an entry that is no flag, and that has the environment's edit beside the file's.
+fn merged_entry(digest: u64) -> Entry {
+    Entry {
+        parts: [(WHOLE.to_owned(), digest)].into(),
+        differs: true,
+        ..Entry::default()
+    }
 }
 
 impl<'a> Drift<'a> {
@@ -59,10 +83,15 @@ impl<'a> Drift<'a> {
             environment,
             choice,
             base: base.entries,
+            deleted: BTreeMap::new(),
+            other_flags: base.other_flags,
+            room_bytes: MAX_SAID_BYTES,
             record,
             kept: Vec::new(),
             conflicts: Vec::new(),
             drifted: BTreeSet::new(),
+            merged_segments: BTreeMap::new(),
+            unclaimed: Vec::new(),
         }
     }
 
@@ -100,7 +129,7 @@ impl<'a> Drift<'a> {
         match changed {
             Changed::File => {}
             Changed::Here => self.kept.push(format!("{place}: {what} stays as it was changed in {environment}")),
-            Changed::Both if self.base.contains_key(&format!("{section}.{key}")) => {
+            Changed::Both if self.once_had(section, key).is_some() => {
                 self.conflicts.push(format!("{place}: {what} has changed both in the file and in {environment}"));
             }
             Changed::Both => self.conflicts.push(format!(
@@ -117,8 +146,95 @@ impl<'a> Drift<'a> {
             )
         });
         if known != Some((&entry.parts, entry.differs)) {
-            self.record.entries.insert(path, entry);
+            self.insert(path, entry);
         }
+    }
+
+    fn insert(&mut self, path: String, mut entry: Entry) {
+        let said_bytes = entry.said.as_ref().map_or(0, Said::encoded_len);
+        match self.room_bytes.checked_sub(said_bytes) {
+            Some(left) => self.room_bytes = left,
+            None => entry.said = None,
+        }
+        self.record.entries.insert(path, entry);
+    }
+
+    /// Reports an entry that gets both sides' edits.
+    fn report_merge(&mut self, section: &'static str, key: &str, what: &str) {
+        let place = self.source.place(section, key);
+        self.kept.push(format!(
+            "{place}: {what} gets the file's edit, and keeps what was changed in {}",
+            self.environment
+        ));
+    }
+
+    /// Says what the conflict that was reported last is about.
+    fn explain_conflict(&mut self, changed: Changed, conflicts: &[Conflict]) {
+        if changed == Changed::Both
+            && !conflicts.is_empty()
+            && let Some(line) = self.conflicts.last_mut()
+        {
+            *line = format!("{line}: {}", three_way::listed(conflicts, "; "));
+        }
+    }
+
+    /// Before the first `apply`, an export stands in for the record: what it had and the files lack was deleted from them.
+    pub fn note_deletions(&mut self, file: &Definitions, live: &Definitions) {
+        let Some(export) = self.source.first_export_time(self.environment) else {
+            return;
+        };
+        if !self.base.is_empty() {
+            return;
+        }
+        let is_before = |time: Option<Timestamp>| {
+            time.is_some_and(|time| (time.seconds, time.nanos) <= (export.seconds, export.nanos))
+        };
+
+        for (key, flag) in &live.flags {
+            let is_elsewhere = file.flags.contains_key(key) || self.other_flags.contains(key);
+            if flag.archived || is_elsewhere || !is_before(flag.create_time) {
+                continue;
+            }
+            if self.source.has_name() {
+                self.unclaimed.push(key.clone());
+                continue;
+            }
+            let parts = if is_before(flag.update_time) {
+                digests(flag)
+            } else {
+                [(TARGETING.to_owned(), UNKNOWN)].into()
+            };
+            let entry = Entry {
+                parts,
+                ..Entry::default()
+            };
+            self.deleted.insert(format!("flags.{key}"), entry);
+        }
+
+        for (key, segment) in &live.segments {
+            let is_used_elsewhere = segment
+                .used_by_flags
+                .iter()
+                .any(|flag| self.other_flags.contains(flag));
+            let is_ours = !(self.source.has_name() || is_used_elsewhere);
+            if is_ours && !file.segments.contains_key(key) && is_before(segment.create_time) {
+                let entry = Entry {
+                    parts: [(WHOLE.to_owned(), UNKNOWN)].into(),
+                    differs: !is_before(segment.update_time),
+                    ..Entry::default()
+                };
+                self.deleted.insert(format!("segments.{key}"), entry);
+            }
+        }
+
+        // A later `apply --prune` must still know them.
+        self.record.entries.extend(self.deleted.clone());
+    }
+
+    /// The record of an entry that the files once had.
+    pub fn once_had(&self, section: &str, key: &str) -> Option<&Entry> {
+        let path = format!("{section}.{key}");
+        self.base.get(&path).or(self.deleted.get(&path))
     }
 
     /// Gives the file's flags the parts that stay, and takes out those that stay archived.
@@ -134,6 +250,11 @@ impl<'a> Drift<'a> {
                     .chain(base_entry.parts.clone())
                     .collect()
             });
+
+            let mut said = Flag::default();
+            for part in LIST_PARTS {
+                copy_part(&mut said, flag, part);
+            }
 
             let mut parts = match live.flags.get(key) {
                 Some(present) if !present.archived => self.merge_flag(key, flag, present, base),
@@ -155,6 +276,7 @@ impl<'a> Drift<'a> {
                 path,
                 Entry {
                     parts,
+                    said: Some(Said::Flag(said)),
                     ..Entry::default()
                 },
             );
@@ -222,6 +344,31 @@ impl<'a> Drift<'a> {
         stays
     }
 
+    /// The live flag with the file's edit of a part. `None` unless the record has the part as it was last applied.
+    fn merged_part(
+        &self,
+        key: &str,
+        part: &str,
+        applied_digest: u64,
+        edited: &Flag,
+        current: &Flag,
+    ) -> Option<Merged<Flag>> {
+        let Some(Said::Flag(base)) = &self.base.get(&format!("flags.{key}"))?.said else {
+            return None;
+        };
+        if !LIST_PARTS.contains(&part) || digests(base).get(part) != Some(&applied_digest) {
+            return None;
+        }
+        merge::merged_part(
+            Sides {
+                base,
+                edited,
+                current,
+            },
+            part,
+        )
+    }
+
     /// Returns the digests that the next merge compares with.
     fn merge_flag(
         &mut self,
@@ -243,7 +390,7 @@ impl<'a> Drift<'a> {
         let mut settled = with_live_ids(flag.clone(), live);
         let _ = featureops_state::settle_sticky_splits(&mut settled, Some(live));
         let settled = digests(&settled);
-        let was_settled = base.remove(SETTLED);
+        let mut was_settled = base.remove(SETTLED);
         let mut next = said.clone();
         let was_off = base
             .get(STATE)
@@ -266,6 +413,7 @@ impl<'a> Drift<'a> {
                 changed => changed,
             };
 
+            let is_two_sided = changed == Changed::Both;
             let changed = self.chosen(key, changed, is_seen);
             let turns_off = part == STATE && flag.disabled;
             if is_held && changed != Changed::Here && !turns_off {
@@ -274,19 +422,29 @@ impl<'a> Drift<'a> {
                 continue;
             }
 
+            let what = format!("its {}", part.replace('_', " "));
+            let mut conflicts = Vec::new();
+            if is_two_sided
+                && changed != Changed::File
+                && !is_held
+                && let Some(merged) = self.merged_part(key, part, before, flag, live)
+            {
+                if merged.conflicts.is_empty() {
+                    copy_part(flag, &merged.value, part);
+                    was_settled.take_if(|_| part == TARGETING);
+                    self.report_merge("flags", key, &what);
+                    continue;
+                }
+                conflicts = merged.conflicts;
+            }
+
             if !(part == STATE && live.disabled && flag.disabled) {
-                self.report(
-                    "flags",
-                    key,
-                    changed,
-                    &format!("its {}", part.replace('_', " ")),
-                );
+                self.report("flags", key, changed, &what);
+                self.explain_conflict(changed, &conflicts);
             }
 
             if changed != Changed::File {
-                for (field, _) in FIELDS.iter().filter(|(field, _)| part_of(field) == part) {
-                    copy(flag, live, field);
-                }
+                copy_part(flag, live, part);
                 flag.imported = if part == TARGETING {
                     live.imported
                 } else {
@@ -334,6 +492,80 @@ impl<'a> Drift<'a> {
         next
     }
 
+    /// Who has changed an entry that is no flag, and differs from the file.
+    fn changed(&self, path: &str, said: u64, exists: bool) -> Changed {
+        match self.base.get(path) {
+            Some(base) => {
+                let before = base.parts.get(WHOLE).copied().unwrap_or(UNKNOWN);
+                merge::changed(before, 0, said, base.differs.into())
+            }
+            None if exists => Changed::Both,
+            None => Changed::File,
+        }
+    }
+
+    /// What the file said of an entry that both sides have changed since, unless the file wins anyway.
+    fn base_of_merge(&self, path: &str, key: &str, said: u64, is_seen: bool) -> Option<&Said> {
+        let is_two_sided = self.changed(path, said, true) == Changed::Both;
+        if !is_two_sided || self.chosen(key, Changed::Both, is_seen) == Changed::File {
+            return None;
+        }
+        self.base.get(path)?.said.as_ref()
+    }
+
+    /// The definition to write for a segment, if any.
+    pub fn admitted_segment(
+        &mut self,
+        key: &str,
+        wanted: &Segment,
+        live: &Segment,
+    ) -> Option<Segment> {
+        let path = format!("segments.{key}");
+        let encoded = wanted.encode_to_vec();
+        let digest = xxhash_rust::xxh3::xxh3_64(&encoded);
+        let differs = *wanted != definition::segment(live.clone());
+        let is_seen = self
+            .source
+            .has_seen("segments", key, self.environment, live.update_time);
+        let merged = match self.base_of_merge(&path, key, digest, is_seen) {
+            Some(Said::Segment(base)) if differs && !live.name.is_empty() => {
+                Some(three_way::segment(Sides {
+                    base,
+                    edited: wanted,
+                    current: live,
+                }))
+            }
+            _ => None,
+        };
+
+        let admitted = match merged {
+            Some(merged) if merged.conflicts.is_empty() => {
+                self.report_merge("segments", key, "it");
+                self.insert(path.clone(), merged_entry(digest));
+                self.merged_segments
+                    .insert(key.to_owned(), merged.value.clone());
+                Some(definition::segment(merged.value))
+            }
+            unmerged => {
+                let known_conflicts = self.conflicts.len();
+                let state = differs.then_some((!live.name.is_empty(), live.update_time));
+                let is_admitted = self.admits("segments", key, &encoded, state);
+                if let Some(unmerged) = unmerged
+                    && self.conflicts.len() > known_conflicts
+                {
+                    self.explain_conflict(Changed::Both, &unmerged.conflicts);
+                }
+                is_admitted.then(|| wanted.clone())
+            }
+        };
+
+        if let Some(entry) = self.record.entries.remove(&path) {
+            let said = Some(Said::Segment(wanted.clone()));
+            self.insert(path, Entry { said, ..entry });
+        }
+        admitted
+    }
+
     /// Whether an entry that is no flag is written. `live` is `None` if it equals the file, and else tells whether and when it was set.
     pub fn admits(
         &mut self,
@@ -350,20 +582,23 @@ impl<'a> Drift<'a> {
             (section, "it")
         };
 
-        let changed = live.map(|(exists, updated)| {
-            let changed = match self.base.get(&path) {
-                Some(base) => {
-                    let before = base.parts.get(WHOLE).copied().unwrap_or(UNKNOWN);
-                    merge::changed(before, 0, said, base.differs.into())
-                }
-                None if exists => Changed::Both,
-                None => Changed::File,
-            };
+        // Only the node knows a list's users. It merges the write of a list that stays different from the file.
+        if live.is_some()
+            && matches!(
+                self.base_of_merge(&path, key, said, false),
+                Some(Said::Users(_))
+            )
+        {
+            self.report_merge(shown, key, what);
+            self.drifted.insert((section, key.to_owned()));
+            self.insert(path, merged_entry(said));
+            return true;
+        }
 
+        let changed = live.map(|(exists, updated)| {
             let is_seen =
                 section != "lists" && self.source.has_seen(shown, key, self.environment, updated);
-
-            self.chosen(key, changed, is_seen)
+            self.chosen(key, self.changed(&path, said, exists), is_seen)
         });
 
         changed
@@ -380,7 +615,7 @@ impl<'a> Drift<'a> {
         };
 
         if changed == Some(Changed::File) {
-            self.record.entries.insert(path, entry);
+            self.insert(path, entry);
         } else {
             self.note(path, entry);
         }
@@ -405,7 +640,7 @@ impl<'a> Drift<'a> {
     /// Whether an earlier version of the file had this flag. One that has moved to files of another name is forgotten.
     pub fn has_left(&mut self, key: &str) -> bool {
         let path = format!("flags.{key}");
-        let is_shared = self.base.get(&path).map(|base_entry| base_entry.differs);
+        let is_shared = self.once_had("flags", key).map(|entry| entry.differs);
         if is_shared == Some(true) {
             self.record.entries.insert(path, Entry::default());
         }
@@ -415,7 +650,7 @@ impl<'a> Drift<'a> {
     /// Whether a flag or segment that has left the file is removed. `flag` is the live one.
     pub fn removes(&mut self, section: &'static str, key: &str, flag: Option<&Flag>) -> bool {
         let path = format!("{section}.{key}");
-        let Some(base) = self.base.get(&path) else {
+        let Some(base) = self.once_had(section, key) else {
             return false;
         };
         let is_same = |flag: &Flag| {

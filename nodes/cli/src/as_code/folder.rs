@@ -201,23 +201,7 @@ impl Comparison {
         live: &Definitions,
         mut applied: v1::AppliedFile,
     ) -> Result<(), Failure> {
-        // What the files once had was taken out on purpose, and what named files never had may belong to others.
-        let is_shared = source
-            .files
-            .iter()
-            .any(|file| file.root.contains_key("name"));
         let live_entries = std::mem::take(&mut self.wanted);
-        let is_added = |place @ (section, key): &Place| {
-            !is_shared
-                && !self.said.contains_key(place)
-                && !applied.entries.contains_key(&format!("{section}.{key}"))
-        };
-        let added: Vec<Place> = live_entries
-            .keys()
-            .filter(|place| is_added(place))
-            .cloned()
-            .collect();
-
         let choice = Choice {
             keep: true,
             overwrite: None,
@@ -225,17 +209,49 @@ impl Comparison {
         let mut merged = source.read_for(&self.environment)?;
         super::copies::count_as_applied(session, source, &merged, live, &mut applied).await?;
         let mut drift = Drift::new(source, &session.settings.environment, choice, applied);
+        drift.note_deletions(&merged, live);
+
+        // What the files once had was taken out on purpose, and what named files never had may belong to others.
+        let is_added = |place @ (section, key): &Place| {
+            !source.has_name()
+                && !self.said.contains_key(place)
+                && drift.once_had(section, key).is_none()
+        };
+        let added: Vec<Place> = live_entries
+            .keys()
+            .filter(|place| is_added(place))
+            .cloned()
+            .collect();
+
         drift.merge_flags(&mut merged, live);
         self.wanted = entries(&merged)?;
 
         merged.flags.clear();
         let plan = Plan::new(session, merged, live, false, Some(drift)).await?;
-        for place in plan
+        let (drifted, segments) = plan
             .drift
-            .into_iter()
-            .flat_map(|drift| drift.drifted)
-            .chain(added)
-        {
+            .map(|drift| (drift.drifted, drift.merged_segments))
+            .unwrap_or_default();
+        let merged_segments = entries(&Definitions {
+            segments,
+            ..Definitions::default()
+        })?;
+        let is_segment = |((section, _), _): &(Place, Fields)| *section == "segments";
+        self.wanted
+            .extend(merged_segments.into_iter().filter(is_segment));
+
+        // The guardrails of a flag that was deleted from the files went with it.
+        let has_flag = |(section, key): &Place| {
+            *section != "guardrails"
+                || self.wanted.contains_key(&("flags", key.clone()))
+                || added.contains(&("flags", key.clone()))
+        };
+        let added: Vec<Place> = added
+            .iter()
+            .filter(|place| has_flag(place))
+            .cloned()
+            .collect();
+        for place in drifted.into_iter().chain(added) {
             match live_entries.get(&place) {
                 Some(fields) => drop(self.wanted.insert(place, fields.clone())),
                 None if place.0 == "lists" => progress(&format!(

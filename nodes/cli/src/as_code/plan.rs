@@ -290,28 +290,26 @@ impl<'a> Plan<'a> {
                 self.notes.push(format!("segment {key} keeps a list of users that the file does not name; to empty it, give 'list:' an empty file"));
             }
 
-            let segment = definition::segment(wanted.clone());
-            let live = (segment != definition::segment(present.clone()))
-                .then_some((!present.name.is_empty(), present.update_time));
-            let etag = if count == self.operations.len() {
-                present.etag
-            } else {
-                String::new()
+            let wanted = definition::segment(wanted.clone());
+            let segment = match &mut self.drift {
+                Some(drift) => drift.admitted_segment(key, &wanted, &present),
+                None => {
+                    Some(wanted).filter(|wanted| *wanted != definition::segment(present.clone()))
+                }
             };
-
-            let request = v1::SetSegmentRequest {
-                segment: Some(segment.clone()),
-                etag,
-                ..Default::default()
-            };
-
-            self.offer(
-                "segments",
-                key,
-                &segment.encode_to_vec(),
-                live,
-                Operation::SetSegment(request),
-            );
+            if segment.is_some() {
+                let writes_list = count < self.operations.len();
+                let request = v1::SetSegmentRequest {
+                    segment,
+                    etag: if writes_list {
+                        String::new()
+                    } else {
+                        present.etag
+                    },
+                    ..Default::default()
+                };
+                self.push("segments", key, Operation::SetSegment(request));
+            }
         }
 
         Ok(())
@@ -539,6 +537,17 @@ impl<'a> Plan<'a> {
             let count = featureops_text::format::plural(others.len() as u64, "flag");
             self.notes.push(format!(
                 "the file lacks {count}, such as {first}; --prune archives them"
+            ));
+        }
+
+        let unclaimed = self
+            .drift
+            .as_ref()
+            .map_or(&[][..], |drift| &drift.unclaimed);
+        if prune && !unclaimed.is_empty() {
+            self.notes.push(format!(
+                "files with a name archive only flags that they have applied before, so these stay: {}; 'featureops flag archive' archives one",
+                featureops_text::three_way::listed(unclaimed, ", ")
             ));
         }
 

@@ -101,7 +101,9 @@ async fn make_plan<'a>(
 
         let mut applied = session.read(request).await?;
         copies::count_as_applied(session, source, &file, &live, &mut applied).await?;
-        drift = Some(Drift::new(source, id, choice, applied));
+        drift
+            .insert(Drift::new(source, id, choice, applied))
+            .note_deletions(&file, &live);
     }
 
     if drift

@@ -277,6 +277,20 @@ impl Source {
         })
     }
 
+    /// The earliest time up to which a file has an environment's changes. Whatever existed by then was exported.
+    pub fn first_export_time(&self, environment: &str) -> Option<Timestamp> {
+        let times = self
+            .files
+            .iter()
+            .filter_map(|file| file.export_time(environment));
+        times.min_by_key(|time| (time.seconds, time.nanos))
+    }
+
+    /// Whether the files have a name of their own, because they share their environments with other files.
+    pub fn has_name(&self) -> bool {
+        self.files.iter().any(|file| file.root.contains_key("name"))
+    }
+
     /// When `export --into` last copied an environment into a flag's file, in Unix milliseconds. Only it writes a list of times.
     pub fn copy_time_ms(&self, key: &str, environment: &str) -> Option<u64> {
         let file = self.file_of("flags", key)?;

@@ -1,5 +1,7 @@
 //! `flag set`: a definition from a file, or from options.
 
+pub mod items;
+
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
@@ -14,6 +16,7 @@ use featureops_text::format::value_of_json;
 use featureops_text::rule::parse_named_rule;
 use featureops_text::span::parse_span;
 
+use self::items::ItemArgs;
 use super::show_written;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -79,17 +82,11 @@ pub struct SetArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
-    /// Change only the given fields instead of replacing the whole definition.
+    /// Change only the given fields instead of replacing the whole definition. The --put-*, --add-tag and --remove-tag options need it.
     #[arg(long)]
     update: bool,
-    /// With --update: add this variant or replace its value, and keep the others. @FILE reads the value. Repeatable.
-    #[arg(
-        long,
-        value_name = "NAME=VALUE",
-        requires = "update",
-        conflicts_with = "variant"
-    )]
-    put_variant: Vec<String>,
+    #[command(flatten)]
+    items: ItemArgs,
     /// Fail if the flag changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
@@ -103,7 +100,7 @@ pub struct Fields {
     /// The type of every variant's value.
     #[arg(long = "type", id = "type", value_enum)]
     kind: Option<Type>,
-    /// A variant and its value, e.g. on=true; objects as JSON. Repeatable.
+    /// A variant and its value, e.g. on=true; objects as JSON. Replaces the existing variants. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     variant: Vec<String>,
     /// Served when no rule matches; without one the caller's fallback value is used.
@@ -112,12 +109,12 @@ pub struct Fields {
     /// The safe variant, which all users get while the kill switch is on.
     #[arg(long, value_name = "VARIANT")]
     safe: Option<String>,
-    /// A targeting rule. Repeatable; the first match wins.
+    /// A targeting rule. Replaces the existing rules, except a running experiment's audience. Repeatable; the first match wins.
     #[arg(long, value_name = "RULE")]
     rule: Vec<String>,
     #[arg(long)]
     owner: Option<String>,
-    /// A tag. Repeatable.
+    /// A tag. Replaces the existing tags. Repeatable.
     #[arg(long)]
     tag: Vec<String>,
     /// What the console calls it, such as 'Wallet payments'. An empty one shows the key.
@@ -160,6 +157,11 @@ pub struct Fields {
 }
 
 pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
+    if !(args.update || args.items.is_empty()) {
+        return Err(Failure::usage(
+            "the --put-*, --add-tag and --remove-tag options need --update",
+        ));
+    }
     let name = session.name(Flags, &args.key)?;
     let mut read_etag = String::new();
     let (flag, mask) = match &args.file {
@@ -187,36 +189,26 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let mut flag = flag;
     let mut mask = mask;
     let mut etag = etag;
-    if !args.put_variant.is_empty() {
+    let replaced_lists = mask.clone();
+    if !args.items.is_empty() {
         let before = calls::flag(session, &args.key).await?;
-        let kinds = Type::value_variants().iter().copied();
-        let kind = args.fields.kind.or(kinds
-            .into_iter()
-            .find(|kind| kind.message() == before.r#type()));
-        flag.variants = before.variants;
-        flag.float_variants = before.float_variants;
-        for text in &args.put_variant {
-            let (name, value) = match text
-                .split_once('=')
-                .and_then(|(name, value_text)| Some((name, value_text.strip_prefix('@')?)))
-            {
-                Some((name, path)) => variant(
-                    &format!("{name}={}", render::read_text(path.as_ref())?),
-                    kind,
-                )?,
-                None => variant(text, kind)?,
-            };
+        args.items.apply(&before, &mut flag, &mut mask)?;
 
-            flag.variants.insert(name, value);
+        // The other items are written as they were read.
+        if etag.is_empty() {
+            etag = before.etag;
         }
-
-        mask.push("variants".to_owned());
-
-        // The other variants are written as they were read.
-        etag = Some(etag)
-            .filter(|given_etag| !given_etag.is_empty())
-            .unwrap_or(before.etag);
     }
+
+    let replaced = before
+        .as_ref()
+        .filter(|before| args.file.is_none() && !before.archived);
+    if let Some(before) = replaced
+        && (!args.update || mask.iter().any(|path| path == "rules"))
+    {
+        items::keep_audience(before, &mut flag);
+    }
+    let named_flag = flag.clone();
 
     if let Some(before) = before
         .as_ref()
@@ -269,6 +261,13 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         _ => failure,
     })?;
 
+    if let Some(before) = replaced {
+        items::note_replaced_lists(before, &named_flag, &replaced_lists);
+        if !args.update {
+            items::warn_of_reset_fields(before, &named_flag, &replaced_lists);
+        }
+    }
+
     for warning in before
         .iter()
         .flat_map(|before| super::consequences::warnings(before, &flag))
@@ -288,7 +287,7 @@ fn definition(args: &SetArgs, name: String) -> Result<(v1::Flag, Vec<String>), F
                 .note("to change only what is given, add --update"),
         );
     }
-    if args.update && mask.is_empty() && args.put_variant.is_empty() {
+    if args.update && mask.is_empty() && args.items.is_empty() {
         return Err(Failure::usage("--update needs something to change"));
     }
     Ok((flag, mask))

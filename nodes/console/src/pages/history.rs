@@ -1,5 +1,6 @@
 //! What is kept about events and users: the event history and the sampled attributes.
 
+use crate::form;
 use crate::pages::prelude::*;
 
 const GIB: f64 = 1_073_741_824.0;
@@ -24,6 +25,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @if let Some(history) = &history { fieldset disabled[!cx.may(Role::Admin)] { (history_form(cx, history)) } }
         fieldset disabled[!cx.may(Role::Operate)] { (card("Sampled attributes", cx.post(html! {
             p.muted { "A sample of users in " (cx.environment) " gives the rule editor its suggestions, and a review its predicted impact. Choose categories, never personal data." }
+            (form::opened(cx, "attributes", &sample.attributes.join(", ")))
+            (form::opened(cx, "excluded_attributes", &sample.excluded_attributes.join(", ")))
             (cx.field("attributes", "Attributes").initial(sample.attributes.join(", ")).example("country, plan"))
             @if !sample.rule_attributes.is_empty() { small { "Also kept for predictions, because rules read them: " (sample.rule_attributes.join(", ")) } }
             (cx.field("excluded_attributes", "Never keep, even if a rule reads it").initial(sample.excluded_attributes.join(", ")))
@@ -110,8 +113,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await?;
 
         let sample = Some(v1::ContextSample {
-            attributes: cx.form.list("attributes"),
-            excluded_attributes: cx.form.list("excluded_attributes"),
+            attributes: cx.form.merged_list("attributes", &stored.attributes),
+            excluded_attributes: cx
+                .form
+                .merged_list("excluded_attributes", &stored.excluded_attributes),
             disabled: stored.disabled,
             ..Default::default()
         });

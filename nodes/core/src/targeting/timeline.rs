@@ -13,6 +13,7 @@ use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{Condition, Flag, Schedule, ScheduleIntent, ScheduledChange};
 use featureops_state::State;
 use featureops_text::format::key_of;
+use featureops_text::three_way::{self, Conflict, Item};
 use featureops_text::words;
 
 use super::end::{audience, basis_points, by_rules};
@@ -287,14 +288,56 @@ impl Timeline {
         intent::take_back(ended, &self.flag, &begun_before(u64::MAX))
     }
 
+    /// Whether a change is meant to replace the value that it conflicts with: its author saw that value, or another schedule
+    /// wrote it, which the timeline shows as an earlier step.
+    fn is_meant_to_replace(&self, change: &ScheduledChange, conflict: &Conflict) -> bool {
+        let has_conflict = |version: &&Version| {
+            definition::merged(&version.flag, change)
+                .is_ok_and(|merged| merged.conflicts.contains(conflict))
+        };
+        let seen_version = change.base.as_ref().map_or(0, |base| base.flag_version);
+        let origin = self.past.iter().rev().take_while(has_conflict).last();
+        conflict.is_about_one_item()
+            && origin.is_some_and(|origin| {
+                origin.is_scheduled || origin.flag.flag_version <= seen_version
+            })
+    }
+
+    /// The flag with a change of its fields. An end also takes back a rule whose share someone has changed since.
+    ///
+    /// # Errors
+    /// Names the conflicts with other people's edits.
+    pub fn merged(&self, change: &ScheduledChange, is_end: bool) -> Result<Flag, String> {
+        let mut merged =
+            definition::merged(&self.flag, change).map_err(|status| status.message().to_owned())?;
+        let is_rule = |conflict: &Conflict| {
+            matches!(
+                conflict,
+                Conflict::Changed {
+                    item: Item::Rule(_),
+                    ..
+                }
+            )
+        };
+        merged
+            .conflicts
+            .retain(|conflict| !(is_end && is_rule(conflict)));
+
+        // Each check reads the flag's history, and one conflict is enough to fail.
+        let is_expected = |conflict: &&Conflict| self.is_meant_to_replace(change, conflict);
+        let unexpected = merged.conflicts.iter().skip_while(is_expected).take(1);
+        three_way::refusal(&Vec::from_iter(unexpected.cloned()))?;
+        Ok(merged.value)
+    }
+
     /// For a schedule that stores fields: a raw edit, or any schedule from before feature level 8.
     fn write_fields(&self, name: &str, change: &ScheduledChange) -> Result<Flag, String> {
-        let flag = definition::changed(self.flag.clone(), change)
-            .map_err(|status| status.message().to_owned())?;
-        let reviewed = change.flag.clone().unwrap_or_default();
         let was_reviewed = ["change-", "ask-"]
             .iter()
             .any(|prefix| key_of(name).starts_with(prefix));
+        let merged = self.merged(change, was_reviewed && name.ends_with("-end"))?;
+        let flag = definition::keep_buckets(definition::flag(merged), &self.flag);
+        let reviewed = change.flag.clone().unwrap_or_default();
         let serves_by_default = flag.default_variant != self.flag.default_variant
             && flag
                 .default_variant

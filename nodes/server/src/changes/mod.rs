@@ -4,6 +4,7 @@ mod action;
 mod evidence;
 mod expand;
 pub mod file;
+pub mod merges;
 pub mod operation;
 pub mod outlook;
 mod review;
@@ -17,7 +18,7 @@ use featureops_core::access::rules;
 use featureops_core::capture::capture_with_warnings;
 use featureops_core::request::required;
 use featureops_core::targeting::intent;
-use featureops_core::{definition, rebase, refusal};
+use featureops_core::{definition, refusal};
 use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry, ResumeFlag, change_record};
@@ -31,7 +32,7 @@ use featureops_state::State;
 use featureops_state::changes::{INTENT_LEVEL, MAX_OPERATIONS, STRICT_LEVEL};
 use featureops_text::format::key_of;
 use prost::Message as _;
-use prost_types::{FieldMask, Timestamp};
+use prost_types::Timestamp;
 use tonic::Status;
 
 use self::expand::{Expanded, expand};
@@ -210,51 +211,12 @@ fn authorize(
     })
 }
 
-/// The write as a change of only the fields that it alters. One that alters nothing keeps its own mask.
-fn edit_of(set: &SetFlagRequest, base: &Flag) -> ScheduledChange {
-    let flag = set.flag.clone().map(definition::flag).unwrap_or_default();
-    let altered = Some(FieldMask {
-        paths: rebase::changed_fields(base, &flag),
-    })
-    .filter(|mask| !mask.paths.is_empty());
-    let given_mask = set
-        .update_mask
-        .clone()
-        .filter(|mask| !mask.paths.is_empty() && mask.paths != ["*"]);
-    ScheduledChange {
-        flag: Some(flag),
-        update_mask: given_mask.or(altered),
-        base: None,
-    }
-}
-
-/// Makes a write that was made from `base` apply to the flag as it is now.
-pub fn rebase_write(caller: &Caller, set: &mut SetFlagRequest, base: &Flag) -> Result<(), Status> {
-    let Some(current) = caller.flag(key_of(&base.name)) else {
-        return Ok(());
-    };
-    let ScheduledChange {
-        flag, update_mask, ..
-    } = edit_of(set, base);
-    let mut flag = flag.unwrap_or_default();
-    if update_mask
-        .as_ref()
-        .is_some_and(|mask| mask.paths.iter().any(|path| path == "rules"))
-    {
-        flag.rules = rebase::rules(&base.rules, &flag.rules, &current.rules)
-            .map_err(Status::failed_precondition)?;
-    }
-    set.flag = Some(flag);
-    set.update_mask = update_mask;
-    Ok(())
-}
-
 /// The schedule that does later what the operation does now.
 fn as_schedule(caller: &Caller, operation: &Operation, flag: &str) -> Result<Schedule, Status> {
     let action = match operation {
         Operation::SetFlag(set) if caller.flag(flag).is_some() => {
             let base = definition::flag(caller.flag(flag).unwrap_or_default());
-            let change = edit_of(set, &base);
+            let change = merges::edit_of(set, &base);
             let edits_rules = change
                 .flag
                 .as_ref()
@@ -326,6 +288,7 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
 
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
+    merges::merge_segments(&state, &mut given.operations)?;
     let mut record = ChangeRecord::default();
     let mut environment = None;
     let mut warnings = std::mem::take(&mut given.warnings);
@@ -343,7 +306,7 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
         operation,
         intent,
         end,
-    } in &expand(caller, &state, &given)?
+    } in &merges::with_bases_of_ends(&state, expand(caller, &state, &given)?)
     {
         let mut step = authorize(caller, operation, &given.operations)?;
 
@@ -409,6 +372,7 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
             _ => {}
         }
 
+        file::merge_list(&state, &caller.environment, given.file.as_ref(), &mut entry)?;
         step.entry = entry.encode_to_vec();
         step.rests_on_approval = entry
             .command
@@ -417,10 +381,11 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
 
         given.request_approval |= step.rests_on_approval;
         step.schedule = match end {
-            None if given.apply_time.is_some() => Some(Schedule {
-                intent: intent.clone().map(Box::new),
-                ..as_schedule(caller, operation, &step.flag)?
-            }),
+            None if given.apply_time.is_some() => {
+                let mut start = as_schedule(caller, operation, &step.flag)?;
+                start.intent = intent.clone().map(Box::new);
+                Some(merges::with_base(&state, &given, start))
+            }
             _ => end.clone(),
         };
 
@@ -536,10 +501,8 @@ fn reviewed(
 ) -> Result<(ChangeRecord, Vec<Flag>), Status> {
     let (after, commands) = rehearsed(caller, before, &record.steps)?;
     let no_effect = file::has_no_effect(&request.operations, before, &after, &caller.environment);
-    request
-        .file
-        .iter_mut()
-        .for_each(|applied_file| file::complete(applied_file, &after, &caller.environment));
+    file::complete(caller, &mut request, &after, record.encoded_len())?;
+    merges::note_bases(before, &caller.principal, &mut request);
 
     for step in &mut request.operations {
         if let Some(Operation::ImportFlags(import)) = &mut step.request {

@@ -42,12 +42,17 @@ fn named(state: &State, done: &Done) -> Option<ChangeRequest> {
 
 fn with_comments(state: &State, stored: Stored<ChangeRecord>) -> ChangeRequest {
     let comments = state.stored::<v1::ChangeComments>(&stored.environment, &stored.id);
-    ChangeRequest {
+    without_hashes(ChangeRequest {
         comments: comments
             .map(|stored_comments| stored_comments.value.comments)
             .unwrap_or_default(),
         ..state.change_view(stored)
-    }
+    })
+}
+
+fn without_hashes(mut change: ChangeRequest) -> ChangeRequest {
+    change.file.iter_mut().for_each(changes::file::hide_users);
+    change
 }
 
 /// A token for some flags sees only the changes that are about those alone.
@@ -62,13 +67,11 @@ fn is_visible(grant: Option<&Arc<Grant>>, record: &ChangeRecord) -> bool {
     })
 }
 
-/// Makes an operation apply to its resource as that is now.
+/// Makes an operation that replaces no definition apply to its resource as that is now.
 fn drop_etag(operation: &mut Operation) -> Result<(), Status> {
     match operation {
-        Operation::SetFlag(request) => request.etag.clear(),
         Operation::ArchiveFlag(request) => request.etag.clear(),
         Operation::RevertFlag(request) => request.etag.clear(),
-        Operation::SetSegment(request) => request.etag.clear(),
         Operation::UpdateSegmentUnits(_) | Operation::ImportFlags(_) => {
             return Err(refusal::coded(
                 ErrorCode::WrongState,
@@ -105,6 +108,22 @@ impl Changes {
         stored
             .filter(|stored| is_visible(grant, &stored.value))
             .ok_or_else(|| refusal::not_found("name", name))
+    }
+
+    /// A change that is sent back as it was read, as when only its time is amended, must not undo what others have edited since.
+    fn carried_over(
+        &self,
+        caller: &Caller,
+        mut change: ChangeRequest,
+    ) -> Result<ChangeRequest, Status> {
+        if change.version > 0
+            && let Ok(stored) = self.stored(caller.grant(), &change.name)
+        {
+            self.0
+                .replica
+                .read(|state| changes::merges::carry_over(state, &stored.value, &mut change))?;
+        }
+        Ok(change)
     }
 
     /// Nodes of earlier releases would drop a stored review's timeline.
@@ -179,8 +198,9 @@ impl ChangeService for Changes {
         let change = required(request.get_ref().change.clone(), "change")?;
         let mut caller = self.caller(&request, &change.name)?;
         caller.is_viewer = request.get_ref().as_viewer;
-        let record = changes::prepare(&caller, change).await?;
-        Ok(Response::new(record.request.unwrap_or_default()))
+        let record = changes::prepare(&caller, self.carried_over(&caller, change)?).await?;
+        let previewed = record.request.unwrap_or_default();
+        Ok(Response::new(without_hashes(previewed)))
     }
 
     async fn submit_change(
@@ -214,7 +234,7 @@ impl ChangeService for Changes {
             }
 
             let names = changes::resources(&change);
-            changes::prepare(&caller, change)
+            changes::prepare(&caller, self.carried_over(&caller, change)?)
                 .await
                 .inspect_err(|status| {
                     let grant = caller.grant().filter(|_| !request.validate_only);
@@ -240,7 +260,7 @@ impl ChangeService for Changes {
         let caller = self.caller(&request, &request.get_ref().name)?;
         let (from, request) = sent(request);
         let stored = self.stored(caller.grant(), &request.name)?;
-        let mut change = stored.value.request.unwrap_or_default();
+        let mut change = stored.value.request.clone().unwrap_or_default();
         if change.state() != change_request::State::Pending {
             return Err(refusal::coded(
                 ErrorCode::WrongState,
@@ -254,26 +274,10 @@ impl ChangeService for Changes {
             .filter_map(|step| step.request.as_mut())
             .try_for_each(drop_etag)?;
 
-        for operation in change
-            .operations
-            .iter_mut()
-            .filter_map(|step| step.request.as_mut())
-        {
-            let Operation::SetFlag(set) = operation else {
-                continue;
-            };
-            let mut bases = stored
-                .value
-                .steps
-                .iter()
-                .filter_map(|step| step.base.as_ref());
-
-            if let Some(base) =
-                bases.find(|base| set.flag.as_ref().is_some_and(|flag| flag.name == base.name))
-            {
-                changes::rebase_write(&caller, set, base)?;
-            }
-        }
+        self.0.replica.read(|state| {
+            changes::merges::check_segments_have_bases(state, &stored.value)?;
+            changes::merges::carry_over(state, &stored.value, &mut change)
+        })?;
 
         let etag = if request.etag.is_empty() {
             stored.etag
@@ -398,6 +402,8 @@ impl ChangeService for Changes {
             changes::file::recorded(&host.replica.copy(), &environment, &request.id)
         };
         let mut file = offload(&self.0, move |host| Ok(recorded(host))).await?;
+        file.other_flags
+            .retain(|flag| granted(&extensions).is_none_or(|grant| grant.covers_flag(flag)));
         file.entries.retain(|path, _| {
             let flag = path
                 .strip_prefix("flags.")

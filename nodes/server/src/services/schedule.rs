@@ -11,6 +11,7 @@ use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::targeting::timeline::{LACKS_RIGHTS, Timeline};
 use featureops_core::{Write, refusal};
+use featureops_proto::internal::levels;
 use featureops_proto::log::{self, Refusal, entry, reply};
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
@@ -34,7 +35,9 @@ impl ScheduleService for Schedules {
     async fn create_schedule(&self, request: Request<CreateScheduleRequest>) -> Reply<Schedule> {
         let (from, request) = sent(request);
         let mut schedule = required(request.schedule, "schedule")?;
-        name(&schedule.name, Collection::Schedules, "schedule.name")?;
+        let environment = name(&schedule.name, Collection::Schedules, "schedule.name")?
+            .environment
+            .to_owned();
         if featureops_state::changes::is_end(&schedule.name) {
             return Err(refusal::invalid(
                 "schedule.name",
@@ -66,15 +69,29 @@ impl ScheduleService for Schedules {
                 ..definition(written)
             });
 
-            // A plan's stages and ends write only the rules that they are about.
             let is_of_plan = featureops_text::format::key_of(&schedule.name)
                 .starts_with(featureops_automation::tasks::precondition::SCHEDULE_PREFIX);
-            change.base.take_if(|_| !is_of_plan);
             schedule.intent.take_if(|_| !is_of_plan);
-            change.base = change.base.take().map(|base| Flag {
-                rules: base.rules,
-                ..Flag::default()
-            });
+            let merges_lists = self.0.replica.read(State::feature_level) >= levels::MERGED_LISTS;
+            change.base = match change.base.take() {
+                Some(base) if merges_lists && !base.name.is_empty() => Some(Flag {
+                    flag_version: base.flag_version,
+                    ..definition(base)
+                }),
+                // A plan's stages and ends write only the rules that they are about.
+                Some(base) if is_of_plan => Some(Flag {
+                    rules: base.rules,
+                    ..Flag::default()
+                }),
+                _ => None,
+            };
+
+            if !is_of_plan {
+                let author = self.0.principal(&from)?;
+                self.0.replica.read(|state| {
+                    crate::changes::merges::add_base(state, &environment, &author, &mut schedule);
+                });
+            }
         }
 
         let command = entry::Command::CreateSchedule(log::CreateSchedule {

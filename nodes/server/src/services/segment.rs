@@ -71,7 +71,11 @@ impl SegmentService for Segments {
     }
 
     async fn set_segment(&self, request: Request<SetSegmentRequest>) -> Reply<Segment> {
-        let (from, request) = sent(request);
+        let (from, mut request) = sent(request);
+        self.0
+            .replica
+            .read(|state| crate::changes::merges::merge_segment(state, &mut request))?;
+
         let segment = required(request.segment, "segment")?;
         name(&segment.name, Collection::Segments, "segment.name")?;
         check_segment(&segment).map_err(refusal::uncompiled("segment"))?;

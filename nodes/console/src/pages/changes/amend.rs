@@ -69,6 +69,18 @@ fn field_text(time: Option<Timestamp>) -> String {
         .unwrap_or_default()
 }
 
+/// A field shows whole minutes, so a time that was not edited keeps its seconds.
+fn submitted_time(
+    cx: &Context,
+    name: &str,
+    stored: Option<Timestamp>,
+) -> Result<Option<Timestamp>> {
+    if cx.form.raw(name) == field_text(stored) {
+        return Ok(stored);
+    }
+    cx.form.time(name)
+}
+
 /// The requests of this request's author for the same flags that apply later, the last one first.
 async fn later_steps(cx: &Context, change: &v1::ChangeRequest) -> Result<Vec<v1::ChangeRequest>> {
     let Some(flag) = change.flags.first().filter(|_| change.apply_time.is_some()) else {
@@ -156,7 +168,7 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
         })
         .await?;
 
-    let start = cx.form.time("new_time")?;
+    let start = submitted_time(cx, "new_time", change.apply_time)?;
     let delay_seconds = start
         .zip(change.apply_time)
         .map_or(0, |(new, old)| new.seconds - old.seconds);
@@ -169,7 +181,7 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
     change.apply_time = start;
     for edit in edits(&mut change) {
         edit.end_time = match cx.form.get("new_end") {
-            Some(_) => cx.form.time("new_end")?,
+            Some(_) => submitted_time(cx, "new_end", edit.end_time)?,
             None => delayed(edit.end_time, delay_seconds),
         };
 
@@ -240,12 +252,24 @@ pub async fn requested(cx: &Context) -> Result<Option<v1::ChangeRequest>> {
 /// The flag that an editor opens with: as the request that it amends would leave it.
 pub async fn draft(cx: &Context, flag: &v1::Flag) -> Result<v1::Flag> {
     let mut draft = flag.clone();
-    for step in requested(cx)
-        .await?
-        .filter(|_| !cx.is_editing())
-        .into_iter()
-        .flat_map(|change| change.operations)
-    {
+    let Some(requested) = requested(cx).await? else {
+        return Ok(draft);
+    };
+    if cx.is_editing() {
+        return Ok(draft);
+    }
+
+    // A preview carries the request over to what others have edited since. If the two conflict, the request is shown as it is.
+    let preview = v1::SubmitChangeRequest {
+        change: Some(requested.clone()),
+        ..Default::default()
+    };
+    let carried: Result<v1::ChangeRequest> = cx
+        .api
+        .call_method("ChangeService/PreviewChange", preview)
+        .await;
+
+    for step in carried.unwrap_or(requested).operations {
         let Some(Operation::SetFlag(v1::SetFlagRequest {
             flag: Some(written),
             update_mask: Some(mask),

@@ -282,16 +282,28 @@ async fn estimate(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
     } })
 }
 
+/// The checked boxes of a list. Those that were checked before keep their order.
+fn checked(cx: &Context, name: &str, stored: &[String]) -> Vec<String> {
+    let mut checked = cx.form.all(name).to_vec();
+    checked.sort_by_key(|key| {
+        stored
+            .iter()
+            .position(|known| known == key)
+            .unwrap_or(usize::MAX)
+    });
+    checked
+}
+
 /// The draft with the form's fields. Everything else stays, including the options of guardrails and arms that remain.
 pub async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experiment> {
-    draft.secondary_metrics = cx.form.all("secondary").to_vec();
+    draft.secondary_metrics = checked(cx, "secondary", &draft.secondary_metrics);
     draft
         .secondary_metrics
         .retain(|key| *key != draft.primary_metric && !cx.form.all("guardrail").contains(key));
     draft.audience = cx.form.text("audience");
     draft.unit_attribute = cx.form.text("unit");
     draft.layer = cx.form.text("layer");
-    draft.holdouts = cx.form.all("holdout").to_vec();
+    draft.holdouts = checked(cx, "holdout", &draft.holdouts);
     draft.layer_share_basis_points = cx
         .form
         .number("layer_share")?
@@ -325,7 +337,12 @@ pub async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Ex
 }
 
 fn with_traffic(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experiment> {
-    draft.new_arm_cap_basis_points = cap(cx)?;
+    // The field shows the default cap of a stored A/B test that has none of its own.
+    let cap = cap(cx)?;
+    let keeps_default = draft.create_time.is_some() && draft.new_arm_cap_basis_points.is_none();
+    if !(keeps_default && cap == Some(DEFAULT_CAP)) {
+        draft.new_arm_cap_basis_points = cap;
+    }
 
     // An even split needs no cap. With one, or with another policy, the variants are new until they have proven themselves.
     if draft.create_time.is_none()

@@ -1,28 +1,57 @@
 //! The step between editing a flag and saving it: the review, the predicted impact and conflicts.
 
-use featureops_proto::internal::flag::set_fields;
+use featureops_proto::internal::flag::{FIELDS, copy, definition, differing, set_fields};
+use featureops_text::three_way::{self, Merged, Sides};
 
+use super::rule_form::RuleForm;
+use crate::form::edited_meanwhile;
+use crate::pages::changes::amend;
 use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
 
 const DIFF_CONTEXT_LINES: usize = 2;
 
-/// Applies an editor's fields to the current flag.
+/// Applies an editor's fields to the flag that it was opened with.
 pub type Edit = fn(&Context, v1::Flag) -> Result<v1::Flag>;
 
-/// Writes only the fields that differ, so that a scheduled change leaves the others as they are by then.
-fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
-    // The form has no field for another product's hashing, which a split keeps by itself.
-    let mut shown = current.clone();
-    for rule in &mut shown.rules {
-        if let Some(v1::rule::Serve::Split(split)) = &mut rule.serve {
-            split.hashing = None;
+/// The current flag with what the user changed in the form, and the edits of others that this would replace.
+fn draft(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Merged<v1::Flag>> {
+    let opened: v1::Flag = cx.form.message("base")?;
+    let mut base = current.clone();
+    for (path, _) in FIELDS {
+        copy(&mut base, &opened, path);
+    }
+
+    // A rule's fields lack some of it, such as another product's hashing.
+    let mut edited = edit(cx, base.clone())?;
+    for rule in &mut edited.rules {
+        let stored = base.rules.iter().find(|stored| stored.id == rule.id);
+        if let Some(stored) = stored
+            && let Ok(shown) = RuleForm::of(stored).parse(0)
+        {
+            if shown.conditions == rule.conditions {
+                rule.conditions.clone_from(&stored.conditions);
+            }
+            if shown.serve == rule.serve {
+                rule.serve.clone_from(&stored.serve);
+            }
+            if shown.name == rule.name {
+                rule.name.clone_from(&stored.name);
+            }
         }
     }
 
-    let mut paths = featureops_proto::internal::flag::differing(current, &draft);
-    let edited = featureops_proto::internal::flag::differing(&shown, &draft);
-    paths.retain(|path| edited.contains(path));
+    let sides = Sides {
+        base: &base,
+        edited: &edited,
+        current,
+    };
+    Ok(three_way::flag(sides, &differing(&base, &edited)))
+}
+
+/// Writes only the fields that differ, so that a scheduled change leaves the others as they are by then.
+fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
+    let paths = differing(current, &draft);
     if paths.is_empty() {
         return None;
     }
@@ -81,7 +110,7 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
         })
         .await?;
 
-    let operation = match edit(cx, current.clone()).map(|draft| operation(&current, draft)) {
+    let operation = match draft(cx, &current, edit).map(|draft| operation(&current, draft.value)) {
         Ok(None) if !cx.form.raw("apply_time").is_empty() => restoring(cx, &current).await?,
         operation => operation.ok().flatten(),
     };
@@ -98,19 +127,36 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
     Ok(Outcome::Show(html! {}))
 }
 
+/// The hidden field with the definition that an editor was opened with.
+async fn base_field(cx: &Context, shown: &v1::Flag) -> Result<Markup> {
+    if cx.is_editing() {
+        return Ok(hidden("base", cx.form.raw("base")));
+    }
+
+    // The editor of a request shows the flag as that request would leave it.
+    let mut base = definition(shown);
+    if cx.form.get(amend::PARAMETER).is_some() {
+        let name = shown.name.clone();
+        base = definition(&cx.read(v1::GetFlagRequest { name }).await?);
+    }
+    base.etag.clone_from(&shown.etag);
+    Ok(ui::hidden_message("base", &base))
+}
+
 /// The form around an editor's fields. Its [`panel`] stays in view beside them, in place of `aside`.
-pub fn editor(
+pub async fn editor(
     cx: &Context,
     current: &v1::Flag,
     fields: Markup,
     review: Markup,
     aside: Markup,
-) -> Markup {
+) -> Result<Markup> {
+    let base = base_field(cx, current).await?;
     let is_editable = cx.may_request(&cx.environment) && !current.archived;
-    cx.editor(
+    Ok(cx.editor(
         "review",
         html! {
-            (hidden("base", if cx.is_editing() { cx.form.raw("base") } else { &current.etag }))
+            (base)
             div.columns.with-aside {
                 fieldset.stack disabled[!is_editable] { (fields) }
                 div.stack.beside {
@@ -122,7 +168,7 @@ pub fn editor(
                 }
             }
         },
-    )
+    ))
 }
 
 /// The review, if one was asked for. Call it before rendering the fields, which show its errors.
@@ -136,8 +182,8 @@ pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Markup {
 }
 
 async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Markup> {
-    let draft = edit(cx, current.clone())?;
-    let Some(operation) = operation(current, draft) else {
+    let draft = draft(cx, current, edit)?;
+    let Some(operation) = operation(current, draft.value) else {
         if let Some(operation) = restoring(cx, current).await? {
             let more = html! {
                 (hidden("reviewed_etag", &current.etag))
@@ -160,8 +206,8 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
     let preview = Change::new(cx, [operation])?.preview(cx).await?;
     let more = html! {
         (hidden("reviewed_etag", &current.etag))
-        @if cx.form.raw("base") != current.etag {
-            (ui::banner(Tone::Warning, "Someone else changed this flag while you were editing", "Your input is kept above and has not been saved. The lines marked - are in their version: add the ones you want to keep and review again, or save to overwrite them. Their version stays in the history."))
+        @if cx.form.message::<v1::Flag>("base")?.etag != current.etag {
+            (edited_meanwhile("flag", &draft.conflicts))
             @if let Some(review) = &preview.review { (ui::diff(&review.diff)) }
         }
     };

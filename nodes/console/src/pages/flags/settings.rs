@@ -9,7 +9,7 @@ use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
 
 use super::{review, variant_choices};
-use crate::form::Form;
+use crate::form::{self, Form};
 use crate::pages::prelude::*;
 
 pub const PURPOSES: [(i32, &str); 5] = [
@@ -84,14 +84,42 @@ pub fn submitted_variants(form: &Form) -> impl Iterator<Item = (String, String)>
     rows.filter(|(name, value)| !name.is_empty() || !value.is_empty())
 }
 
+/// A variant's value as its field shows it.
+fn value_field(flag: &v1::Flag, value: &prost_types::Value) -> String {
+    match &value.kind {
+        Some(Kind::StringValue(text)) if flag.r#type() == ValueType::String => text.clone(),
+        Some(Kind::NumberValue(number)) if flag.float_variants && number.fract() == 0.0 => {
+            format!("{number:.1}")
+        }
+        _ => serde_json::to_string_pretty(&featureops_text::json::Json(value)).unwrap_or_default(),
+    }
+}
+
+/// A variant whose fields were not edited keeps its exact value.
+fn edited_variants(form: &Form, flag: &v1::Flag) -> Result<BTreeMap<String, prost_types::Value>> {
+    let mut variants = parse_variants(flag.r#type(), submitted_variants(form))?;
+    for (name, text) in submitted_variants(form) {
+        if let Some(stored) = flag.variants.get(&name)
+            && form::shows(&text, &value_field(flag, stored))
+        {
+            variants.remove(name.trim());
+            variants.insert(name, stored.clone());
+        }
+    }
+    Ok(variants)
+}
+
 pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     let form = &cx.form;
-    let mut flag = v1::Flag {
+    let mut edited = v1::Flag {
         for_clients: !form.all("client").is_empty(),
-        variants: parse_variants(flag.r#type(), submitted_variants(form))?,
-        display_name: form.text("display_name"),
-        description: form.text("description"),
-        owner: form.text("owner"),
+        variants: edited_variants(form, &flag)?,
+        display_name: form.text_or_kept("display_name", &flag.display_name),
+        description: match form.raw("description") {
+            text if form::shows(text, &flag.description) => flag.description.clone(),
+            text => text.trim().to_owned(),
+        },
+        owner: form.text_or_kept("owner", &flag.owner),
         // A tag set through the API may hold a comma.
         tags: if form.raw("tags") == flag.tags.join(", ") {
             flag.tags.clone()
@@ -99,11 +127,21 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
             form.list("tags")
         },
         purpose: form.choice("purpose"),
-        safe_variant: Some(form.text("safe")).filter(|variant| !variant.is_empty()),
-        ..flag
+        safe_variant: Some(form.raw("safe").to_owned()).filter(|variant| !variant.is_empty()),
+        ..flag.clone()
     };
-    flag.float_variants = has_whole_floats(form.all("value").iter().map(String::as_str), &flag);
-    Ok(flag)
+    let is_retyped = |(name, text): (String, String)| {
+        let shown = flag
+            .variants
+            .get(&name)
+            .map(|value| value_field(&flag, value));
+        shown.is_none_or(|shown| !form::shows(&text, &shown))
+    };
+    if submitted_variants(form).any(is_retyped) {
+        edited.float_variants =
+            has_whole_floats(form.all("value").iter().map(String::as_str), &edited);
+    }
+    Ok(edited)
 }
 
 pub fn display_name_field(cx: &Context, initial: &str) -> Markup {
@@ -122,7 +160,7 @@ pub fn client_field(cx: &Context, is_set: bool) -> Markup {
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
-    let editor = review::editor(cx, flag, fields(cx, flag), review, html! {});
+    let editor = review::editor(cx, flag, fields(cx, flag), review, html! {}).await?;
     let levels = flag.autonomy.unwrap_or_default();
     Ok(html! { (editor) div.columns.with-aside { div.columns {
         (crate::pages::teams::card_of(cx, flag).await?)
@@ -215,18 +253,10 @@ pub async fn copy_labels(cx: &Context) -> Result<Outcome> {
 }
 
 fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
-    let stored = flag.variants.iter().map(|(name, value)| match &value.kind {
-        Some(Kind::StringValue(text)) if flag.r#type() == ValueType::String => {
-            (name.clone(), text.clone())
-        }
-        Some(Kind::NumberValue(number)) if flag.float_variants => {
-            (name.clone(), format!("{number:.1}"))
-        }
-        _ => (
-            name.clone(),
-            serde_json::to_string_pretty(&featureops_text::json::Json(value)).unwrap_or_default(),
-        ),
-    });
+    let stored = flag
+        .variants
+        .iter()
+        .map(|(name, value)| (name.clone(), value_field(flag, value)));
 
     let variants = if cx.is_editing() {
         submitted_variants(&cx.form).collect()

@@ -33,7 +33,10 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
             .enumerate()
             .map(|(index, rule)| rule.parse(index))
             .collect::<Result<_>>()?,
-        targeting: form.raw("targeting").to_owned(),
+        targeting: match form.raw("targeting") {
+            text if crate::form::shows(text, &flag.targeting) => flag.targeting.clone(),
+            text => text.to_owned(),
+        },
         default_variant: Some(form.raw("default").to_owned()).filter(|variant| !variant.is_empty()),
         forced: exceptions::overrides(form)?,
         prerequisites: exceptions::prerequisites(form)?,
@@ -92,7 +95,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         } }
     };
 
-    Ok(review::editor(cx, flag, fields, review, about(cx, flag)))
+    review::editor(cx, flag, fields, review, about(cx, flag)).await
 }
 
 /// A line that opens to show its fields. They are submitted also while it is closed.

@@ -68,6 +68,8 @@ const DIRECTIONS: [(&str, &str); 3] = [
     ("HIGHER_IS_BETTER", "Higher is better"),
     ("LOWER_IS_BETTER", "Lower is better"),
 ];
+/// The goal of a metric whose direction nobody has chosen.
+const ASSUMED: (&str, &str) = ("ASSUMED", "Not chosen: higher counts as better");
 const WHOLE_EXPERIMENT: &str = "experiment";
 /// In seconds.
 const WINDOWS: [(&str, &str); 11] = [
@@ -150,6 +152,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
         segments: None,
     };
 
+    let goal = match metric.direction() {
+        _ if is_new => "",
+        _ if metric.direction_assumed => ASSUMED.0,
+        direction => direction.as_str_name(),
+    };
     let metrics = super::all(cx).await?;
     let form = cx.editor("check", html! {
         (hidden("etag", if cx.is_editing() { cx.form.raw("etag") } else { &metric.etag }))
@@ -166,7 +173,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 (cx.field("description", "Description").initial(&metric.description))
                 div.fields {
                     (cx.field("type", "Type").initial(type_of(&metric).id).select(TYPES.iter().map(|metric_type| (metric_type.id, metric_type.label))))
-                    (cx.field("direction", "Goal").initial(if is_new { "" } else { metric.direction().as_str_name() }).required().select(DIRECTIONS))
+                    (cx.field("direction", "Goal").initial(goal).required().select(DIRECTIONS.into_iter().chain(metric.direction_assumed.then_some(ASSUMED))))
                 }
                 (cx.field("window", "Window").initial(window_of(&metric)).hint("How long after a user first sees a variant their events count. The result waits for it.").select(WINDOWS))
             }))
@@ -229,7 +236,17 @@ fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
     }
 }
 
-/// Fields that the chosen type hides are dropped, and settings without a field stay.
+/// The fraction that a percentile's field stands for. The field is rounded, so one that was not edited keeps `stored`.
+fn fraction(percentile: f64, stored: f64) -> f64 {
+    let typed = (percentile * 1e6).round() / 1e8;
+    if (typed - stored).abs() < 6e-7 {
+        stored
+    } else {
+        typed
+    }
+}
+
+/// Fields that a newly chosen type hides are dropped, and settings without a field stay.
 fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
     let chosen = TYPES
         .iter()
@@ -237,9 +254,12 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
         .unwrap_or(&TYPES[0]);
 
     let is = |types: &[&str]| types.contains(&chosen.id);
-    let text = |applies: bool, name| {
+    let keeps_type = !stored.name.is_empty() && type_of(&stored).id == chosen.id;
+    let text = |applies: bool, name, stored: &str| {
         if applies {
-            cx.form.text(name)
+            cx.form.text_or_kept(name, stored)
+        } else if keeps_type {
+            stored.to_owned()
         } else {
             String::new()
         }
@@ -254,34 +274,40 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
     };
 
     let reads_events = !is(&["funnel", "ratio"]);
+    let direction_assumed = stored.direction_assumed && cx.form.raw("direction") == ASSUMED.0;
     let direction = Direction::from_str_name(cx.form.raw("direction"))
+        .or(direction_assumed.then(|| stored.direction()))
         .ok_or_else(|| invalid("direction", "Choose whether higher or lower is better."))?;
     let is_same_window = cx.form.raw("window") == window_of(&stored);
     Ok(v1::Metric {
         kind: chosen.kind.into(),
         aggregation: chosen.aggregation.into(),
         direction: direction.into(),
-        direction_assumed: false,
-        display_name: cx.form.text("display_name"),
-        unit: cx.form.text("unit"),
-        description: cx.form.text("description"),
+        direction_assumed,
+        display_name: text(true, "display_name", &stored.display_name),
+        unit: text(true, "unit", &stored.unit),
+        description: text(true, "description", &stored.description),
         attribution_window_seconds: if is_same_window {
             stored.attribution_window_seconds
         } else {
             cx.form.choice("window").into()
         },
         whole_experiment_window: cx.form.raw("window") == WHOLE_EXPERIMENT,
-        event: text(reads_events, "event"),
+        event: text(reads_events, "event", &stored.event),
         filter: if reads_events {
             conditions::parse(&conditions::read(&cx.form, FILTER), FILTER)?
         } else {
             Vec::new()
         },
-        value_property: text(is(&["sum", "mean", "quantile"]), "value_property"),
+        value_property: text(
+            is(&["sum", "mean", "quantile"]),
+            "value_property",
+            &stored.value_property,
+        ),
         cap: number(is(&["sum", "count"]), "cap")?,
         cap_quantile: match number(is(&["sum", "count", "ratio"]), "cap_quantile")? {
             None => 0.0,
-            Some(percentile @ 50.0..100.0) => (percentile * 1e6).round() / 1e8,
+            Some(percentile @ 50.0..100.0) => fraction(percentile, stored.cap_quantile),
             Some(_) => {
                 return Err(invalid(
                     "cap_quantile",
@@ -290,8 +316,8 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
             }
         },
         quantile: number(is(&["quantile"]), "quantile")?
-            .map_or(0.0, |percent| (percent * 1e4).round() / 1e6),
-        steps: text(is(&["funnel"]), "steps")
+            .map_or(0.0, |percentile| fraction(percentile, stored.quantile)),
+        steps: text(is(&["funnel"]), "steps", "")
             .lines()
             .map(str::trim)
             .filter(|step| !step.is_empty())
@@ -299,8 +325,8 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
             .collect(),
         window_start_seconds: number(is(&["retention"]), "window_start_seconds")?
             .map_or(0, |days| (days * (DAY_SECONDS as f64)).round() as i64),
-        numerator: text(is(&["ratio"]), "numerator"),
-        denominator: text(is(&["ratio"]), "denominator"),
+        numerator: text(is(&["ratio"]), "numerator", &stored.numerator),
+        denominator: text(is(&["ratio"]), "denominator", &stored.denominator),
         ..stored
     })
 }

@@ -3,10 +3,13 @@
 mod named;
 mod upload;
 
+use featureops_text::three_way::{self, Conflict, Sides};
+
 use super::changes::submit::{self as change, Change};
 use super::conditions::{self, ConditionForm, Known};
 use super::create_button;
 use super::flags::rule_form::prefix;
+use crate::form::edited_meanwhile;
 use crate::pages::prelude::*;
 
 const CHOICES_MAX: i32 = 1_000;
@@ -147,7 +150,7 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
     groups.retain(|group| !group.is_empty());
     groups.extend((cx.action() == "add-group").then(|| vec![ConditionForm::default()]));
     cx.editor("review", html! {
-        (hidden("base", if cx.is_editing() { cx.form.raw("base") } else { &segment.etag }))
+        @if cx.is_editing() { (hidden("base", cx.form.raw("base"))) } @else { (ui::hidden_message("base", segment)) }
         fieldset.stack disabled[!cx.may(Role::Edit)] {
             (card("", html! {
                 @if is_new { (cx.field("key", "Key").example("beta-testers").required()) }
@@ -182,6 +185,8 @@ struct Edit {
     operations: Vec<Operation>,
     /// How the lists were read.
     notes: Vec<String>,
+    /// The edits of others that it replaces.
+    conflicts: Vec<Conflict>,
 }
 
 fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
@@ -211,13 +216,20 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
 
     let lists = [("add", read("add")?), ("remove", read("remove")?)];
     let [_, (_, removed)] = &lists;
-    named::insert(cx, stored, &mut clauses, &removed.keys)?;
-    let draft = v1::Segment {
+    let base: v1::Segment = cx.form.message("base")?;
+    named::insert(cx, &base, &mut clauses, &removed.keys)?;
+    let edited = v1::Segment {
         name: name.clone(),
         clauses,
-        description: cx.form.text("description"),
-        ..stored.clone()
+        description: cx.form.text_or_kept("description", &base.description),
+        ..base.clone()
     };
+    let merged = three_way::segment(Sides {
+        base: &base,
+        edited: &edited,
+        current: stored,
+    });
+    let draft = merged.value;
 
     let mut operations = Vec::new();
     let mut notes = Vec::new();
@@ -255,6 +267,7 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
         key,
         operations,
         notes,
+        conflicts: merged.conflicts,
     })
 }
 
@@ -281,6 +294,7 @@ async fn review(cx: &Context, stored: &v1::Segment) -> Result<Markup> {
         key,
         operations,
         notes,
+        conflicts,
     } = edit(cx, stored)?;
 
     if operations.is_empty() {
@@ -293,9 +307,7 @@ async fn review(cx: &Context, stored: &v1::Segment) -> Result<Markup> {
     let preview = Change::new(cx, operations)?.preview(cx).await?;
     let more = html! {
         (hidden("reviewed_etag", &stored.etag))
-        @if cx.form.raw("base") != stored.etag {
-            (ui::banner(Tone::Warning, "Someone else changed this segment while you were editing", html! { p { "The review compares your form with their version. Saving replaces their conditions and named users." } }))
-        }
+        @if cx.form.message::<v1::Segment>("base")?.etag != stored.etag { (edited_meanwhile("segment", &conflicts)) }
         (ui::bullets(&notes))
     };
 

@@ -222,6 +222,17 @@ impl Planner<'_> {
             Default::default()
         };
 
+        // With its name, a base is merged in all its fields, so that other people's overrides stay.
+        let level = self.caller.host.replica.read(|state| state.feature_level());
+        let base = if level >= levels::MERGED_LISTS && paths.contains("forced") {
+            Some(before)
+        } else {
+            has_base.then(|| Flag {
+                rules: before.rules,
+                ..Flag::default()
+            })
+        };
+
         let change = ScheduledChange {
             flag: Some(Flag {
                 rules: after.rules,
@@ -234,10 +245,7 @@ impl Planner<'_> {
                 forced,
                 ..Flag::default()
             }),
-            base: has_base.then(|| Flag {
-                rules: before.rules,
-                ..Flag::default()
-            }),
+            base,
             update_mask: Some(FieldMask {
                 paths: paths.into_iter().collect(),
             }),
