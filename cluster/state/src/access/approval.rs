@@ -77,9 +77,14 @@ impl State {
                 .flag
                 .iter()
                 .any(|new| self.serves_otherwise(environment, id, new)),
-            C::SetSegment(set) => self
-                .segment(environment, id)
-                .is_some_and(|old| set.segment.iter().any(|new| new.clauses != old.clauses)),
+            C::SetSegment(set) => match self.segment(environment, id) {
+                Some(old) => set.segment.iter().any(|new| new.clauses != old.clauses),
+                // It would say whom an approved schedule is for.
+                None => {
+                    self.feature_level() >= levels::APPROVAL_BY_EFFECT
+                        && self.flags_scheduled_with(environment, id).next().is_some()
+                }
+            },
             C::UpdateSegmentUnits(_) | C::DeleteSegment(_) => {
                 self.segment(environment, id).is_some()
             }

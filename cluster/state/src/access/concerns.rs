@@ -332,7 +332,6 @@ impl State {
     /// What is known before the command applies. The flags that an import changes show only then.
     ///
     /// The match has no default, so a new command does not compile until it is classified.
-    #[expect(clippy::too_many_lines, reason = "a table of all commands")]
     pub(crate) fn concerns(&self, command: &C) -> Concerns {
         let resource = described(command).1;
         let named: Vec<String> = match command {

@@ -2,7 +2,7 @@
 //!
 //! The answer is yes in doubt. It limits what an agent may do in a freeze or a guardrail's pause.
 
-use featureops_proto::internal::flag::{off_variant, serving};
+use featureops_proto::internal::flag::{fixed_variant, off_variant, serving};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Prerequisite, Rule, ScheduledChange};
 
@@ -102,11 +102,16 @@ impl Edit<'_> {
     }
 
     fn widens(&self) -> bool {
-        !self.new.disabled
-            && ((self.new.for_clients && !self.old.for_clients)
-                || self.widens_overrides()
-                || self.new.rules.iter().any(|rule| self.widens_rule(rule))
-                || self.widens_targeting())
+        // Where the safe variant is the one that means on, turning the flag off gives everyone another.
+        if self.new.disabled {
+            let served = fixed_variant(self.new).filter(|variant| *variant != self.safe);
+            return served.is_some() && served != fixed_variant(self.old);
+        }
+
+        (self.new.for_clients && !self.old.for_clients)
+            || self.widens_overrides()
+            || self.new.rules.iter().any(|rule| self.widens_rule(rule))
+            || self.widens_targeting()
     }
 }
 

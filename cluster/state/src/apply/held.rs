@@ -51,9 +51,9 @@ impl State {
     }
 
     /// Keeps a pause in force for agents, after one of them has ended the rollout whose guardrails caused it.
+    /// The flag's other guardrails do not take over, because the agent may have added them itself.
     pub(super) fn keep_pause_for_agents(&mut self, ctx: &Context, flag: &Key) {
         if self.is_bound_agent(ctx)
-            && self.guard_hold_ms(flag) == 0
             && let Some(record) = self.flag_mut(flag)
         {
             record.guard.get_or_insert_default().pause_binds_agents = true;

@@ -68,27 +68,30 @@ pub async fn stop(
     texts: Texts,
     change: ChangeArgs,
 ) -> Result<(), Failure> {
-    let Some(request) = texts.request(session, key)? else {
+    let conclusion = texts.request(session, key)?;
+    let (Some(conclusion), false) = (conclusion, change.write.dry_run) else {
         return end::run(session, key, ship, change).await;
     };
 
-    let rehearsal = v1::ConcludeExperimentRequest {
+    let rehearsal = v1::StopExperimentRequest {
+        name: conclusion.name.clone(),
+        serve: ship.clone(),
+        etag: change.etag.clone().unwrap_or_default(),
         validate_only: true,
-        ..request.clone()
+        ..Default::default()
     };
-    if session.client.recording().is_none() {
-        session.read(rehearsal).await?;
+    let will_stop = session.client.recording().is_some() || session.read(rehearsal).await.is_ok();
+
+    // The conclusion comes first, because the stop's audit record takes its reason from it.
+    let writer = session.writer(&WriteArgs::default())?;
+    if will_stop {
+        writer.change(conclusion).await?;
+        return end::run(session, key, ship, change).await;
     }
 
-    let is_dry_run = change.write.dry_run;
+    // This reports the refusal, unless it repeats a request that has succeeded.
     end::run(session, key, ship, change).await?;
-    if !is_dry_run {
-        let writer = session.writer(&WriteArgs::default())?;
-        writer.change(request).await.map_err(|failure| {
-            failure.note("the experiment has stopped; save its conclusion with 'featureops experiment conclude'")
-        })?;
-    }
-    Ok(())
+    writer.change(conclusion).await.map(drop)
 }
 
 pub fn describe(page: &mut Page, written: Option<&v1::ExperimentConclusion>) {

@@ -115,7 +115,6 @@ fn undo(driver: &mut Driver) {
 fn require_approval(driver: &mut Driver) {
     let policy = v1::ChangePolicy {
         require_approval: true,
-        ..Default::default()
     };
     driver.done(put_record("production", "approval", &policy, ""));
 }
@@ -160,6 +159,18 @@ fn a_pause_outlasts_the_rollout_that_an_agent_ends() {
             done(driver.command_as(agent(), widen()));
         }
     }
+}
+
+#[test]
+fn a_guardrail_that_an_agent_adds_does_not_take_over_the_pause() {
+    let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
+    pause(&mut driver);
+    done(driver.command_as(agent(), guard("unrelated", "mean")));
+    done(driver.command_as(agent(), change_rollout(RolloutAction::Cancel)));
+
+    (0..60).for_each(|_| driver.tick(MINUTE_MS));
+    assert!(plan(&driver).progress.hold_until_ms < driver.now_ms);
+    assert_agent_is_refused(&mut driver, set(flag_at("checkout", 9_000)), "guardrail");
 }
 
 #[test]
@@ -315,6 +326,23 @@ fn in_a_freeze_an_agent_can_only_narrow() {
     driver.done(set(flag_at("checkout", 4_000)));
     driver.tick(60 * MINUTE_MS);
     done(driver.command_as(agent(), set(flag_at("checkout", 5_000))));
+}
+
+#[test]
+fn in_a_freeze_an_agent_cannot_turn_off_a_flag_that_is_safe_when_on() {
+    let mut driver = Driver::at_level(levels::APPROVAL_BY_EFFECT);
+    driver.done(set(v1::Flag {
+        safe_variant: Some("on".into()),
+        ..flag_at("checkout", 9_000)
+    }));
+    freeze(&mut driver, Some([0, 60]));
+
+    let turn_off = edited(&driver, |flag| {
+        flag.disabled = true;
+        flag.disabled_serves_safe = true;
+        flag.disabled_serves_off = true;
+    });
+    assert_agent_is_refused(&mut driver, turn_off, "freeze");
 }
 
 /// A ramp between these minutes of the run.
