@@ -19,6 +19,8 @@ mod apply;
 mod capacity;
 mod clock;
 mod command;
+#[doc(hidden)]
+pub mod consequences;
 mod effect;
 mod events;
 mod experiments;

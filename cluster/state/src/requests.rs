@@ -12,6 +12,8 @@ use std::sync::Arc;
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{Refusal, Reply, RequestRecord, reply};
 
+use crate::consequences::Findings;
+
 /// Ids remembered.
 pub const MAX_REQUESTS: usize = 16_384;
 
@@ -20,6 +22,8 @@ struct Answered {
     content_hash: u64,
     sent_hash: Option<u64>,
     reply: Reply,
+    /// In no snapshot.
+    findings: Findings,
 }
 
 /// The last replies by request id.
@@ -63,6 +67,21 @@ impl Requests {
         })
     }
 
+    /// What the first request with this id disturbed.
+    pub fn findings(&self, request_id: &str) -> &Findings {
+        const UNKNOWN: &Findings = &Findings::UNKNOWN;
+        self.replies
+            .get(request_id)
+            .map_or(UNKNOWN, |answered| &answered.findings)
+    }
+
+    /// Adds the findings to the reply that was just stored. One that is restored from a snapshot has none.
+    pub fn remember_findings(&mut self, request_id: &str, findings: Findings) {
+        if let Some(answered) = self.replies.get_mut(request_id).and_then(Arc::get_mut) {
+            answered.findings = findings;
+        }
+    }
+
     /// Stores a reply, evicting the oldest.
     pub fn remember(
         &mut self,
@@ -88,6 +107,7 @@ impl Requests {
                 content_hash,
                 sent_hash,
                 reply: reply.clone(),
+                findings: Findings::UNKNOWN,
             }),
         );
     }
@@ -100,6 +120,7 @@ impl Requests {
                 content_hash,
                 sent_hash,
                 ref reply,
+                ..
             } = **answered;
             let reply = Some(reply.clone());
             Some(RequestRecord {

@@ -166,6 +166,8 @@ pub struct State {
     pub(crate) liveness: BTreeMap<u64, featureops_proto::log::LivenessRecord>,
     /// What the command in hand has changed, as it was before: a violation puts it back.
     pub(crate) before: Vec<Before>,
+    /// What the latest writes disturbed. In no snapshot.
+    pub(crate) recent: crate::consequences::Recent,
 }
 
 /// A record as it was before the command in hand.

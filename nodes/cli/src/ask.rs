@@ -4,6 +4,7 @@ use clap::Args;
 use featureops_api::internal::unary;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{self};
+use featureops_terminal::consequences::{agrees, has_person};
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, progress};
@@ -186,7 +187,9 @@ async fn apply(
         format!("check with: featureops ask \"status of {}\"", plan.flag)
     };
 
+    // The plan has shown its consequences among its notes.
     session
+        .without_questions()
         .client
         .call(client::Intent::Write { repeat_with }, request, unary)
         .await
@@ -236,15 +239,7 @@ fn describe(page: &mut Page, response: &v1::AskResponse) {
     }
 }
 
-/// Asks a question on the terminal. Anything but a yes is a no.
-pub(crate) fn agrees(question: &str) -> bool {
-    progress(&format!("{question} [y/N]"));
-    let mut reply = String::new();
-    std::io::stdin().read_line(&mut reply).is_ok()
-        && matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
-}
-
 /// Asks only at a terminal, so that scripts go on.
 pub fn agrees_or_is_absent(question: &str) -> bool {
-    !(is_terminal(&std::io::stdin()) && is_terminal(&std::io::stderr())) || agrees(question)
+    !has_person() || agrees(question)
 }

@@ -12,6 +12,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::recording::Recording;
 use featureops_terminal::session::{Session, WriteArgs, principal_text, rehearsed};
+use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, word_of};
 use featureops_text::results::fallback;
 use featureops_text::words;
@@ -151,7 +152,7 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
         }};
     }
 
-    let (change, write) = match command {
+    let (mut change, write) = match command {
         ChangeCommand::Submit(args) => (submit(session, &args).await?, Some(args.write)),
         ChangeCommand::Show { id } => (get(session, &id).await?, None),
         ChangeCommand::Approve(args) => {
@@ -220,6 +221,7 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
         }
     };
 
+    remove_printed_warnings(session, &mut change);
     session.show(&change, |page| {
         describe(page, &change);
         write.iter().for_each(|write| rehearsed(page, write));
@@ -307,7 +309,31 @@ pub async fn send(
         as_viewer: false,
     };
 
-    session.client.write(&request_id, request, unary).await
+    let mut change = session.client.write(&request_id, request, unary).await?;
+
+    // A change that waits for its time or for approval has disturbed nothing yet, so only its review has its consequences.
+    if change.state() != State::Applied
+        && let Some(found) = change
+            .review
+            .iter()
+            .find_map(|review| review.consequences.as_ref())
+    {
+        session.client.warnings().print_all(found);
+    }
+    remove_printed_warnings(session, &mut change);
+    Ok(change)
+}
+
+/// Keeps a person at a terminal from reading a warning twice.
+fn remove_printed_warnings(session: &Session, change: &mut ChangeRequest) {
+    if session.settings.output == Output::Table
+        && let Some(review) = &mut change.review
+    {
+        session
+            .client
+            .warnings()
+            .remove_printed(&mut review.warnings);
+    }
 }
 
 /// The newest changes to a flag that wait for approval, with their operations.

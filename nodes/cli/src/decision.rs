@@ -18,7 +18,7 @@ use featureops_text::span::moment_text;
 use show::{describe, explain, headline, status_of};
 
 use super::autonomy::level_text;
-use super::experiment::{phases, results};
+use super::experiment::results;
 use super::listing::{parse_limit, read_pages};
 
 #[derive(Debug, Subcommand)]
@@ -145,7 +145,6 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
             // Whether it costs the flag its level is no part of the decision: the flag itself says so, before and after.
             let stored = fetch(session, &args.number).await?;
             let flag = flag_of(&stored);
-            let running = experiment_of(session, &stored).await;
             let before = growth(session, &flag).await;
             let name = session.name(Decisions, &args.number)?;
             let writer = session.writer(&args.write)?;
@@ -157,14 +156,6 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
 
             let decision = writer.change(request).await?;
             resolved(session, &decision, args.write.dry_run)?;
-            if let Some(running) = &running
-                && starts_phase(session, &stored, running, args.write.dry_run).await
-            {
-                session.say(|page| {
-                    phases::announce(page, key_of(&running.name), args.write.dry_run)
-                })?;
-            }
-
             if args.write.dry_run {
                 let is_lowered = is_demoting(&stored) && before > v1::AutonomyLevel::A2Recommend;
                 let words = format!(
@@ -204,13 +195,6 @@ fn flag_of(decision: &v1::Decision) -> String {
     )
 }
 
-/// `None` if the decision has no experiment, or it cannot be read.
-async fn experiment_of(session: &Session, decision: &v1::Decision) -> Option<v1::Experiment> {
-    calls::experiment(session, &experiment_name(decision)?)
-        .await
-        .ok()
-}
-
 /// The status of a promotion's experiment. `None` for other decisions, or if it cannot be read.
 async fn promoted_status(
     session: &Session,
@@ -228,24 +212,6 @@ fn experiment_name(decision: &v1::Decision) -> Option<String> {
         Experiments,
         key_of(&decision.experiment),
     ))
-}
-
-/// Whether reverting the decision began a new phase of the experiment, or in a dry run would.
-async fn starts_phase(
-    session: &Session,
-    decision: &v1::Decision,
-    before: &v1::Experiment,
-    dry_run: bool,
-) -> bool {
-    use v1::decision::Action::{Reallocate, Trip};
-    if dry_run {
-        return phases::has_phases(before)
-            && before.end_time.is_none()
-            && matches!(decision.action(), Reallocate | Trip);
-    }
-    experiment_of(session, decision)
-        .await
-        .is_some_and(|after| phases::has_begun(before, &after))
 }
 
 /// The level of growth a flag was given; unspecified when it cannot be read.

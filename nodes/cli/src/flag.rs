@@ -1,6 +1,6 @@
 //! `flag get|list|set|archive|explain|history|revert`, and the way to `flag force|unforce|import|export|test|lint`.
 
-mod consequences;
+mod archive;
 pub(crate) mod definition;
 mod definitions;
 mod document;
@@ -143,8 +143,9 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
             yes,
             write,
         } => {
-            consequences::confirm_archive(session, &key, yes || write.dry_run).await?;
-            let writer = session.writer(&write)?;
+            archive::confirm(session, &key, yes || write.dry_run).await?;
+            let unasked = session.without_questions();
+            let writer = if yes { &unasked } else { session }.writer(&write)?;
             let request = v1::ArchiveFlagRequest {
                 name: session.name(Flags, &key)?,
                 etag: etag.unwrap_or_default(),

@@ -5,12 +5,12 @@ use featureops_proto::Collection::{Experiments, Holdouts, Layers};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
+use featureops_terminal::session;
 use featureops_terminal::session::{Session, verb};
-use featureops_terminal::{calls, session};
 use featureops_text::format;
 use featureops_text::format::{key_of, share_text};
 
-use super::experiment::{ChangeArgs, phases};
+use super::experiment::ChangeArgs;
 use super::listing::{MAX_LISTED, read_pages};
 
 #[derive(Debug, Subcommand)]
@@ -477,7 +477,6 @@ pub async fn set_share(
         ..Default::default()
     };
 
-    let before = calls::experiment(session, key).await.unwrap_or_default();
     let set = writer.change(request).await?;
     session.show(&set, |page| {
         let verb = verb(dry_run, "gave", "would give");
@@ -486,10 +485,6 @@ pub async fn set_share(
             Tone::Good,
             format!("{verb} experiment {key} {}", layer_text(&set)),
         );
-
-        if phases::has_begun(&before, &set) {
-            phases::announce(page, key, dry_run);
-        }
     })
 }
 

@@ -17,7 +17,7 @@ use featureops_state::rollouts::DEFAULT_STAGES;
 use featureops_terminal::calls;
 use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::page::Tone;
-use featureops_terminal::session::{Session, WriteArgs, progress};
+use featureops_terminal::session::{Session, WriteArgs};
 use featureops_text::format::key_of;
 use featureops_text::internal::review::{parse_stages, stages};
 
@@ -442,7 +442,7 @@ async fn submit(
         .review
         .iter()
         .flat_map(|review| &review.warnings)
-        .for_each(|warning| progress(&format!("warning: {warning}")));
+        .for_each(|warning| session.client.warnings().print(warning));
 
     Ok(())
 }

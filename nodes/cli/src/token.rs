@@ -271,7 +271,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
             };
 
             let answer = session.writer(&write)?.write(request).await?;
-            warn_of_failures(&answer.dependents);
+            warn_of_failures(session, &answer.dependents);
             let verb = verb(write.dry_run, "revoked", "would revoke");
             let effect = if disable_auth {
                 ", turning authentication off"
@@ -284,9 +284,9 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
     }
 }
 
-fn warn_of_failures(all: &[v1::TokenDependent]) {
+fn warn_of_failures(session: &Session, all: &[v1::TokenDependent]) {
     for warning in dependents::warnings(all) {
-        session::progress(&format!("warning: {warning}"));
+        session.client.warnings().print(&warning);
     }
 }
 
@@ -327,7 +327,7 @@ async fn update(session: &Session, args: UpdateArgs) -> Result<(), Failure> {
         })
         .await?;
 
-    warn_of_failures(&token.dependents);
+    warn_of_failures(session, &token.dependents);
     session.show_write(&token, &args.write, |page, token| {
         page.line(Tone::Plain, format!("before: {}", what(&before)));
         page.line(Tone::Good, format!("after:  {}", what(token)));

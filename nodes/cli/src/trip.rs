@@ -11,8 +11,6 @@ use featureops_terminal::{failure, session};
 use featureops_text::format::key_of;
 use featureops_text::reach;
 
-use super::experiment::phases;
-
 #[derive(Debug, Args)]
 pub struct TripArgs {
     /// The flag's key.
@@ -144,7 +142,6 @@ pub async fn resume(session: &Session, args: TripArgs) -> Result<(), Failure> {
             .as_ref()
             .is_some_and(|allocation| !allocation.salt.is_empty())
         {
-            phases::announce(page, "its experiment", args.write.dry_run);
             page.line(
                 Tone::Plain,
                 "Users are assigned at random again, so earlier harm is not blamed on one variant.",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::http::{Request, Version, header};
 use bytes::{Buf as _, Bytes};
 pub use featureops_proto::internal::Rpc;
+use featureops_text::internal::consequences::CONFIRM;
 use prost::Message as _;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
@@ -28,8 +29,18 @@ impl Api {
     }
 
     pub async fn call_method<R: Rpc>(&self, method: &str, request: R) -> Result<R::Response> {
+        self.write(method, request, None).await
+    }
+
+    /// `confirm` names the consequences for which the node is to refuse the write.
+    pub async fn write<R: Rpc>(
+        &self,
+        method: &str,
+        request: R,
+        confirm: Option<&'static str>,
+    ) -> Result<R::Response> {
         let first = self
-            .open(method, request.encode_to_vec())
+            .send(method, request.encode_to_vec(), confirm)
             .await?
             .message()
             .await?;
@@ -39,11 +50,23 @@ impl Api {
 
     /// Returns the encoded responses.
     pub async fn open(&self, method: &str, message: Vec<u8>) -> Result<Streaming<Bytes>> {
+        self.send(method, message, None).await
+    }
+
+    async fn send(
+        &self,
+        method: &str,
+        message: Vec<u8>,
+        confirm: Option<&'static str>,
+    ) -> Result<Streaming<Bytes>> {
         let mut request = Request::post(format!("/featureops.v1.{method}"))
             .version(Version::HTTP_2)
             .header(header::CONTENT_TYPE, "application/grpc");
         if !self.token.is_empty() {
             request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.token));
+        }
+        if let Some(which) = confirm {
+            request = request.header(CONFIRM, which);
         }
         let frame = [
             [0].as_slice(),

@@ -6,17 +6,17 @@ use featureops_proto::internal::levels;
 use featureops_proto::internal::names as resource_names;
 use featureops_proto::internal::{ListRpc, Rpc};
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{Caller, GetChangePolicyRequest};
+use featureops_proto::v1::{Caller, Consequences, GetChangePolicyRequest};
 use featureops_text::format::key_of;
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
-use crate::Result;
 use crate::api::Api;
 use crate::form::Form;
 use crate::names::Names;
 use crate::session::fingerprint;
 use crate::ui::problem::Problem;
+use crate::{Result, consequences};
 
 pub struct Context {
     pub api: Api,
@@ -38,6 +38,8 @@ pub struct Context {
     pub back: String,
     /// Why the submitted form was rejected, for the field that it is about.
     pub problem: OnceLock<Problem>,
+    /// Set if the node has held back a write of this form, until the user confirms these.
+    pub unconfirmed: OnceLock<Consequences>,
     /// Set if the page is about a flag that the caller's teams keep them from changing.
     pub is_foreign: OnceLock<()>,
     /// Shared with the contexts that it embeds in the same environment.
@@ -66,6 +68,7 @@ impl Context {
             origin: self.origin.clone(),
             back: self.url(&self.path),
             problem: OnceLock::new(),
+            unconfirmed: OnceLock::new(),
             is_foreign: OnceLock::new(),
             names: Arc::clone(&self.names),
             ..*self
@@ -131,7 +134,13 @@ impl Context {
         ]
         .concat();
         request.set_request_id(fingerprint(&content));
-        self.api.call_method(method, request).await
+
+        let confirm = consequences::to_confirm(self);
+        let answer = self.api.write(method, request, confirm).await;
+        if let Some(found) = answer.as_ref().err().and_then(consequences::of_refusal) {
+            self.unconfirmed.get_or_init(|| found);
+        }
+        answer
     }
 
     /// Only decides which controls are shown. The API enforces roles.

@@ -5,6 +5,7 @@
 
 mod api;
 mod assets;
+mod consequences;
 mod context;
 mod form;
 mod names;

@@ -21,7 +21,7 @@ use crate::context::{Context, Outcome};
 use crate::form::Form;
 use crate::session::{self, Jar, Notice, Session};
 use crate::ui::{self, layout};
-use crate::{Backend, Console, Result, assets, pages, response, sign_in};
+use crate::{Backend, Console, Result, assets, consequences, pages, response, sign_in};
 
 const FORM_BYTES_MAX: usize = 8 << 20;
 const DEFAULT_ENVIRONMENT: &str = "production";
@@ -98,6 +98,7 @@ async fn route(
             .filter(|url| is_own_page(url))
             .unwrap_or_default(),
         problem: OnceLock::new(),
+        unconfirmed: OnceLock::new(),
         is_foreign: OnceLock::new(),
         names: Arc::default(),
         environment: form.text("env"),
@@ -280,7 +281,14 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
     let mut error = None;
     let mut result = html! {};
     if cx.posted {
-        match pages::act(cx).await {
+        let outcome = pages::act(cx).await;
+
+        // A page may have taken the refusal for another one.
+        let question = cx
+            .unconfirmed
+            .get()
+            .map(|found| consequences::question(cx, found));
+        match question.map_or(outcome, |question| Ok(Outcome::Show(question))) {
             Ok(Outcome::Done { url, notice }) => {
                 jar.set(&Notice(notice))?;
                 return Ok(response::redirect(if cx.back.is_empty() {

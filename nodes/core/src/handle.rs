@@ -17,6 +17,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::access::grant::Grant;
 use crate::access::{Access, caller};
+use crate::consequences::{self, Confirmation};
 use crate::draining::Parting;
 use crate::ingest::anonymous::AnonymousProducer;
 use crate::ingest::exposures::{Exposures, FactLog};
@@ -189,12 +190,22 @@ impl Core {
         read: impl FnOnce(&State, &Done) -> Option<T>,
     ) -> Result<T, Status> {
         let validate_only = write.validate_only;
+        let grant = write.from.grant.as_ref();
+        let confirmation = Confirmation::of(&write.from.metadata, &write.command)?;
         let entry = self.entry_for(write, compiled_against)?;
         if validate_only {
             let (state, done) = self.rehearse(entry).await?;
+            if done.is_ok() {
+                consequences::report(state.findings_at(state.position()), grant);
+            }
+
             let answer = done.and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
             self.discard(state).await?;
             return answer;
+        }
+
+        if let Some(confirmation) = confirmation {
+            Box::pin(self.hold_back(&entry, confirmation, grant)).await?;
         }
 
         let (position, done) = self.propose(&entry).await?;
@@ -202,10 +213,43 @@ impl Core {
 
         // After a disk failure, the replica serves a frozen state, which can be older than what was published.
         let seen = self.replica.read(|state| {
-            (is_published && state.position() >= position).then(|| read(state, &done))
+            (is_published && state.position() >= position).then(|| {
+                let mut findings = state.findings_at(position);
+                findings.is_unknown = findings.is_unknown && can_disturb(state, &entry);
+                (read(state, &done), findings)
+            })
         });
-        seen.ok_or_else(|| Failure::Unseen(request::position(position)))?
-            .ok_or_else(|| vanished(&done))
+        let (answer, findings) =
+            seen.ok_or_else(|| Failure::Unseen(request::position(position)))?;
+
+        consequences::report(findings, grant);
+        answer.ok_or_else(|| vanished(&done))
+    }
+
+    /// Refuses a write whose dry run has findings about which its caller wants to ask a person.
+    async fn hold_back(
+        &self,
+        entry: &Entry,
+        confirmation: Confirmation,
+        grant: Option<&Arc<Grant>>,
+    ) -> Result<(), Status> {
+        let is_open = self
+            .replica
+            .read(|state| can_disturb(state, entry) && !state.was_done(&entry.encode_to_vec()));
+        if !is_open {
+            return Ok(());
+        }
+
+        // If the write is refused, the log says so, and the audit log records it.
+        let (state, done) = self.rehearse(entry.clone()).await?;
+        let findings = state.findings_at(state.position());
+        self.discard(state).await?;
+        if done.is_err() || !confirmation.is_needed(&findings) {
+            return Ok(());
+        }
+
+        consequences::report(findings, grant);
+        Err(consequences::unconfirmed())
     }
 
     /// The log entry of a write, if the node takes writes now.
@@ -557,6 +601,11 @@ impl FactLog for ReplicaFacts {
         let replica = self.0.clone();
         Box::pin(async move { replica.record(batch).await })
     }
+}
+
+fn can_disturb(state: &State, entry: &Entry) -> bool {
+    let command = entry.command.as_ref();
+    command.is_some_and(|command| state.can_disturb(command))
 }
 
 fn outcome(reply: log::Reply) -> Result<Done, Status> {

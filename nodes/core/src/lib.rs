@@ -5,6 +5,8 @@
 pub mod access;
 pub mod capture;
 mod concurrent;
+#[doc(hidden)]
+pub mod consequences;
 pub mod definition;
 pub mod draining;
 mod handle;

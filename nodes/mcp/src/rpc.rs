@@ -5,6 +5,8 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use featureops_proto::v1::Consequences;
+use featureops_text::internal::consequences::{METADATA, warnings};
 use prost::Message as _;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
@@ -13,7 +15,7 @@ use serde_json::Value;
 use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::{Service, StdError, http};
-use tonic::metadata::AsciiMetadataValue;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -102,10 +104,29 @@ pub async fn call(server: &Node, name: &str, json: Value) -> Result<Value, Strin
     let response = response
         .map_err(|status| format!("featureops node: {:?}: {}", status.code(), status.message()))?;
     let options = SerializeOptions::new().skip_default_fields(false);
-    response
+    let mut reply = response
         .get_ref()
         .serialize_with_options(serde_json::value::Serializer, &options)
-        .map_err(|error| error.to_string())
+        .map_err(|error| error.to_string())?;
+
+    add_consequences(&mut reply, response.metadata())?;
+    Ok(reply)
+}
+
+/// Adds what a write has disturbed to the reply's warnings.
+fn add_consequences(reply: &mut Value, metadata: &MetadataMap) -> Result<(), String> {
+    let Some((encoded, fields)) = metadata.get_bin(METADATA).zip(reply.as_object_mut()) else {
+        return Ok(());
+    };
+    let bytes = encoded.to_bytes().ok();
+    let found = bytes
+        .and_then(|bytes| Consequences::decode(bytes).ok())
+        .ok_or("the node accepted the request, but its consequences cannot be read")?;
+
+    if let Value::Array(all) = fields.entry("warnings").or_insert(Value::Array(Vec::new())) {
+        all.extend(warnings(&found).into_iter().map(Value::from));
+    }
+    Ok(())
 }
 
 /// Holds the type of the response.

@@ -16,6 +16,7 @@ pub mod backup;
 mod caller;
 mod changes;
 pub mod config;
+mod consequences;
 pub mod node;
 pub mod observe;
 #[doc(hidden)]

@@ -281,6 +281,9 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
         )
         .add_service(alive(host, health));
 
+    let consequences = axum::middleware::from_fn(crate::consequences::add_to_response);
+    let services = Routes::from(services.into_axum_router().layer(consequences));
+
     let plain = Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))

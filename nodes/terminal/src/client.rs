@@ -12,10 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use featureops_core::replication::freshness::STALE;
+use featureops_text::internal::consequences::{CONFIRM, CONFIRM_DESTRUCTIVE, UNCONFIRMED};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use super::consequences::{self, Warnings};
 use super::failure::{Exit, Failure};
 use super::secrets::Token;
 use super::servers::Servers;
@@ -57,6 +59,9 @@ pub struct Client {
     server: String,
     /// Whether it was said that the node may lack what is acknowledged.
     has_warned: Arc<AtomicBool>,
+    warnings: Warnings,
+    /// Whether a person at a terminal is asked before a destructive write.
+    pub(crate) asks: bool,
     pub(crate) recording: Option<crate::recording::Recording>,
 }
 
@@ -77,7 +82,16 @@ impl Client {
             timeout: settings.request_timeout,
             server: settings.server.clone(),
             has_warned: Arc::default(),
+            warnings: Warnings::default(),
+            asks: true,
         })
+    }
+
+    /// The warnings that this command has printed about its writes.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn warnings(&self) -> &Warnings {
+        &self.warnings
     }
 
     /// The channel for any request. It is withheld while a change is recorded, so that no write can be sent.
@@ -233,10 +247,12 @@ impl Client {
     }
 
     async fn attempts(&self, intent: Intent<'_>, mut call: Attempt<'_>) -> Result<Answer, Failure> {
-        if matches!(intent, Intent::Write { .. }) {
+        let is_write = matches!(intent, Intent::Write { .. });
+        if is_write {
             self.channel()?;
         }
-        let deadline = tokio::time::Instant::now() + self.timeout;
+        let mut asks = is_write && self.asks && consequences::has_person();
+        let mut deadline = tokio::time::Instant::now() + self.timeout;
         let mut may_have_arrived = false;
         let mut backoff = FIRST_BACKOFF;
         let mut attempt = 1;
@@ -247,6 +263,11 @@ impl Client {
             let left = deadline.saturating_duration_since(began);
             let mut request = self.request(());
             request.set_timeout(left.max(Duration::from_millis(1)));
+            if asks {
+                let which = MetadataValue::from_static(CONFIRM_DESTRUCTIVE);
+                request.metadata_mut().insert(CONFIRM, which);
+            }
+
             let answer = tokio::time::timeout(left + GRACE, call(channel.clone(), request)).await;
             let status = match answer {
                 Ok(Ok(response)) => {
@@ -254,11 +275,27 @@ impl Client {
                     if matches!(intent, Intent::Read) {
                         self.warn_if_stale(response.metadata());
                     }
+                    if let Some(found) = consequences::of(response.metadata()) {
+                        self.warnings.print_all(&found);
+                    }
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded(""),
             };
+
+            if asks && reason(&status) == UNCONFIRMED {
+                let found = consequences::of(status.metadata()).unwrap_or_default();
+                if !self.warnings.confirm(&found) {
+                    return Err(Failure::refused(
+                        "this change was not confirmed, so it was not made",
+                    ));
+                }
+
+                asks = false;
+                deadline = tokio::time::Instant::now() + self.timeout;
+                continue;
+            }
 
             self.warn_if_stale(status.metadata());
             may_have_arrived |= !never_connected(&status) && !nothing_written(&status);

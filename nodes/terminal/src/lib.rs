@@ -4,6 +4,8 @@
 
 pub mod calls;
 pub mod client;
+#[doc(hidden)]
+pub mod consequences;
 pub mod failure;
 pub mod page;
 pub mod recording;

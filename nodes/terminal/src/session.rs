@@ -113,6 +113,15 @@ impl Session {
         session
     }
 
+    /// A copy of this session whose writes warn of their consequences, but never wait for an answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_questions(&self) -> Self {
+        let mut session = self.clone();
+        session.client.asks = false;
+        session
+    }
+
     /// `environments/{environment}`.
     #[must_use]
     pub fn parent(&self) -> String {

@@ -8,6 +8,14 @@ use crate::v1::{Flag, Rule, ScheduleIntent};
 /// Starts the id of a rule that an end left behind, so that it raised nobody's share.
 pub const KEPT_RULE_PREFIX: &str = "kept-";
 
+/// Whether a flag's prerequisites keep nobody out, because users who fail one get its default, which means on.
+#[must_use]
+pub fn has_idle_prerequisites(flag: &Flag) -> bool {
+    !flag.prerequisites.is_empty()
+        && flag.default_variant.is_some()
+        && flag.default_variant.as_ref() == super::flag::on_variant(flag)
+}
+
 /// The highest N among the ids `rule-N`, or 0.
 #[must_use]
 pub fn highest_rule_number(rules: &[Rule]) -> u32 {

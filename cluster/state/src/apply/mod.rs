@@ -67,6 +67,7 @@ pub(crate) use identity::checked_key;
 
 use self::audited::About;
 use crate::command::{Command, MAX_REQUEST_ID_BYTES};
+use crate::consequences::Findings;
 use crate::effect::Effect;
 use crate::invariant::{Invariant, Violation};
 use crate::state::{Key, State};
@@ -228,6 +229,8 @@ impl State {
                 let content_hash = meant(&command);
                 if let Some(answered) = self.answered(&command, content_hash) {
                     self.position = position;
+                    self.recent
+                        .note(position, self.requests.findings(&command.request_id));
                     return Ok(answered);
                 }
 
@@ -334,7 +337,14 @@ impl State {
         let first_effect = effects.len();
         let is_announced =
             matches!(&command.kind, entry::Command::EraseUnit(erase) if self.is_announced(erase));
+        let watch = self.watch_write(command);
         let result = self.dispatch(&ctx, &command.kind, effects);
+        let findings = match (&watch, &result) {
+            (Some(watch), Ok(_)) => self.kept_findings(watch),
+            _ => Findings::default(),
+        };
+        self.recent.note(self.position, &findings);
+
         let (reply, detail, code) = match result {
             Ok(outcome) => {
                 for number in &outcome.touched {
@@ -372,6 +382,8 @@ impl State {
             let kept = environment::kept_reply(&reply);
             self.requests
                 .remember(&command.request_id, content_hash, command.sent_hash, &kept);
+            self.requests
+                .remember_findings(&command.request_id, findings);
         }
 
         Ok(reply)

@@ -42,7 +42,8 @@ pub async fn run(
 
     session.say(|page| {
         if phases::has_begun(&experiment, &set) {
-            phases::announce(page, key, change.write.dry_run);
+            let starts = verb(change.write.dry_run, "starts", "would start");
+            page.line(Tone::Plain, format!("The new split {starts} a new phase."));
             if !set.no_sticky && set.policy() != v1::experiment::Policy::Ramp {
                 let hint =
                     "With --new-users-only, enrolled users keep their variant and the phase continues.";

@@ -1,10 +1,10 @@
-//! Phases: the results of earlier ones, and the notice that a new one begins.
+//! Phases: the results of earlier ones, and whether a new one has begun.
 
 use featureops_proto::v1;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::count_text;
 use featureops_text::internal::result::row_of;
-use featureops_text::results::{NEW_PHASE, PHASES_OVERLAP, fallback, phase_end_text};
+use featureops_text::results::{PHASES_OVERLAP, fallback, phase_end_text};
 use featureops_text::span::moment_text;
 use featureops_text::window::WAITING_RULES;
 
@@ -22,14 +22,6 @@ pub fn has_begun(before: &v1::Experiment, after: &v1::Experiment) -> bool {
         && generation(before)
             .zip(generation(after))
             .is_some_and(|(old, new)| new > old)
-}
-
-pub fn announce(page: &mut Page, key: &str, dry_run: bool) {
-    let starts = if dry_run { "would start" } else { "starts" };
-    page.line(
-        Tone::Warn,
-        format!("This {starts} a new phase of {key}. {NEW_PHASE}"),
-    );
 }
 
 /// One row for each phase and treatment, on the primary metric.

@@ -268,13 +268,6 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         }
     }
 
-    for warning in before
-        .iter()
-        .flat_map(|before| super::consequences::warnings(before, &flag))
-    {
-        progress(&format!("warning: {warning}"));
-    }
-
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
 }
 

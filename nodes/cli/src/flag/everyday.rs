@@ -134,7 +134,10 @@ pub async fn off(session: &Session, args: OffArgs) -> Result<(), Failure> {
     let audience = Audience {
         conditions: conditions(args.audience.as_deref())?,
     };
-    edit(session, &args.key, Edit::TurnOff(audience), &args.when).await
+
+    // People turn a flag off in an emergency.
+    let session = session.without_questions();
+    edit(&session, &args.key, Edit::TurnOff(audience), &args.when).await
 }
 
 async fn edit(session: &Session, key: &str, edit: Edit, when: &WhenArgs) -> Result<(), Failure> {

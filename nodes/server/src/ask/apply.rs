@@ -3,14 +3,15 @@
 use featureops_automation::webhooks;
 use featureops_core::access::grant;
 use featureops_core::definition::{changed, flag as definition};
-use featureops_core::refusal;
 use featureops_core::request::required;
+use featureops_core::{consequences, refusal};
 use featureops_proto::ErrorCode;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self, Entry, reply};
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::{self, AskPlan, Flag, schedule};
 use featureops_state::State;
+use featureops_state::consequences::Findings;
 use featureops_text::format::key_of;
 use prost::Message as _;
 use tonic::Status;
@@ -111,12 +112,19 @@ pub(super) fn step_id(request_id: &str, at: usize) -> String {
     }
 }
 
-/// Applies all steps to a copy of the state, and returns the flag as they leave it.
+/// What a plan would do.
+pub struct Rehearsal {
+    /// As the steps leave it.
+    pub flag: Option<Flag>,
+    pub findings: Findings,
+}
+
+/// Applies all steps to a copy of the state.
 pub async fn dry_run(
     caller: &Caller,
     plan: &AskPlan,
     request_id: &str,
-) -> Result<Option<Flag>, Status> {
+) -> Result<Rehearsal, Status> {
     let owned = caller.clone();
     let plan = plan.clone();
     let request_id = request_id.to_owned();
@@ -126,8 +134,9 @@ pub async fn dry_run(
         .await?
 }
 
-fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Option<Flag>, Status> {
+fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Rehearsal, Status> {
     let mut state = caller.host.replica.copy();
+    let mut findings = Findings::default();
     let environment = &caller.environment;
     for (at, step) in plan.steps.into_iter().enumerate() {
         let step = required(step.request, "plan.steps.request")?;
@@ -174,9 +183,13 @@ fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Option<F
         if let Some(reply::Result::Refusal(refused)) = reply.result {
             return Err(refusal::refused(&refused));
         }
+        consequences::add(&mut findings, state.findings_at(position));
     }
 
-    Ok(state.flag(environment, &plan.flag))
+    Ok(Rehearsal {
+        flag: state.flag(environment, &plan.flag),
+        findings: consequences::visible(findings, caller.grant()),
+    })
 }
 
 fn command(

@@ -179,7 +179,12 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
 
         apply::dry_run(caller, plan, "")
             .await
-            .and_then(|_| apply::authorize(caller, plan))
+            .and_then(|rehearsal| {
+                let found = crate::consequences::message(&rehearsal.findings);
+                let warnings = featureops_text::internal::consequences::warnings(&found);
+                response.notes.splice(..0, warnings);
+                apply::authorize(caller, plan)
+            })
     };
 
     match checked {

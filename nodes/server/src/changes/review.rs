@@ -21,6 +21,7 @@ use featureops_text::words;
 
 use super::action::{action, guardrails, segment_of};
 use crate::caller::Caller;
+use crate::consequences;
 
 const CONTEXT_LINES: usize = 2;
 /// Bounds a review, which is stored. What is left out is counted in a warning.
@@ -70,6 +71,9 @@ pub fn of(
         summary: summary(environment, before, after, commands),
         ..ChangeReview::default()
     };
+    let found = consequences::review::of(caller, before, after, commands, change);
+    consequences::review::set(&mut review, found, after);
+
     let cancels = commands
         .iter()
         .filter(|command| matches!(command, Command::CancelSchedule(_)) && commands.len() > 1);
@@ -114,10 +118,6 @@ pub fn of(
         let end = after
             .at_rollout_end(environment, key)
             .filter(|_| commands.iter().any(starts));
-        review.warnings.extend(
-            (old.rollout_basis_points.is_some() && new.rollout_basis_points.is_none())
-                .then(|| format!("This ends the rollout of {key}, and its guardrails.")),
-        );
 
         if let Some(end) = &end {
             add_audiences(&mut review, key, &old, end);
@@ -145,12 +145,6 @@ pub fn of(
 
         review.warnings.extend(late_exclusions(&old, &new));
         review.warnings.extend(side_effects(&old, &new));
-        review
-            .warnings
-            .extend(featureops_text::internal::review::idle_prerequisites(
-                &old, &new,
-            ));
-
         review
             .warnings
             .extend(inverse_prerequisites(environment, after, &new));
@@ -450,9 +444,6 @@ fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
         ));
     }
 
-    if old.allocation.is_some() && new.disabled && !old.disabled {
-        warnings.push(format!("{key} is in an experiment. Its users lose their variants while the flag is off, which dilutes the result; consider stopping it."));
-    }
     warnings
 }
 

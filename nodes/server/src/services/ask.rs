@@ -56,8 +56,11 @@ impl AskService for Asks {
 
         ask::apply::authorize(&caller, &plan)?;
         self.0.accepts_writes()?;
-        let mut flag = ask::apply::dry_run(&caller, &plan, &id).await?;
-        if !request.validate_only {
+        let ask::apply::Rehearsal { mut flag, findings } =
+            ask::apply::dry_run(&caller, &plan, &id).await?;
+        if request.validate_only {
+            featureops_core::consequences::report(findings, caller.grant());
+        } else {
             Box::pin(ask::apply::execute(&caller, &plan, &id)).await?;
             flag = caller.flag(&plan.flag);
         }

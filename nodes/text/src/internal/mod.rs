@@ -1,6 +1,7 @@
 //! For featureops' own crates. These items may change in any release.
 
 pub mod cap;
+pub mod consequences;
 pub mod dependents;
 pub mod effects;
 pub mod pause;

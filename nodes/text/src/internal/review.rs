@@ -2,6 +2,7 @@
 
 use featureops_evaluation::Bound;
 use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::flag_status::Kind;
@@ -175,23 +176,6 @@ pub fn plan(review: &ExperimentReview) -> Vec<(&'static str, String)> {
     facts
 }
 
-/// A warning if an edit leaves a flag with prerequisites that keep nobody out.
-#[must_use]
-pub fn idle_prerequisites(before: &Flag, after: &Flag) -> Option<String> {
-    let is_idle = |flag: &Flag| {
-        !flag.prerequisites.is_empty()
-            && flag.default_variant.is_some()
-            && flag.default_variant.as_ref() == on_variant(flag)
-    };
-    let (on, off) = on_variant(after)
-        .zip(off_variant(after))
-        .filter(|_| is_idle(after) && !is_idle(before))?;
-    Some(format!(
-        "Users who fail a prerequisite of {} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule.",
-        key_of(&after.name)
-    ))
-}
-
 /// Whose approval a pending request still needs, if each team must give its own.
 #[must_use]
 pub fn awaited_teams(change: &featureops_proto::v1::ChangeRequest) -> String {
@@ -217,7 +201,10 @@ pub fn gate_by_prerequisites(before: &Flag, after: &mut Flag) -> bool {
         && before.allocation.is_none();
     let variants = on_variant(after).cloned().zip(off_variant(after).cloned());
     let Some((on, off)) = variants.filter(|_| {
-        is_plain && before.held_variants.is_empty() && idle_prerequisites(before, after).is_some()
+        is_plain
+            && before.held_variants.is_empty()
+            && has_idle_prerequisites(after)
+            && !has_idle_prerequisites(before)
     }) else {
         return false;
     };

@@ -23,6 +23,7 @@ use featureops_proto::internal::levels;
 
 use super::changes::{amend, submit as change};
 use super::{environments, guardrails};
+use crate::consequences;
 use crate::pages::prelude::*;
 
 pub async fn show(cx: &Context) -> Result<Page> {
@@ -211,7 +212,7 @@ async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     Ok(
         html! { @if flag.archived { (archive::restore_button(cx, flag).await?) } @else {
             a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
-            @if flag.trip.is_some() { (resume_button(cx, flag, "primary")) } @else {
+            @if flag.trip.is_some() { (resume_dialog(cx, flag, "primary", resume_warnings(cx, flag).await)) } @else {
                 @if cx.may(Role::Operate) || cx.may(Role::Member) { (kill_switch(cx, flag)) }
                 (switch::button(cx, flag))
                 @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
@@ -220,7 +221,27 @@ async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     )
 }
 
+/// The warnings in the review of a resume. `None` if the caller cannot have one, and then the node is asked when they press the button.
+async fn resume_warnings(cx: &Context, flag: &v1::Flag) -> Option<Vec<String>> {
+    let resume = Operation::ResumeFlag(v1::ResumeFlagRequest {
+        name: flag.name.clone(),
+        ..Default::default()
+    });
+    let preview = change::Change::new(cx, [resume]).ok()?.preview(cx).await;
+    Some(preview.ok()?.review?.warnings)
+}
+
+/// For a list, which does not review a resume of each of its flags.
 pub fn resume_button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
+    resume_dialog(cx, flag, style, None)
+}
+
+fn resume_dialog(
+    cx: &Context,
+    flag: &v1::Flag,
+    style: &str,
+    warnings: Option<Vec<String>>,
+) -> Markup {
     let may_only_request = !cx.may(Role::Operate)
         && cx.may(Role::Member)
         && cx.may_request(&cx.environment)
@@ -232,10 +253,14 @@ pub fn resume_button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
         "Resume"
     };
     html! { @if cx.may(Role::Operate) || may_only_request { (cx.confirm("resume", label, style, html! {
-        @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
-        p { "The rules of " (ui::chip(cx.key())) " apply again." @if flag.rollout_basis_points.is_some() { " Its rollout starts from the first stage." } }
-        @if flag.allocation.as_ref().is_some_and(|allocation| !allocation.salt.is_empty()) {
-            p { "The experiment starts a new phase. " (featureops_text::results::NEW_PHASE) }
+        p { "The rules of " (ui::chip(cx.key())) " apply again." }
+        @if let Some(warnings) = &warnings {
+            @if !warnings.is_empty() { div.banner.warning { (ui::bullets(warnings)) } }
+            (consequences::all_shown())
+        } @else {
+            @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
+            @if flag.rollout_basis_points.is_some() { p { "Its rollout starts from the first stage." } }
+            (consequences::reversible_shown())
         }
         (cx.field("reason", "Reason").required().hint(if cx.requires_approval || may_only_request { "Nothing changes until another person approves." } else { "" }))
     })) } }

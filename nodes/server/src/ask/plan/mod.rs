@@ -341,11 +341,9 @@ impl Planner<'_> {
             )
         };
 
-        let ended = self.setup.rollout.take_if(|rollout| {
+        self.setup.rollout.take_if(|rollout| {
             rule_state(&flag, &rollout.rule) != rule_state(&self.setup.flag, &rollout.rule)
         });
-        self.notes
-            .extend(ended.map(|_| "This ends the flag's rollout, and its guardrails.".to_owned()));
         self.setup.flag = flag;
     }
 

@@ -369,11 +369,6 @@ impl Planner<'_> {
                 };
 
                 let cancelled = self.overtake(by);
-                if next.disabled && flag.allocation.is_some() {
-                    self.notes
-                        .push("Its experiment gets no users while it is off.".to_owned());
-                }
-
                 match intent.start {
                     Some(_) => {
                         self.schedule_edit(start, description.to_owned(), &flag, &next, false, None)

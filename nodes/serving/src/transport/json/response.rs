@@ -2,8 +2,9 @@
 
 use std::convert::Infallible;
 
-use axum::http::{HeaderValue, Response, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use featureops_core::replication::freshness::STALE;
+use featureops_text::internal::consequences::{JSON_HEADER, METADATA};
 use parking_lot::Mutex;
 use prost::bytes::{Buf as _, Bytes};
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
@@ -11,6 +12,7 @@ use serde_json::json;
 use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status, Streaming};
 
 use super::{CONNECT_JSON, Call, Framing, JSON_LINES, envelope, error};
@@ -48,8 +50,31 @@ impl Call {
         if let Some(value) = parts.headers.get(&stale) {
             response.headers_mut().insert(stale, value.clone());
         }
+        if let Some(value) = consequences_as_json(&parts.headers) {
+            response.headers_mut().insert(JSON_HEADER, value);
+        }
         response
     }
+}
+
+/// A header holds only ASCII, so other characters are escaped.
+fn consequences_as_json(headers: &HeaderMap) -> Option<HeaderValue> {
+    let encoded = headers.get(METADATA)?.clone();
+    let headers = HeaderMap::from_iter([(HeaderName::from_static(METADATA), encoded)]);
+    let bytes = MetadataMap::from_headers(headers)
+        .get_bin(METADATA)?
+        .to_bytes()
+        .ok()?;
+    let json = super::stored_json("Consequences", &bytes).ok()?.to_string();
+
+    let mut ascii = String::new();
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte @ b' '..=b'~') => ascii.push(char::from(byte)),
+            _ => ascii.push_str(&format!("\\u{unit:04x}")),
+        }
+    }
+    HeaderValue::from_str(&ascii).ok()
 }
 
 impl Framing {

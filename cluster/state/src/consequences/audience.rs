@@ -1,0 +1,435 @@
+//! Who reaches an experiment, and whether a write can take enrolled users out of it.
+//!
+//! Rules and prerequisites come before an experiment. The check reads conditions and evaluates no user, so it reports what can
+//! move someone. It stays silent about a change that can only let more users in, such as a narrower rule or a wider audience.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use featureops_proto::internal::value::string_of;
+use featureops_proto::log::{EnvironmentRecord, FlagRecord, SegmentRecord};
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Allocation, Condition, Flag, Prerequisite, Rule, SegmentClause};
+
+use super::Mover;
+use super::flags::live;
+use crate::State;
+use crate::experiments::allocation::BUCKETS;
+use crate::flags::segments::Units;
+use crate::guards::shares;
+use crate::state::key;
+
+/// What decides whether a user reaches the experiment of a flag.
+#[derive(Debug)]
+pub(super) struct Audience {
+    flag: Arc<FlagRecord>,
+    /// The flags that it requires, at any depth.
+    required: BTreeMap<String, Required>,
+    /// The segments that all of these flags use, at any depth.
+    segments: BTreeMap<String, Members>,
+    environment: Option<Arc<EnvironmentRecord>>,
+    now_ms: i64,
+}
+
+#[derive(Debug)]
+struct Required {
+    record: Arc<FlagRecord>,
+    allocation: Option<Allocation>,
+}
+
+#[derive(Debug)]
+struct Members {
+    record: Arc<SegmentRecord>,
+    list: Units,
+}
+
+impl Members {
+    fn clauses(&self) -> &[SegmentClause] {
+        let definition = self.record.definition.as_ref();
+        definition.map_or(&[], |segment| segment.clauses.as_slice())
+    }
+}
+
+/// The users for whom these conditions are the first that hold, and the share of them that passes, in basis points.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Band<'a> {
+    rule: &'a str,
+    conditions: &'a [Condition],
+    passing: u32,
+}
+
+impl Band<'_> {
+    const fn everyone(passing: u32) -> Self {
+        Self {
+            rule: "",
+            conditions: &[],
+            passing,
+        }
+    }
+}
+
+/// How the members of a segment may have changed.
+#[derive(Debug, Clone, Copy, Default)]
+struct Shift {
+    gains: bool,
+    loses: bool,
+}
+
+impl Audience {
+    pub fn of(state: &State, flag: &Arc<FlagRecord>) -> Self {
+        let environment = flag.environment.as_str();
+        let mut required = BTreeMap::new();
+        let mut waiting = Vec::from_iter(prerequisites(flag));
+        while let Some(prerequisite) = waiting.pop() {
+            if !required.contains_key(&prerequisite.flag)
+                && let Some(record) = state.flags.get(&key(environment, &prerequisite.flag))
+            {
+                waiting.extend(prerequisites(record));
+                let found = Required {
+                    record: Arc::clone(record),
+                    allocation: state.allocation_of(record.experiment),
+                };
+                required.insert(prerequisite.flag.clone(), found);
+            }
+        }
+
+        let records = required.values().map(|other| &other.record).chain([flag]);
+        let members = |segment: String| {
+            let id = key(environment, &segment);
+            let members = Members {
+                record: Arc::clone(state.segments.get(&id)?),
+                list: state.segment_units.get(&id).cloned().unwrap_or_default(),
+            };
+            Some((segment, members))
+        };
+        let segments = state
+            .segments_asked(environment, records.filter_map(|record| live(record)))
+            .into_iter()
+            .filter_map(members)
+            .collect();
+
+        Self {
+            flag: Arc::clone(flag),
+            required,
+            segments,
+            environment: state.environments.get(environment).cloned(),
+            now_ms: state.log_time_ms(),
+        }
+    }
+
+    /// What can keep a user from the experiment who reached it before.
+    pub fn narrowed_since(&self, before: &Self) -> Vec<Mover> {
+        let Some((old, new)) = live(&before.flag).zip(live(&self.flag)) else {
+            return Vec::new();
+        };
+        let shifts = &mut BTreeMap::new();
+        let bands = experiment_bands(new);
+
+        let mut movers = Vec::new();
+        for band in losing_bands(&experiment_bands(old), &bands) {
+            movers.push(Mover::Rule(band.rule.to_owned()));
+        }
+        if self.has_new_logic(before, old, new) {
+            movers.push(Mover::Targeting);
+        }
+        movers.extend(self.losing_segments(before, &bands, shifts));
+        movers.extend(stricter_prerequisites(old, new));
+
+        let others = self.required.values().map(|other| &other.record);
+        for wanted in others
+            .chain([&self.flag])
+            .flat_map(|record| prerequisites(record))
+        {
+            movers.extend(self.losses_by(before, wanted, shifts));
+        }
+
+        let mut distinct = Vec::new();
+        for mover in movers {
+            if !distinct.contains(&mover) {
+                distinct.push(mover);
+            }
+        }
+        distinct
+    }
+
+    /// What can make a user fail a prerequisite who met it before.
+    fn losses_by(
+        &self,
+        before: &Self,
+        wanted: &Prerequisite,
+        shifts: &mut BTreeMap<String, Shift>,
+    ) -> Vec<Mover> {
+        let [old, new] = [before, self].map(|audience| audience.required.get(&wanted.flag));
+        let Some((old, new)) = old.zip(new) else {
+            return Vec::new();
+        };
+        let bands = new.bands(&wanted.variants, self.now_ms);
+        let mut movers = self.losing_segments(before, &bands, shifts);
+
+        let has_new_logic = live(&old.record)
+            .zip(live(&new.record))
+            .is_some_and(|(old, new)| {
+                self.has_new_logic(before, old, new)
+                    || (!old.targeting.is_empty()
+                        && (new.targeting.is_empty() || new.disabled && !old.disabled))
+                    || stricter_prerequisites(old, new).next().is_some()
+            });
+        let loses = !losing_bands(&old.bands(&wanted.variants, self.now_ms), &bands).is_empty();
+        if has_new_logic || loses {
+            movers.push(Mover::Prerequisite(wanted.flag.clone()));
+        }
+        movers
+    }
+
+    /// Whether the flag has JsonLogic that is new, or that refers to shared rules of which one has changed.
+    fn has_new_logic(&self, before: &Self, old: &Flag, new: &Flag) -> bool {
+        let [old_shared, new_shared] = [before, self].map(|audience| {
+            let definition = audience.environment.as_ref()?.definition.as_ref()?;
+            Some(&definition.evaluators)
+        });
+        let is_edited = |(name, rule): (&String, &String)| {
+            new.targeting.contains(name.as_str())
+                && new_shared.and_then(|shared| shared.get(name)) != Some(rule)
+        };
+
+        !new.targeting.is_empty()
+            && (old.targeting != new.targeting || old_shared.into_iter().flatten().any(is_edited))
+    }
+
+    /// The segments whose change can move a user to a band in which fewer pass.
+    fn losing_segments(
+        &self,
+        before: &Self,
+        bands: &[Band<'_>],
+        shifts: &mut BTreeMap<String, Shift>,
+    ) -> Vec<Mover> {
+        let mut movers = Vec::new();
+        for (position, band) in bands.iter().enumerate() {
+            let later = || bands.iter().skip(position + 1).map(|other| other.passing);
+            for (segment, operator) in band.conditions.iter().flat_map(segments_of) {
+                let shift = as_seen_by(operator, self.shift(before, segment, shifts));
+                if (shift.gains && later().any(|passing| passing > band.passing))
+                    || (shift.loses && later().any(|passing| passing < band.passing))
+                {
+                    movers.push(Mover::Segment(segment.to_owned()));
+                }
+            }
+        }
+        movers
+    }
+
+    /// Segments are nested at most 16 deep, without cycles. `known` keeps one from being compared twice.
+    fn shift(&self, before: &Self, segment: &str, known: &mut BTreeMap<String, Shift>) -> Shift {
+        if let Some(shift) = known.get(segment) {
+            return *shift;
+        }
+        let Some((old, new)) = before.segments.get(segment).zip(self.segments.get(segment)) else {
+            return Shift::default();
+        };
+
+        let exceeds = |one: &Members, other: &Members| {
+            let is_covered = |clause: &SegmentClause| {
+                let mut others = other.clauses().iter();
+                others.any(|wider| covers(&wider.conditions, &clause.conditions))
+            };
+            !one.clauses().iter().all(is_covered) || has_others(&one.list, &other.list)
+        };
+        let mut shift = Shift::default();
+        if !Arc::ptr_eq(&old.record, &new.record) {
+            shift.gains = exceeds(new, old);
+            shift.loses = exceeds(old, new);
+        }
+
+        let conditions = new.clauses().iter().flat_map(|clause| &clause.conditions);
+        for (inner, operator) in conditions.flat_map(segments_of) {
+            let inner_shift = as_seen_by(operator, self.shift(before, inner, known));
+            shift.gains |= inner_shift.gains;
+            shift.loses |= inner_shift.loses;
+        }
+
+        known.insert(segment.to_owned(), shift);
+        shift
+    }
+}
+
+impl Required {
+    /// A user passes by getting one of the wanted variants.
+    fn bands(&self, wanted: &[String], now_ms: i64) -> Vec<Band<'_>> {
+        let is_wanted = |variant: &str| wanted.iter().any(|name| name == variant);
+        let all_if_wanted = |variant: &str| BUCKETS * u32::from(is_wanted(variant));
+        let flag = match live(&self.record) {
+            Some(flag) if self.record.trip.is_some() => {
+                return vec![Band::everyone(all_if_wanted(flag.safe_variant()))];
+            }
+            Some(flag) if !flag.disabled => flag,
+            _ => return vec![Band::everyone(0)],
+        };
+
+        // JsonLogic can give any user a wanted variant.
+        if !flag.targeting.is_empty() {
+            return vec![Band::everyone(BUCKETS)];
+        }
+
+        let by_rule = |rule: &Rule| match &rule.serve {
+            Some(Serve::Variant(variant)) => all_if_wanted(variant),
+            _ => shares::weights(flag, rule, "", now_ms)
+                .iter()
+                .filter(|part| is_wanted(&part.variant))
+                .fold(0_u32, |sum, part| {
+                    sum.saturating_add(part.weight_basis_points)
+                }),
+        };
+        let rest = match &self.allocation {
+            Some(allocation) => allocation
+                .variants
+                .iter()
+                .zip(&allocation.weights_basis_points)
+                .filter(|(variant, _)| is_wanted(variant))
+                .map(|(_, weight)| *weight)
+                .sum(),
+            None => all_if_wanted(flag.default_variant()),
+        };
+        bands(flag, by_rule, rest)
+    }
+}
+
+fn prerequisites(record: &FlagRecord) -> impl Iterator<Item = &Prerequisite> {
+    live(record)
+        .into_iter()
+        .flat_map(|flag| &flag.prerequisites)
+}
+
+fn stricter_prerequisites<'a>(old: &'a Flag, new: &'a Flag) -> impl Iterator<Item = Mover> + 'a {
+    let was_implied = move |wanted: &Prerequisite| {
+        old.prerequisites.iter().any(|earlier| {
+            let mut variants = earlier.variants.iter();
+            earlier.flag == wanted.flag && variants.all(|variant| wanted.variants.contains(variant))
+        })
+    };
+    new.prerequisites
+        .iter()
+        .filter(move |wanted| !was_implied(wanted))
+        .map(|wanted| Mover::Prerequisite(wanted.flag.clone()))
+}
+
+/// A user passes by matching no rule.
+fn experiment_bands(flag: &Flag) -> Vec<Band<'_>> {
+    bands(flag, |_| 0, BUCKETS)
+}
+
+/// A flag's rules, and then the users whom none serves. The bands end with the first that has no conditions.
+fn bands(flag: &Flag, passing: impl Fn(&Rule) -> u32, rest: u32) -> Vec<Band<'_>> {
+    let mut bands = Vec::new();
+    for rule in &flag.rules {
+        bands.push(Band {
+            rule: &rule.id,
+            conditions: &rule.conditions,
+            passing: passing(rule),
+        });
+        if rule.conditions.is_empty() {
+            return bands;
+        }
+    }
+    bands.push(Band::everyone(rest));
+    bands
+}
+
+/// The new bands that a user can have come to from an old band in which more passed.
+fn losing_bands<'a>(old: &[Band<'_>], new: &[Band<'a>]) -> Vec<Band<'a>> {
+    if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| old == new) {
+        return Vec::new();
+    }
+
+    // The users of a band get no further than the first band of the other list that covers them.
+    let last_in = |bands: &[Band<'_>], band: &Band<'_>| {
+        let mut covering = bands.iter();
+        covering
+            .position(|wider| covers(wider.conditions, band.conditions))
+            .unwrap_or(bands.len())
+    };
+    let last_new: Vec<usize> = old.iter().map(|band| last_in(new, band)).collect();
+
+    let loses = |position: usize, band: &Band<'_>| {
+        let mut sources = old.iter().zip(&last_new).take(last_in(old, band) + 1);
+        sources.any(|(source, last)| source.passing > band.passing && position <= *last)
+    };
+    new.iter()
+        .enumerate()
+        .filter(|(position, band)| loses(*position, band))
+        .map(|(_, band)| *band)
+        .collect()
+}
+
+/// Whether `wider` holds for every user for whom `narrower` holds, as far as their conditions show it.
+fn covers(wider: &[Condition], narrower: &[Condition]) -> bool {
+    wider
+        .iter()
+        .all(|condition| narrower.iter().any(|known| implies(known, condition)))
+}
+
+fn implies(known: &Condition, other: &Condition) -> bool {
+    use Operator::{Equals, In, InSegment, NotEquals, NotIn, NotInSegment};
+    if known == other {
+        return true;
+    }
+    if known.attribute != other.attribute || known.options.is_some() || other.options.is_some() {
+        return false;
+    }
+
+    let is_within = |some: &Condition, all: &Condition| {
+        let texts: BTreeSet<&str> = all.values.iter().filter_map(string_of).collect();
+        some.values.iter().all(|value| match string_of(value) {
+            Some(text) => texts.contains(text),
+            None => all.values.contains(value),
+        })
+    };
+    match (known.operator(), other.operator()) {
+        (Equals | In, Equals | In) | (InSegment, InSegment) => is_within(known, other),
+        (NotEquals | NotIn, NotEquals | NotIn) | (NotInSegment, NotInSegment) => {
+            is_within(other, known)
+        }
+        _ => false,
+    }
+}
+
+fn segments_of(condition: &Condition) -> impl Iterator<Item = (&str, Operator)> {
+    let operator = condition.operator();
+    let values = match operator {
+        Operator::InSegment | Operator::NotInSegment => condition.values.as_slice(),
+        _ => &[],
+    };
+    values
+        .iter()
+        .filter_map(string_of)
+        .map(move |segment| (segment, operator))
+}
+
+/// How the users for whom a condition holds change with the members of its segment.
+fn as_seen_by(operator: Operator, shift: Shift) -> Shift {
+    match operator {
+        Operator::NotInSegment => Shift {
+            gains: shift.loses,
+            loses: shift.gains,
+        },
+        _ => shift,
+    }
+}
+
+/// Whether one list has a user that the other lacks. Shards that both share are not read.
+fn has_others(list: &Units, other: &Units) -> bool {
+    if list.len() > other.len() {
+        return true;
+    }
+
+    let other_shards = other.shards();
+    let is_shared = |position: usize, shard: &Arc<[u64]>| {
+        let counterpart = other_shards.get(position);
+        counterpart.is_some_and(|counterpart| Arc::ptr_eq(shard, counterpart))
+    };
+    list.shards()
+        .iter()
+        .enumerate()
+        .filter(|(position, shard)| !is_shared(*position, shard))
+        .any(|(_, shard)| shard.iter().any(|hash| !other.contains(*hash)))
+}

@@ -1,0 +1,123 @@
+//! What a write does to the result of an experiment that goes on.
+
+use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::log::ExperimentRecord;
+use featureops_proto::{Collection, Name};
+
+use super::flags::{has_new_value, live};
+use super::picture::{ExperimentPicture, FlagPicture, Picture};
+use super::reach::Named;
+use super::{Finding, Kind, Mover};
+use crate::State;
+use crate::experiments::optimizer::{has_phases, phase_start_ms};
+
+fn finding(record: &ExperimentRecord, kind: Kind) -> Finding {
+    let definition = record.definition.as_ref();
+    Finding {
+        subject: Name::format(
+            &record.environment,
+            Collection::Experiments,
+            &record.experiment,
+        ),
+        flag: definition.map_or_else(String::new, |definition| definition.flag.clone()),
+        kind,
+    }
+}
+
+pub(super) fn compare(old: &FlagPicture, new: &FlagPicture, named: Named) -> Vec<Finding> {
+    let Some((before, after)) = old.experiment.as_ref().zip(new.experiment.as_ref()) else {
+        return Vec::new();
+    };
+    if before.record.number != after.record.number {
+        return Vec::new();
+    }
+
+    let mut kinds: Vec<Kind> = after
+        .record
+        .definition
+        .iter()
+        .flat_map(|definition| &definition.arms)
+        .filter(|arm| has_new_value(&old.record, &new.record, &arm.variant))
+        .map(|arm| Kind::ExperimentValueChanged {
+            variant: arm.variant.clone(),
+        })
+        .collect();
+
+    let [was_off, is_off] =
+        [old, new].map(|picture| live(&picture.record).is_none_or(|flag| flag.disabled));
+    if is_off && !was_off {
+        kinds.push(Kind::ExperimentSwitchedOff);
+    }
+
+    // A new phase enrolls everyone anew, and one follows every kill switch.
+    let users = before.users;
+    if has_phases(&after.record) && after.record.generations.len() > before.record.generations.len()
+    {
+        kinds.push(Kind::ExperimentRestarted { users });
+    } else if !is_off && new.record.trip.is_none() {
+        let movers = movers(before, after, named).into_iter();
+        kinds.extend(movers.map(|by| Kind::EnrolledUsersMoved { by, users }));
+    }
+
+    kinds
+        .into_iter()
+        .map(|kind| finding(&after.record, kind))
+        .collect()
+}
+
+fn movers(before: &ExperimentPicture, after: &ExperimentPicture, named: Named) -> Vec<Mover> {
+    let earlier_share = |id: &str| {
+        let holdout = before.holdouts.iter().find(|share| share.holdout == id);
+        holdout.map_or(0, |share| share.basis_points)
+    };
+    let mut movers: Vec<Mover> = after
+        .holdouts
+        .iter()
+        .filter(|share| share.basis_points > earlier_share(&share.holdout))
+        .map(|share| Mover::Holdout(share.holdout.clone()))
+        .collect();
+
+    if named.split && before.record.runs != after.record.runs {
+        movers.push(Mover::Split);
+    }
+    movers.extend(after.audience.narrowed_since(&before.audience));
+    movers
+}
+
+/// The experiments whose present phase is judged from events that the history will no longer have.
+pub(super) fn lost_history(state: &State, before: &Picture, after: &Picture) -> Vec<Finding> {
+    if after.history_days >= before.history_days {
+        return Vec::new();
+    }
+
+    let outlasts = |record: &ExperimentRecord, days: u32| {
+        let definition = record.definition.as_ref();
+        let planned_seconds = definition.map_or(0, |definition| definition.duration_seconds);
+        let age_ms = state.log_time_ms() - phase_start_ms(record);
+        age_ms.max(planned_seconds.saturating_mul(1_000)) >= i64::from(days) * DAY_MS
+    };
+    let loss = |record: &ExperimentRecord| {
+        let inputs = state
+            .result_inputs(record.number, record.generations.len() as u32)
+            .filter(|inputs| inputs.from_history)?;
+        let metrics = inputs
+            .metrics
+            .into_iter()
+            .filter(|metric| metric.needs_history || metric.added_later)
+            .map(|metric| metric.metric)
+            .collect();
+
+        let kind = Kind::ExperimentHistoryLost {
+            metrics,
+            retention_days: after.history_days,
+        };
+        Some(finding(record, kind))
+    };
+
+    state
+        .unarchived_experiments()
+        .filter(|record| !record.generations.is_empty() && record.end_ms == 0)
+        .filter(|record| after.history_days.is_none_or(|days| outlasts(record, days)))
+        .filter_map(loss)
+        .collect()
+}

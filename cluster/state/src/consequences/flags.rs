@@ -1,0 +1,212 @@
+//! What a write does to a flag's rollout, its guardrails, and the parts of its definition that the write did not name.
+
+use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::levels;
+use featureops_proto::internal::targeting::has_idle_prerequisites;
+use featureops_proto::log::FlagRecord;
+use featureops_proto::v1::rollout::State as Phase;
+use featureops_proto::v1::{AutonomyLevel, Flag};
+use featureops_proto::{Collection, Name};
+
+use super::picture::FlagPicture;
+use super::reach::Named;
+use super::{Finding, Kind};
+use crate::State;
+use crate::guards::rollouts;
+
+/// `old` is absent for a flag that the write has created.
+pub(super) fn compare(
+    state: &State,
+    old: Option<&FlagPicture>,
+    new: &FlagPicture,
+    named: Named,
+) -> Vec<Finding> {
+    let record = &new.record;
+    let mut of_flag = Vec::from_iter(idle_prerequisites(old, new));
+    let mut of_rollout = Vec::new();
+    if let Some(old) = old {
+        of_rollout = rollout(state, &old.record, record, named);
+        of_flag.extend(guardrails(old, new));
+        of_flag.extend(safe_variant(old, new));
+        of_flag.extend(ended_pause(old, new, named));
+        of_flag.extend(released_holdouts(&old.record, record, named));
+        of_flag.extend(removed_targeting(&old.record, record, named));
+    }
+
+    let finding = |subject: String, kind: Kind| Finding {
+        subject,
+        flag: record.flag.clone(),
+        kind,
+    };
+    let of_rollout = of_rollout
+        .into_iter()
+        .map(|kind| finding(rollouts::name(&record.environment, &record.flag), kind));
+    let of_flag = of_flag.into_iter().map(|kind| {
+        let name = Name::format(&record.environment, Collection::Flags, &record.flag);
+        finding(name, kind)
+    });
+    of_rollout.chain(of_flag).collect()
+}
+
+/// The definition of a flag that is not archived.
+pub(super) fn live(record: &FlagRecord) -> Option<&Flag> {
+    if record.archived {
+        return None;
+    }
+    record.definition.as_ref()
+}
+
+/// Whether both definitions have the variant, with different values.
+pub(super) fn has_new_value(old: &FlagRecord, new: &FlagRecord, variant: &str) -> bool {
+    let [old, new] = [old, new].map(|record| live(record)?.variants.get(variant));
+    old.zip(new).is_some_and(|(old, new)| old != new)
+}
+
+fn is_rolled_back(record: &FlagRecord) -> bool {
+    record.trip.is_some() || rollouts::is_undone(record)
+}
+
+fn rollout(state: &State, old: &FlagRecord, new: &FlagRecord, named: Named) -> Vec<Kind> {
+    let Some(before) = rollouts::active(old) else {
+        return Vec::new();
+    };
+    let continued = rollouts::active(new).filter(|after| after.start_time == before.start_time);
+    let Some(after) = continued else {
+        let is_completed = new
+            .rollout
+            .iter()
+            .any(|after| after.state() == Phase::Completed);
+        return Vec::from_iter(
+            (!named.rollout && !is_completed).then_some(Kind::RolloutEnded {
+                basis_points: before.basis_points,
+            }),
+        );
+    };
+
+    if is_rolled_back(old) && !is_rolled_back(new) {
+        return vec![Kind::RolloutRestarted {
+            basis_points: after.basis_points,
+        }];
+    }
+
+    // The repair of a variant that was rolled back is tested from the first stage anyway.
+    if is_rolled_back(new) {
+        return Vec::new();
+    }
+
+    let edited: Vec<Kind> = [&after.variant, &after.control]
+        .into_iter()
+        .filter(|variant| has_new_value(old, new, variant))
+        .map(|variant| Kind::RolloutValueChanged {
+            variant: variant.clone(),
+            restarts_stage: state.feature_level() >= levels::LASTING_GUARDS,
+        })
+        .collect();
+
+    let recounts = before.measurement != 0
+        && before.measurement != after.measurement
+        && before.basis_points == after.basis_points
+        && !(named.rollout || named.decision);
+    if edited.is_empty() && recounts {
+        return vec![Kind::RolloutRecounts];
+    }
+    edited
+}
+
+/// Whether the same rollout, experiment or ramp is under way in both pictures. What ends takes its guardrails with it.
+fn goes_on(old: &FlagPicture, new: &FlagPicture) -> bool {
+    let [old_start, new_start] = [old, new]
+        .map(|picture| rollouts::active(&picture.record).map(|rollout| rollout.start_time));
+    old_start == new_start && old.record.experiment == new.record.experiment
+}
+
+fn guardrails(old: &FlagPicture, new: &FlagPicture) -> Vec<Kind> {
+    let Some((before, after)) = old.guardrails.as_ref().zip(new.guardrails.as_ref()) else {
+        return Vec::new();
+    };
+    if !goes_on(old, new) || rollouts::is_undone(&new.record) {
+        return Vec::new();
+    }
+
+    let metrics: Vec<String> = before.metrics.difference(&after.metrics).cloned().collect();
+    let is_disarmed = !after.metrics.is_empty()
+        && after.protection < before.protection.min(AutonomyLevel::A3Guarded);
+
+    let mut kinds = Vec::new();
+    if !metrics.is_empty() {
+        kinds.push(Kind::GuardrailsRemoved { metrics });
+    }
+    kinds.extend(is_disarmed.then_some(Kind::GuardrailsDisarmed));
+    kinds
+}
+
+fn safe_variant(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {
+    let before = live(&old.record)?.safe_variant.as_ref()?;
+    let after = live(&new.record)?.safe_variant.as_ref();
+    if after == Some(before) || new.guardrails.is_none() || !goes_on(old, new) {
+        return None;
+    }
+
+    let of_rollout = rollouts::active(&new.record).map(|rollout| &rollout.variant);
+    let of_experiment = new
+        .experiment
+        .iter()
+        .flat_map(|experiment| &experiment.record.definition)
+        .flat_map(|definition| definition.arms.iter().skip(1))
+        .map(|arm| &arm.variant);
+    let mut under_test = of_rollout.into_iter().chain(of_experiment);
+
+    after
+        .is_none_or(|safe| under_test.any(|variant| variant == safe))
+        .then(|| Kind::SafeVariantLost {
+            variant: after.cloned(),
+        })
+}
+
+fn ended_pause(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kind> {
+    let is_meant = named.rollout || named.decision || named.kill_switch;
+    let is_served = live(&new.record).is_some_and(|flag| !flag.disabled);
+
+    (old.is_held && !new.is_held && is_served && goes_on(old, new) && !is_meant)
+        .then_some(Kind::GuardrailPauseEnded)
+}
+
+fn released_holdouts(old: &FlagRecord, new: &FlagRecord, named: Named) -> Vec<Kind> {
+    let Some((before, after)) = live(old).zip(live(new)) else {
+        return Vec::new();
+    };
+
+    // A ship and its revert update what the holdouts keep.
+    if named.experiment || named.decision || named.campaign {
+        return Vec::new();
+    }
+    new.held_variants
+        .iter()
+        .filter(|held| held.applies_to(before) && !held.applies_to(after))
+        .map(|held| Kind::HoldoutReleased {
+            holdout: held.holdout.clone(),
+            variant: held.variant.clone(),
+            flag_version: old.flag_version,
+        })
+        .collect()
+}
+
+fn removed_targeting(old: &FlagRecord, new: &FlagRecord, named: Named) -> Option<Kind> {
+    let is_removed = !live(old)?.targeting.is_empty() && live(new)?.targeting.is_empty();
+    (is_removed && named.definition).then_some(Kind::TargetingRemoved {
+        flag_version: old.flag_version,
+    })
+}
+
+fn idle_prerequisites(old: Option<&FlagPicture>, new: &FlagPicture) -> Option<Kind> {
+    let flag = live(&new.record).filter(|flag| has_idle_prerequisites(flag))?;
+    let before = old.and_then(|old| live(&old.record));
+    if before.is_some_and(has_idle_prerequisites) {
+        return None;
+    }
+
+    Some(Kind::PrerequisitesIdle {
+        on: on_variant(flag)?.clone(),
+        off: off_variant(flag)?.clone(),
+    })
+}

@@ -1,0 +1,222 @@
+//! What a write disturbs: the things under way that it ends, restarts, blocks, disarms or dooms, and the enrolled users that it moves.
+//!
+//! ```text
+//!   commands ──> reach ──> picture before ──> the write ──> picture after ──> findings
+//! ```
+//!
+//! A picture shares the records of the few flags within reach, so a write never copies the state. A real write, a dry run and
+//! the review of a change request all compare the same pictures. Findings are in no reply and no snapshot, so they cannot
+//! alter a replay.
+
+mod audience;
+mod experiments;
+mod flags;
+mod picture;
+mod reach;
+mod recent;
+mod standings;
+
+use featureops_proto::log::entry::Command;
+
+use self::picture::Picture;
+use self::reach::Reach;
+pub(crate) use self::recent::Recent;
+use crate::State;
+use crate::standing::{Progress, Reason, Standing, Subject};
+
+/// What gives enrolled users another variant than the one that they count for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mover {
+    /// A rule of the experiment's flag, by its id.
+    Rule(String),
+    /// The JsonLogic of the experiment's flag.
+    Targeting,
+    /// A prerequisite that is new or stricter, or a flag that fewer users now meet as one.
+    Prerequisite(String),
+    Segment(String),
+    Holdout(String),
+    /// A new split, where no new phase begins.
+    Split,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Kind {
+    RolloutEnded {
+        basis_points: u32,
+    },
+    /// After a rollback, it begins at its first stage.
+    RolloutRestarted {
+        basis_points: u32,
+    },
+    /// A metric per user was redefined, so the stage counts its users anew.
+    RolloutRecounts,
+    RolloutValueChanged {
+        variant: String,
+        restarts_stage: bool,
+    },
+    /// No guardrail on these metrics can reduce traffic any more.
+    GuardrailsRemoved {
+        metrics: Vec<String>,
+    },
+    /// The protection level no longer lets guardrails act by themselves.
+    GuardrailsDisarmed,
+    GuardrailPauseEnded,
+    /// A rollback would serve this variant under test, or has no variant to serve.
+    SafeVariantLost {
+        variant: Option<String>,
+    },
+    ExperimentRestarted {
+        users: u64,
+    },
+    ExperimentValueChanged {
+        variant: String,
+    },
+    ExperimentSwitchedOff,
+    /// The event history stops, or keeps events for fewer days than the phase needs.
+    ExperimentHistoryLost {
+        metrics: Vec<String>,
+        retention_days: Option<u32>,
+    },
+    EnrolledUsersMoved {
+        by: Mover,
+        users: u64,
+    },
+    /// `flag_version` is the last one under which the holdout kept its variant.
+    HoldoutReleased {
+        holdout: String,
+        variant: String,
+        flag_version: u64,
+    },
+    TargetingRemoved {
+        flag_version: u64,
+    },
+    /// Users who fail a prerequisite get the variant `on` all the same.
+    PrerequisitesIdle {
+        on: String,
+        off: String,
+    },
+    /// An experiment, a ramp, a campaign or a schedule is gone. This was its last standing.
+    Ended(Standing),
+    /// A reason that the standing did not have before.
+    Worse(Standing, Reason),
+}
+
+impl Kind {
+    /// Whether taking the write back would not undo the harm.
+    #[must_use]
+    pub const fn is_destructive(&self) -> bool {
+        match self {
+            Self::RolloutRestarted { .. }
+            | Self::HoldoutReleased { .. }
+            | Self::TargetingRemoved { .. }
+            | Self::PrerequisitesIdle { .. } => false,
+            Self::Worse(standing, reason) => {
+                matches!(reason.progress(), Progress::CannotFinish)
+                    && !matches!(standing.subject, Subject::Request)
+            }
+            _ => true,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// The name of the resource that is disturbed.
+    pub subject: String,
+    /// The key of its flag. Empty if it has none.
+    pub flag: String,
+    pub kind: Kind,
+}
+
+impl Finding {
+    #[must_use]
+    pub fn environment(&self) -> &str {
+        crate::access::changes::part(&self.subject, 1)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// The destructive ones first.
+    pub items: Vec<Finding>,
+    pub left_out: usize,
+    /// This node took over the write's result from a snapshot, or has since forgotten what it found.
+    pub is_unknown: bool,
+}
+
+impl Findings {
+    pub(crate) const UNKNOWN: Self = Self {
+        items: Vec::new(),
+        left_out: 0,
+        is_unknown: true,
+    };
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty() && self.left_out == 0 && !self.is_unknown
+    }
+
+    /// Keeps the first `limit` findings, and counts the others.
+    pub fn cut(&mut self, limit: usize) {
+        self.left_out += self.items.len().saturating_sub(limit);
+        self.items.truncate(limit);
+        self.items.shrink_to_fit();
+    }
+}
+
+/// What was under way before a write, within its reach.
+#[derive(Debug)]
+pub struct Watch {
+    reach: Reach,
+    before: Picture,
+}
+
+impl State {
+    /// Whether a command is of a kind that can disturb anything.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_disturb(&self, command: &Command) -> bool {
+        !Reach::of(self, std::slice::from_ref(command)).is_empty()
+    }
+
+    /// Call it before the commands apply.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watch(&self, commands: &[Command]) -> Watch {
+        self.watch_within(Reach::of(self, commands))
+    }
+
+    fn watch_within(&self, reach: Reach) -> Watch {
+        Watch {
+            before: Picture::of(self, &reach),
+            reach,
+        }
+    }
+
+    /// What the watched commands have disturbed. Call it on the state that they left.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn findings(&self, watch: &Watch) -> Findings {
+        let Watch { reach, before } = watch;
+        let after = Picture::of(self, reach);
+        let mut items = Vec::new();
+
+        for (id, new) in &after.flags {
+            let old = before.flags.get(id);
+            let named = reach.named(id);
+            items.extend(flags::compare(self, old, new, named));
+            items.extend(
+                old.into_iter()
+                    .flat_map(|old| experiments::compare(old, new, named)),
+            );
+        }
+        items.extend(experiments::lost_history(self, before, &after));
+        items.extend(standings::compare(reach, before, &after));
+
+        items.sort_by_key(|finding| !finding.kind.is_destructive());
+        Findings {
+            items,
+            ..Findings::default()
+        }
+    }
+}

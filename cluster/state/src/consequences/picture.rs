@@ -1,0 +1,152 @@
+//! The records within a write's reach, at one moment. Records are shared with the state, so a picture is cheap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use featureops_proto::log::{ExperimentRecord, FlagRecord};
+use featureops_proto::v1::{AutonomyLevel, HoldoutShare};
+
+use super::audience::Audience;
+use super::reach::Reach;
+use crate::State;
+use crate::access::oversight::ActionClass;
+use crate::guards::{rollouts, shares};
+use crate::standing::{Standing, Subject};
+use crate::state::Key;
+
+/// What the history's settings mean by a retention of 0.
+const DEFAULT_RETENTION_DAYS: u32 = 90;
+
+#[derive(Debug)]
+pub(super) struct Picture {
+    pub flags: BTreeMap<Key, FlagPicture>,
+    pub standings: BTreeMap<(Subject, String), Standing>,
+    /// For how many days the event history keeps events. `None` if it is off, or out of reach.
+    pub history_days: Option<u32>,
+}
+
+#[derive(Debug)]
+pub(super) struct FlagPicture {
+    pub record: Arc<FlagRecord>,
+    /// Present while a rollout, an experiment or a ramp is under way.
+    pub guardrails: Option<Guardrails>,
+    /// A guardrail pauses traffic increases.
+    pub is_held: bool,
+    pub experiment: Option<ExperimentPicture>,
+}
+
+#[derive(Debug)]
+pub(super) struct Guardrails {
+    /// The metrics on which a guardrail can reduce traffic.
+    pub metrics: BTreeSet<String>,
+    pub protection: AutonomyLevel,
+}
+
+#[derive(Debug)]
+pub(super) struct ExperimentPicture {
+    pub record: Arc<ExperimentRecord>,
+    /// Those enrolled in the present phase.
+    pub users: u64,
+    pub holdouts: Vec<HoldoutShare>,
+    pub audience: Audience,
+}
+
+impl Picture {
+    pub fn of(state: &State, reach: &Reach) -> Self {
+        let is_partial = |environment: &String| !reach.environments.contains(environment);
+        let of_environments = reach
+            .environments
+            .iter()
+            .flat_map(|environment| state.standings(environment));
+        let of_flags = reach
+            .flags
+            .keys()
+            .filter(|(environment, _)| is_partial(environment))
+            .flat_map(|(environment, flag)| state.flag_standings(environment, flag));
+        let of_requests = reach
+            .requests
+            .iter()
+            .filter(|environment| is_partial(environment))
+            .flat_map(|environment| state.request_standings(environment));
+
+        let standings = of_environments
+            .chain(of_flags)
+            .chain(of_requests)
+            .map(|standing| ((standing.subject, standing.name.clone()), standing))
+            .collect();
+        let flags = reach
+            .flags
+            .keys()
+            .filter_map(|id| Some((id.clone(), state.flag_picture(id)?)))
+            .collect();
+        let history_days = (reach.history && state.records_history()).then(|| {
+            match state.history_settings().retention_days {
+                0 => DEFAULT_RETENTION_DAYS,
+                days => days,
+            }
+        });
+
+        Self {
+            flags,
+            standings,
+            history_days,
+        }
+    }
+}
+
+impl State {
+    /// Whether a rollout, an experiment or a ramp is under way on the flag.
+    pub(super) fn is_releasing(&self, record: &FlagRecord) -> bool {
+        let mut rules = record.definition.iter().flat_map(|flag| &flag.rules);
+        !record.archived
+            && (record.experiment != 0
+                || rollouts::active(record).is_some()
+                || rules.any(|rule| shares::is_growing(rule, self.log_time_ms())))
+    }
+
+    fn flag_picture(&self, id: &Key) -> Option<FlagPicture> {
+        let record = self.flags.get(id)?;
+        let experiment = self.experiments.get(&record.experiment);
+        let experiment_picture = |experiment: &Arc<ExperimentRecord>| ExperimentPicture {
+            record: Arc::clone(experiment),
+            users: self
+                .ledgers
+                .get(&experiment.number)
+                .map_or(0, |ledger| ledger.rows.saturating_add(ledger.thinned)),
+            holdouts: self.holdouts_of(experiment),
+            audience: Audience::of(self, record),
+        };
+
+        Some(FlagPicture {
+            record: Arc::clone(record),
+            guardrails: self
+                .is_releasing(record)
+                .then(|| self.acting_guardrails(id, experiment.map(AsRef::as_ref))),
+            is_held: record.guard.is_some() && self.guard_hold_ms(id) != 0,
+            experiment: experiment.map(experiment_picture),
+        })
+    }
+
+    fn acting_guardrails(&self, id: &Key, experiment: Option<&ExperimentRecord>) -> Guardrails {
+        let can_query = || {
+            let prometheus = self.guard_settings(&id.0).prometheus;
+            prometheus.is_some_and(|prometheus| !prometheus.url.is_empty())
+        };
+        let of_plan = self
+            .guard_plan(&id.0, &id.1)
+            .into_iter()
+            .flat_map(|plan| plan.rules)
+            .filter(|rule| !rule.hold_only && (rule.query.is_empty() || can_query()))
+            .map(|rule| rule.metric);
+        let of_experiment = experiment
+            .and_then(|record| record.definition.as_ref())
+            .into_iter()
+            .flat_map(|definition| &definition.guardrails)
+            .map(|guardrail| guardrail.metric.clone());
+
+        Guardrails {
+            metrics: of_plan.chain(of_experiment).collect(),
+            protection: self.effective_level(id, ActionClass::Trip),
+        }
+    }
+}

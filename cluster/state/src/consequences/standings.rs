@@ -1,0 +1,113 @@
+//! What a write does to the standing of the things under way: one is gone, or has a new reason not to progress.
+
+use super::picture::Picture;
+use super::reach::{Named, Reach};
+use super::{Finding, Kind};
+use crate::access::changes::part;
+use crate::standing::{Barrier, Progress, Reason, Standing, Subject};
+use crate::state::key;
+
+pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<Finding> {
+    let named = |standing: &Standing| reach.named(&key(part(&standing.name, 1), standing.flag()));
+    let finding = |standing: &Standing, kind: Kind| Finding {
+        subject: standing.name.clone(),
+        flag: standing.flag().to_owned(),
+        kind,
+    };
+
+    let ended = before
+        .standings
+        .iter()
+        .filter(|(id, old)| !after.standings.contains_key(*id) && ends_unasked(old, named(old)))
+        .map(|(_, old)| finding(old, Kind::Ended(old.clone())));
+
+    let worse = after.standings.iter().filter_map(|(id, new)| {
+        let reason = match before.standings.get(id) {
+            Some(old) => new_reason(old, new, named(new)),
+            None => first_reason(new),
+        }?;
+        Some(finding(new, Kind::Worse(new.clone(), reason.clone())))
+    });
+
+    ended.chain(worse).collect()
+}
+
+/// The end of a rollout and of a guardrail's reduction have findings of their own.
+fn ends_unasked(old: &Standing, named: Named) -> bool {
+    match old.subject {
+        Subject::Experiment => !(named.experiment || named.campaign || named.decision),
+        Subject::Campaign => !named.campaign,
+        Subject::Ramp => !(named.decision || named.kill_switch),
+        Subject::Schedule => !named.schedules,
+        Subject::Rollout
+        | Subject::Reduction
+        | Subject::KillSwitch
+        | Subject::Request
+        | Subject::Freeze => false,
+    }
+}
+
+/// Why something that the write has begun will not progress. Waiting for an approval is how many things begin.
+fn first_reason(new: &Standing) -> Option<&Reason> {
+    if matches!(new.subject, Subject::Freeze | Subject::Request) {
+        return None;
+    }
+    new.reasons.iter().find(|reason| {
+        reason.progress() == Progress::CannotFinish
+            || matches!(reason, Reason::Frozen { .. } | Reason::Overdue { .. })
+    })
+}
+
+/// The worst reason that the write has added.
+fn new_reason<'a>(old: &Standing, new: &'a Standing, named: Named) -> Option<&'a Reason> {
+    if new.subject == Subject::Freeze {
+        return None;
+    }
+
+    // A reason can hide milder ones, which show once the write has removed it.
+    let has_improved = old.reasons.iter().any(|reason| !has(new, reason));
+    let is_worse = |reason: &Reason| {
+        let is_new = !has(old, reason)
+            && reason.progress() > Progress::Progresses
+            && (!has_improved || reason.progress() > old.progress());
+        is_new || lasts_longer(old, reason)
+    };
+
+    new.reasons
+        .iter()
+        .find(|reason| is_worse(reason) && is_news(new.subject, reason, named))
+}
+
+fn has(standing: &Standing, reason: &Reason) -> bool {
+    let mut codes = standing.reasons.iter().map(Reason::code);
+    codes.any(|code| code == reason.code())
+}
+
+/// The end of the freeze that a reason waits for.
+const fn thaw_ms(reason: &Reason) -> Option<i64> {
+    match reason {
+        Reason::Frozen { until_ms } | Reason::Overdue { until_ms } => Some(*until_ms),
+        _ => None,
+    }
+}
+
+fn lasts_longer(old: &Standing, reason: &Reason) -> bool {
+    let earlier_ms = old.reasons.iter().find_map(thaw_ms);
+    earlier_ms
+        .zip(thaw_ms(reason))
+        .is_some_and(|(earlier_ms, later_ms)| later_ms > earlier_ms)
+}
+
+/// Whether a reason says more than the command's name, and than the findings about experiments.
+fn is_news(subject: Subject, reason: &Reason, named: Named) -> bool {
+    match (subject, reason) {
+        (Subject::Experiment, Reason::VariantsEdited | Reason::NoUsers(Barrier::Off)) => false,
+        (Subject::Campaign, Reason::NeedsApproval) => !named.campaign && !named.decision,
+        (Subject::Campaign, Reason::Paused) => !named.campaign,
+        (_, Reason::Paused) => !(named.rollout || named.experiment || named.campaign),
+        (_, Reason::Tripped | Reason::Undone | Reason::Reduced | Reason::GuardrailPause) => {
+            !named.decision
+        }
+        _ => true,
+    }
+}

@@ -1,0 +1,132 @@
+//! Turns what a write disturbs into the API's messages, and adds them to the response of every write.
+
+pub mod review;
+mod words;
+
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use featureops_proto::v1::consequence::Code;
+use featureops_proto::v1::{Consequence, Consequences};
+use featureops_state::consequences::{Finding, Findings, Kind, Mover};
+use featureops_state::standing::{Progress, Subject};
+use featureops_text::internal::consequences::METADATA;
+use prost::Message as _;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+/// Encoded bytes in a response's metadata. Also as JSON, they then fit the 4 KiB that nginx allows for headers by default.
+const MAX_METADATA_BYTES: usize = 2_000;
+/// Metrics that one finding names.
+const MAX_NAMES: usize = 5;
+
+/// The middleware of the administrative services.
+pub async fn add_to_response(request: Request, next: Next) -> Response {
+    let (mut response, findings) = featureops_core::consequences::collect(next.run(request)).await;
+    if !findings.is_empty() {
+        let mut metadata = MetadataMap::new();
+        let bytes = fitted(message(&findings)).encode_to_vec();
+        metadata.insert_bin(METADATA, MetadataValue::from_bytes(&bytes));
+        response.headers_mut().extend(metadata.into_headers());
+    }
+    response
+}
+
+fn fitted(mut consequences: Consequences) -> Consequences {
+    while consequences.encoded_len() > MAX_METADATA_BYTES && consequences.findings.pop().is_some() {
+        consequences.left_out = consequences.left_out.saturating_add(1);
+    }
+    consequences
+}
+
+pub fn message(findings: &Findings) -> Consequences {
+    Consequences {
+        findings: findings.items.iter().map(consequence).collect(),
+        left_out: u32::try_from(findings.left_out).unwrap_or(u32::MAX),
+        unknown: findings.is_unknown,
+    }
+}
+
+fn consequence(finding: &Finding) -> Consequence {
+    let mut message = Consequence {
+        code: code(&finding.kind).into(),
+        subject: finding.subject.clone(),
+        flag: finding.flag.clone(),
+        destructive: finding.kind.is_destructive(),
+        text: words::sentence(finding),
+        ..Consequence::default()
+    };
+
+    match &finding.kind {
+        Kind::RolloutEnded { basis_points } | Kind::RolloutRestarted { basis_points } => {
+            message.basis_points = *basis_points;
+        }
+        Kind::RolloutValueChanged { variant, .. }
+        | Kind::ExperimentValueChanged { variant }
+        | Kind::PrerequisitesIdle { on: variant, .. } => message.names = vec![variant.clone()],
+        Kind::SafeVariantLost { variant } => message.names = Vec::from_iter(variant.clone()),
+        Kind::GuardrailsRemoved { metrics } | Kind::ExperimentHistoryLost { metrics, .. } => {
+            message.names = metrics.iter().take(MAX_NAMES).cloned().collect();
+        }
+        Kind::HoldoutReleased {
+            holdout, variant, ..
+        } => message.names = vec![holdout.clone(), variant.clone()],
+        Kind::ExperimentRestarted { users } => message.enrolled_users = *users,
+        Kind::EnrolledUsersMoved { by, users } => {
+            let (cause, id) = cause(by);
+            cause.clone_into(&mut message.cause);
+            message.names = Vec::from_iter(id.cloned());
+            message.enrolled_users = *users;
+        }
+        Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
+        Kind::RolloutRecounts
+        | Kind::GuardrailsDisarmed
+        | Kind::GuardrailPauseEnded
+        | Kind::ExperimentSwitchedOff
+        | Kind::TargetingRemoved { .. }
+        | Kind::Ended(_) => {}
+    }
+    message
+}
+
+const fn cause(mover: &Mover) -> (&'static str, Option<&String>) {
+    match mover {
+        Mover::Rule(id) => ("rule", Some(id)),
+        Mover::Targeting => ("targeting", None),
+        Mover::Prerequisite(id) => ("prerequisite", Some(id)),
+        Mover::Segment(id) => ("segment", Some(id)),
+        Mover::Holdout(id) => ("holdout", Some(id)),
+        Mover::Split => ("split", None),
+    }
+}
+
+const fn code(kind: &Kind) -> Code {
+    match kind {
+        Kind::RolloutEnded { .. } => Code::RolloutEnded,
+        Kind::RolloutRestarted { .. } => Code::RolloutRestarted,
+        Kind::RolloutRecounts => Code::RolloutRecounts,
+        Kind::RolloutValueChanged { .. } => Code::RolloutValueChanged,
+        Kind::GuardrailsRemoved { .. } => Code::GuardrailsRemoved,
+        Kind::GuardrailsDisarmed => Code::GuardrailsDisarmed,
+        Kind::GuardrailPauseEnded => Code::GuardrailPauseEnded,
+        Kind::SafeVariantLost { .. } => Code::SafeVariantLost,
+        Kind::ExperimentRestarted { .. } => Code::ExperimentRestarted,
+        Kind::ExperimentValueChanged { .. } => Code::ExperimentValueChanged,
+        Kind::ExperimentSwitchedOff => Code::ExperimentSwitchedOff,
+        Kind::ExperimentHistoryLost { .. } => Code::ExperimentMetricsLost,
+        Kind::EnrolledUsersMoved { .. } => Code::EnrolledUsersMoved,
+        Kind::HoldoutReleased { .. } => Code::HoldoutReleased,
+        Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
+        Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
+        Kind::Ended(standing) => match standing.subject {
+            Subject::Experiment => Code::ExperimentEnded,
+            Subject::Campaign => Code::CampaignEnded,
+            Subject::Schedule => Code::ScheduleCancelled,
+            _ => Code::RampEnded,
+        },
+        Kind::Worse(_, reason) => match reason.progress() {
+            Progress::CannotFinish => Code::CannotFinish,
+            Progress::Waits => Code::Waits,
+            Progress::Delayed | Progress::Progresses => Code::Delayed,
+        },
+    }
+}

@@ -1,0 +1,236 @@
+//! The sentence of each finding. It is true both before and after the write, so a question, a dry run and a warning share it.
+
+use featureops_automation::insights::standing_text;
+use featureops_proto::internal::PRODUCTION;
+use featureops_proto::timestamp;
+use featureops_proto::v1::{TokenDependent, token_dependent};
+use featureops_state::consequences::{Finding, Kind, Mover};
+use featureops_state::standing::{Progress, Reason, Standing, Subject};
+use featureops_text::format::{key_of, plural};
+use featureops_text::internal::dependents;
+use featureops_text::results::NEW_PHASE;
+use featureops_text::words;
+
+use super::MAX_NAMES;
+
+pub fn sentence(finding: &Finding) -> String {
+    let flag = finding.flag.as_str();
+    let id = key_of(&finding.subject);
+    match &finding.kind {
+        Kind::RolloutEnded { .. } => {
+            format!("This ends the rollout of {flag}, and its guardrails.")
+        }
+        Kind::RolloutRestarted { basis_points } => format!(
+            "The rollout of {flag} starts again from the first stage, at {}.",
+            words::basis_points(*basis_points)
+        ),
+        Kind::RolloutRecounts => format!(
+            "The rollout of {flag} discards what it has measured per user in this stage, and counts its users anew."
+        ),
+        Kind::RolloutValueChanged {
+            variant,
+            restarts_stage,
+        } => {
+            let effect = if *restarts_stage {
+                "and the stage starts again"
+            } else {
+                "although the stages so far have tested the old one"
+            };
+            format!(
+                "This changes the value of '{variant}' during the rollout of {flag}. Its users get the new value at once, {effect}."
+            )
+        }
+        Kind::GuardrailsRemoved { metrics } => format!(
+            "{flag} is being released, and after this no guardrail on {} can reduce its traffic.",
+            listed(metrics)
+        ),
+        Kind::GuardrailsDisarmed => format!(
+            "{flag} is being released, and after this its guardrails cannot roll it back by themselves, because its protection level is below Guarded."
+        ),
+        Kind::GuardrailPauseEnded => format!(
+            "A guardrail has paused traffic increases of {flag}. This ends the pause, and discards the evidence for it."
+        ),
+        Kind::SafeVariantLost {
+            variant: Some(variant),
+        } => format!(
+            "'{variant}' is under test, and this makes it the safe variant of {flag}. A guardrail's rollback or the kill switch would then serve it to everyone."
+        ),
+        Kind::SafeVariantLost { variant: None } => format!(
+            "{flag} is being released, and this removes the safe variant that a guardrail's rollback or the kill switch would serve."
+        ),
+        Kind::ExperimentRestarted { .. } => {
+            format!("This starts a new phase of experiment {id}. {NEW_PHASE}")
+        }
+        Kind::ExperimentValueChanged { variant } => format!(
+            "This changes the value of '{variant}' during an experiment, which blocks its recommendation for good. Stop {id} and start a new one."
+        ),
+        Kind::ExperimentSwitchedOff => format!(
+            "{flag} is in an experiment. Its users lose their variants while the flag is off, which dilutes the result, and no user can enter; consider stopping {id}."
+        ),
+        Kind::ExperimentHistoryLost {
+            metrics,
+            retention_days,
+        } => lost_history(finding, metrics, *retention_days),
+        Kind::EnrolledUsersMoved { by, users } => moved_users(finding, by, *users),
+        Kind::HoldoutReleased {
+            holdout,
+            variant,
+            flag_version,
+        } => format!(
+            "The users of holdout {holdout} no longer keep '{variant}', and get the default like everyone else. To undo it: {}",
+            revert(finding, *flag_version)
+        ),
+        Kind::TargetingRemoved { flag_version } => format!(
+            "This removes all of the flag's JsonLogic targeting. To get it back: {}",
+            revert(finding, *flag_version)
+        ),
+        Kind::PrerequisitesIdle { on, off } => format!(
+            "Users who fail a prerequisite of {flag} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule."
+        ),
+        Kind::Ended(standing) => ended(standing),
+        Kind::Worse(standing, reason) => worse(standing, reason),
+    }
+}
+
+fn listed(names: &[String]) -> String {
+    let shown = names.get(..MAX_NAMES).unwrap_or(names).join(", ");
+    match names.len().saturating_sub(MAX_NAMES) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+fn revert(finding: &Finding, version: u64) -> String {
+    let command = format!("featureops flag revert {} --to {version}", finding.flag);
+    match finding.environment() {
+        PRODUCTION => command,
+        other => format!("{command} --environment {other}"),
+    }
+}
+
+fn lost_history(finding: &Finding, metrics: &[String], retention_days: Option<u32>) -> String {
+    let when = retention_days.map_or_else(
+        || "Without it".to_owned(),
+        |days| {
+            format!(
+                "Once events are dropped after {}",
+                plural(days.into(), "day")
+            )
+        },
+    );
+    let lost = if metrics.is_empty() {
+        String::new()
+    } else {
+        format!(", and cannot compute or cap {} as defined", listed(metrics))
+    };
+
+    format!(
+        "The result of experiment {} in {} rests on the event history. {when}, its present phase loses late events and users' past{lost}.",
+        key_of(&finding.subject),
+        finding.environment()
+    )
+}
+
+fn moved_users(finding: &Finding, mover: &Mover, users: u64) -> String {
+    let flag = &finding.flag;
+    let experiment = match users {
+        0 => format!("experiment {}", key_of(&finding.subject)),
+        _ => format!(
+            "experiment {} ({} so far)",
+            key_of(&finding.subject),
+            plural(users, "user")
+        ),
+    };
+
+    let what = match mover {
+        Mover::Rule(id) => format!(
+            "The rule {id} of {flag} comes before {experiment}. Enrolled users who match it"
+        ),
+        Mover::Targeting => format!(
+            "The JsonLogic targeting of {flag} comes before {experiment}. Enrolled users whom it now serves"
+        ),
+        Mover::Prerequisite(other) => format!(
+            "The prerequisite {other} comes before {experiment}. Enrolled users who no longer meet it"
+        ),
+        Mover::Segment(id) => format!(
+            "The segment {id} decides who reaches {experiment}. Enrolled users whom this change keeps out"
+        ),
+        Mover::Holdout(id) => format!(
+            "The holdout {id} also applies to {experiment}. Enrolled users whom it now holds out"
+        ),
+        Mover::Split => {
+            format!("No new phase of {experiment} begins. Enrolled users whom the new split moves")
+        }
+    };
+    format!("{what} lose their variant but still count for it, which dilutes the result.")
+}
+
+fn schedule_time(standing: &Standing) -> String {
+    words::time(Some(&timestamp(standing.time_ms)))
+}
+
+fn ended(standing: &Standing) -> String {
+    let flag = standing.flag();
+    let id = key_of(&standing.name);
+    match standing.subject {
+        Subject::Schedule => format!(
+            "This cancels the scheduled change of {flag} on {} (schedule {id}).",
+            schedule_time(standing)
+        ),
+        Subject::Experiment => format!("This ends experiment {id}."),
+        Subject::Campaign => format!("This ends the campaign on {flag}."),
+        _ => format!("This ends the ramp of {flag}, so its share no longer grows by itself."),
+    }
+}
+
+fn worse(standing: &Standing, reason: &Reason) -> String {
+    if let Some(warning) = lost_rights(standing, reason) {
+        return warning;
+    }
+
+    let subject = match standing.subject {
+        Subject::Schedule => format!(
+            "The scheduled change of {} on {}",
+            standing.flag(),
+            schedule_time(standing)
+        ),
+        Subject::Request => format!("The change request {}", key_of(&standing.name)),
+        Subject::Experiment => format!("The experiment {}", key_of(&standing.name)),
+        _ => standing_text::subject(standing),
+    };
+    let verb = match (reason.progress(), standing.subject) {
+        (Progress::CannotFinish, Subject::Schedule) => "will fail",
+        (Progress::CannotFinish, Subject::Request) => "can no longer be approved",
+        (Progress::CannotFinish, _) => "cannot finish",
+        (Progress::Waits, _) => "waits",
+        (Progress::Delayed | Progress::Progresses, _) => "is delayed",
+    };
+
+    let cause = standing_text::cause(standing, reason);
+    let sentence = format!("{subject} {verb}, because {}.", cause.trim_end_matches('.'));
+    match reason {
+        // The answer to a kill switch says how to resume.
+        Reason::Tripped => sentence,
+        _ => format!("{sentence} {}", standing_text::next_step(standing, reason))
+            .trim_end()
+            .to_owned(),
+    }
+}
+
+/// In the words of a token's list of dependents, so that a client shows each once.
+fn lost_rights(standing: &Standing, reason: &Reason) -> Option<String> {
+    let kind = match (standing.subject, reason) {
+        (Subject::Schedule, Reason::AuthorLacksRights) => token_dependent::Kind::Schedule,
+        (Subject::Request, Reason::AuthorLacksRights) => token_dependent::Kind::ChangeRequest,
+        _ => return None,
+    };
+
+    let dependent = TokenDependent {
+        kind: kind.into(),
+        name: standing.name.clone(),
+        flag: standing.flag().to_owned(),
+        time: Some(timestamp(standing.time_ms)),
+        will_fail: true,
+    };
+    dependents::warnings(&[dependent]).pop()
+}

@@ -1,0 +1,35 @@
+//! How a write's consequences travel, and the lines that show them. The node has worded each one.
+
+use featureops_proto::v1::Consequences;
+
+/// The response metadata with an encoded [`Consequences`].
+pub const METADATA: &str = "featureops-consequences-bin";
+/// The response header that has them as JSON, in the JSON API.
+pub const JSON_HEADER: &str = "featureops-consequences";
+/// The request metadata that makes a node refuse a write with consequences, so that a person can be asked first.
+pub const CONFIRM: &str = "featureops-confirm";
+/// The values of [`CONFIRM`]: which consequences to ask about.
+pub const CONFIRM_DESTRUCTIVE: &str = "destructive";
+pub const CONFIRM_ANY: &str = "any";
+/// The reason of that refusal.
+pub const UNCONFIRMED: &str = "UNCONFIRMED";
+
+/// One line for each finding, and one for what is missing.
+#[must_use]
+pub fn warnings(consequences: &Consequences) -> Vec<String> {
+    let findings = consequences.findings.iter();
+    let mut lines: Vec<String> = findings.map(|finding| finding.text.clone()).collect();
+
+    match consequences.left_out {
+        0 => {}
+        1 => lines.push("1 more consequence is not shown.".to_owned()),
+        more => lines.push(format!("{more} more consequences are not shown.")),
+    }
+    if consequences.unknown {
+        lines.push(
+            "The change took effect, but this node no longer knows whether it disturbed anything. See `featureops status`."
+                .to_owned(),
+        );
+    }
+    lines
+}
