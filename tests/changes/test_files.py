@@ -319,8 +319,9 @@ class Files(FilesTest):
         self.node.run("guardrail remove ai")
         self.assertEqual((len(self.apply(path)["drift"]), excluded()), (2, ["ann", "cy", "di"]))
         self.write("out.txt", "ann\n")
-        self.assertIn("its list", self.apply(path, code=5)["conflicts"][0])
-        self.apply(path, "apply --overwrite")
+        self.assertIn("its list gets the file's edit", self.apply(path)["drift"][0])
+        self.assertEqual(excluded(), ["ann", "di"])
+        self.apply(path, "apply --overwrite=out")
         self.assertEqual(excluded(), ["ann"])
 
     def test_prune_removes_only_what_left_the_file_and_other_files_need_a_name(self):

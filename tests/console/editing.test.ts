@@ -77,7 +77,7 @@ test("a decision appears without a reload, and is approved and reverted", async 
   await tab.check();
 });
 
-test("two editors get a conflict and both keep their input, also without JavaScript", async () => {
+test("two editors both keep their rule, also without JavaScript", async () => {
   await node.setFlag("shared", { defaultVariant: "off" });
   const other = await Tab.open(browser, node.url, false);
   for (const [editor, plan] of [
@@ -93,12 +93,13 @@ test("two editors get a conflict and both keep their input, also without JavaScr
   await tab.see("Changes saved");
   await other.press("Save changes");
   await other.see("Someone else changed this flag");
-  await other.see(/^-.*plan is .*pro/);
+  await other.see("Their other edits stay");
   assert.equal(await other.field("Values").inputValue(), "team");
   assert.equal(await node.variant("shared", { plan: "pro" }), "on");
   assert.equal(await node.variant("shared", { plan: "team" }), "off");
   await other.press("Save changes");
   assert.equal(await node.variant("shared", { plan: "team" }), "on");
+  assert.equal(await node.variant("shared", { plan: "pro" }), "on");
 });
 
 test("markup in names stays text", async () => {

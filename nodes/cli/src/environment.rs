@@ -15,7 +15,9 @@ use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::{failure, render, session};
 use featureops_text::format::key_of;
 use featureops_text::span::moment_text;
+use featureops_text::three_way::Item;
 
+use super::flag::definition::items::note_replaced;
 use super::flag::{metadata, metadata_text};
 use super::listing::{MAX_LISTED, read_pages};
 
@@ -74,7 +76,7 @@ pub struct SetArgs {
     /// Environment name [default: --environment]
     id: Option<String>,
     /// The whole environment as JSON or YAML, as `environment get -o yaml` prints it; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "metadata", "no_metadata", "fractional", "evaluators", "evaluator", "no_evaluators", "description"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "metadata", "put_metadata", "no_metadata", "fractional", "evaluators", "evaluator", "no_evaluators", "description"])]
     file: Option<PathBuf>,
     /// Source name for flagd selectors; empty means the environment's name.
     #[arg(long)]
@@ -82,6 +84,9 @@ pub struct SetArgs {
     /// Metadata added to every flag, e.g. flagSetId=shop. Replaces existing metadata. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     metadata: Vec<String>,
+    /// Add this metadata or replace its value, and keep the rest. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE", conflicts_with_all = ["metadata", "no_metadata"])]
+    put_metadata: Vec<String>,
     /// Remove all metadata.
     #[arg(long, conflicts_with = "metadata")]
     no_metadata: bool,
@@ -343,7 +348,18 @@ fn changed(mut environment: v1::Environment, args: &SetArgs) -> Result<v1::Envir
     }
 
     if !args.metadata.is_empty() {
-        environment.metadata = Some(metadata(&args.metadata)?);
+        let given = metadata(&args.metadata)?;
+        let names = before.metadata.iter().flat_map(|all| all.fields.keys());
+        let removed = names.filter(|name| !given.fields.contains_key(*name));
+        let removed: Vec<Item> = removed.cloned().map(Item::Metadata).collect();
+        note_replaced("metadata", &removed, "--put-metadata");
+        environment.metadata = Some(given);
+        named = true;
+    }
+
+    if !args.put_metadata.is_empty() {
+        let all = environment.metadata.get_or_insert_default();
+        all.fields.extend(metadata(&args.put_metadata)?.fields);
         named = true;
     }
 

@@ -99,6 +99,9 @@ pub struct SetArgs {
     /// How far back evidence counts, in telemetry periods (minutes by default) [default: 60].
     #[arg(long, value_name = "PERIODS", value_parser = clap::value_parser!(u32).range(5..=360))]
     window: Option<u32>,
+    /// Keep the options that you do not give of a guardrail that the flag already has.
+    #[arg(long, conflicts_with = "replace")]
+    update: bool,
     /// Remove the guardrails that are not given.
     #[arg(long)]
     replace: bool,

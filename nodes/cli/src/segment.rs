@@ -8,14 +8,14 @@ use featureops_proto::v1;
 use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render;
-use featureops_terminal::session::{Session, WriteArgs, progress, verb};
+use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_text::format::{count_text, key_of};
 use featureops_text::rule::{describe_clause, parse_clause};
 use featureops_text::span::moment_text;
-use featureops_text::three_way::{Item, listed};
+use featureops_text::three_way::Item;
 use featureops_tools::segment_units as units;
 
-use super::flag::definition::items::TagArgs;
+use super::flag::definition::items::{TagArgs, note_replaced};
 use super::flag::{ContextArgs, show_steps};
 use super::listing::{MAX_LISTED, read_pages};
 
@@ -184,7 +184,6 @@ fn describe(page: &mut Page, segment: &v1::Segment) {
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let name = session.name(Segments, &args.key)?;
-    let mut notes = Vec::new();
     let segment = match &args.file {
         Some(path) => {
             let segment: v1::Segment = render::read_message(path)?;
@@ -198,7 +197,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
                 ..v1::Segment::default()
             });
             let segment = changed(held.clone(), &args)?;
-            notes = replaced_lists(&held, &segment, &args);
+            note_replaced_lists(&held, &segment, &args);
             segment
         }
     };
@@ -212,7 +211,6 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
 
     let segment = session.writer(&args.write)?.change(request).await?;
-    notes.iter().for_each(|note| progress(note));
     let verb = verb(args.write.dry_run, "set", "would set");
     let version = segment.segment_version;
     let etag = &segment.etag;
@@ -226,28 +224,27 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
 }
 
 /// Names what `--clause` and `--tag` remove, which replace a whole list.
-fn replaced_lists(before: &v1::Segment, after: &v1::Segment, args: &SetArgs) -> Vec<String> {
-    let note = |list: &str, removed: Vec<Item>| {
-        (!removed.is_empty()).then(|| {
-            let removed = listed(&removed, ", ");
-            format!("note: this replaces the {list}s, and so removes {removed}; --add-{list} keeps the others")
-        })
-    };
-
-    let mut notes = Vec::new();
+fn note_replaced_lists(before: &v1::Segment, after: &v1::Segment, args: &SetArgs) {
     if !args.clause.is_empty() {
         let removed = before
             .clauses
             .iter()
             .filter(|clause| !after.clauses.contains(clause));
         let item = |clause: &v1::SegmentClause| Item::Clause(describe_clause(&clause.conditions));
-        notes.extend(note("clause", removed.map(item).collect()));
+        note_replaced(
+            "clauses",
+            &Vec::from_iter(removed.map(item)),
+            "--add-clause",
+        );
     }
     if !args.tag.is_empty() {
         let removed = before.tags.iter().filter(|tag| !after.tags.contains(tag));
-        notes.extend(note("tag", removed.cloned().map(Item::Tag).collect()));
+        note_replaced(
+            "tags",
+            &Vec::from_iter(removed.cloned().map(Item::Tag)),
+            "--add-tag",
+        );
     }
-    notes
 }
 
 fn parse_clauses(option: &str, texts: &[String]) -> Result<Vec<v1::SegmentClause>, Failure> {

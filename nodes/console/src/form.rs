@@ -83,6 +83,15 @@ impl Form {
         three_way::set(sides, String::clone)
     }
 
+    /// Like [`Self::choice`], but `current` if the field has the choice that it first showed.
+    pub fn merged_choice(&self, name: &str, current: i32) -> i32 {
+        if self.get(&format!("{OPENED}{name}")) == self.get(name) {
+            current
+        } else {
+            self.choice(name)
+        }
+    }
+
     /// The id of a new resource.
     pub fn key(&self, name: &str) -> Result<String> {
         let key = self.text(name);

@@ -15,8 +15,8 @@ pub mod secret;
 pub mod span;
 pub mod stored;
 #[doc(hidden)]
-#[doc(hidden)]
 pub mod three_way;
+#[doc(hidden)]
 pub mod title;
 pub mod window;
 pub mod words;

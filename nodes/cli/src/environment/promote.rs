@@ -1,6 +1,7 @@
 //! `environment promote`: flags of one environment, as another one is to have them.
 
 use clap::Args;
+use featureops_proto::internal::flag::{FIELDS, Kind};
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -63,6 +64,7 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     };
 
     let done = writer.change(request).await?;
+    note_replaced_labels(&done, key_of(&to));
 
     // A change request has no differences yet, and its review gives this warning.
     if !done.differences.is_empty() {
@@ -90,6 +92,28 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     session.show(&done, |page| {
         describe(page, &done, key_of(&to), args.write.dry_run)
     })
+}
+
+/// Labels belong to one environment, so replacing them is easy to overlook.
+fn note_replaced_labels(done: &v1::PromoteFlagsResponse, to: &str) {
+    let replaced = |difference: &v1::FlagDifference| {
+        let labels: Vec<String> = FIELDS
+            .iter()
+            .filter(|(path, kind)| {
+                *kind == Kind::Label && difference.fields.iter().any(|field| field == path)
+            })
+            .map(|(path, _)| path.replace('_', " "))
+            .collect();
+        (!(difference.created || labels.is_empty()))
+            .then(|| format!("the {} of {}", labels.join(", "), difference.flag))
+    };
+    let all: Vec<String> = done.differences.iter().filter_map(replaced).collect();
+    if !all.is_empty() {
+        session::progress(&format!(
+            "note: in {to}, this also replaces {}; --keep-labels keeps them",
+            featureops_text::three_way::listed(&all, "; ")
+        ));
+    }
 }
 
 fn describe(page: &mut Page, done: &v1::PromoteFlagsResponse, to: &str, dry: bool) {

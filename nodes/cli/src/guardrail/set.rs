@@ -149,6 +149,53 @@ fn replaces(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
     text::rule(new) == text::rule(old) && overlaps
 }
 
+/// A new rule with the options of the old one that it does not set itself.
+fn with_kept_options(new: &v1::GuardRule, old: &v1::GuardRule) -> v1::GuardRule {
+    fn given_or<T: Default + PartialEq>(given: T, kept: T) -> T {
+        if given == T::default() { kept } else { given }
+    }
+
+    v1::GuardRule {
+        source: given_or(new.source, old.source),
+        higher_is_better: new.higher_is_better.or(old.higher_is_better),
+        limit_basis_points: given_or(new.limit_basis_points, old.limit_basis_points),
+        minimum_events: given_or(new.minimum_events, old.minimum_events),
+        hold_only: new.hold_only || old.hold_only,
+        bound: new.bound.or(old.bound),
+        minimum_change: given_or(new.minimum_change, old.minimum_change),
+        warm_up_seconds: given_or(new.warm_up_seconds, old.warm_up_seconds),
+        on_missing: given_or(new.on_missing, old.on_missing),
+        trust_browsers: new.trust_browsers || old.trust_browsers,
+        by_route: new.by_route || old.by_route,
+        ..new.clone()
+    }
+}
+
+/// Gives the rules that take another's place its options, or else says that those are lost.
+fn keep_or_name_options(rules: &mut [v1::GuardRule], stored: &[v1::GuardRule], keeps: bool) {
+    for rule in rules {
+        let Some(old) = stored.iter().find(|old| replaces(rule, old)) else {
+            continue;
+        };
+        let kept = with_kept_options(rule, old);
+
+        // The node fills in these two.
+        let filled = v1::GuardRule {
+            source: kept.source,
+            higher_is_better: kept.higher_is_better,
+            ..rule.clone()
+        };
+        if keeps {
+            *rule = kept;
+        } else if kept != filled {
+            progress(&format!(
+                "note: this replaces the guardrail {} with all its options; --update keeps those that you do not give",
+                option_text(old)
+            ));
+        }
+    }
+}
+
 pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let flag = &args.flag;
     let new = v1::Guard {
@@ -164,6 +211,10 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
         let (rule, is_telemetry) = resolved(session, arg).await?;
         of_telemetry.extend(is_telemetry.then(|| rule.metric.clone()));
         rules.push(rule);
+    }
+
+    if !args.replace {
+        keep_or_name_options(&mut rules, &guard.rules, args.update);
     }
 
     let changes_settings = !guard.rules.is_empty()

@@ -167,9 +167,16 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
 
 const ROLES_HINT: &str = "As view, edit@staging, approve/teams. A role without an environment applies in all of the token's.";
 
+/// All that the dialog for a token's roles writes.
+fn rights_text(token: &v1::Token) -> String {
+    let held = roles::listed(&roles::roles_of(token));
+    format!("{held} in {}", token.environments.join(", "))
+}
+
 fn update_dialog(cx: &Context, token: &v1::Token) -> Markup {
     html! { @if cx.caller.feature_level >= levels::STRICT_APPROVAL { (cx.confirm("update", "Change roles", "", html! {
         (hidden("updated", &token.name))
+        (hidden("shown_rights", &rights_text(token)))
         label.field { span { "Roles" } input name="new_roles" value=(roles::listed(&roles::roles_of(token))) required; small { (ROLES_HINT) } }
         label.field { span { "Only in these environments" } input name="scope" value=(token.environments.join(", ")) placeholder="All"; }
         @if token.single_sign_on { p { "At their next sign-in, the identity provider's roles apply again." } }
@@ -242,6 +249,16 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 name: cx.form.text("updated"),
             })
             .await?;
+
+        if cx
+            .form
+            .get("shown_rights")
+            .is_some_and(|shown| shown != rights_text(&before))
+        {
+            return Err(Status::failed_precondition(
+                "Someone else has changed these roles since you opened the page. Nothing was saved. Check them, and try again.",
+            ));
+        }
 
         let warning = roles::widening_warning(&before, &token);
         let notice = warning.map_or_else(

@@ -199,12 +199,19 @@ pub fn note_replaced_lists(before: &Flag, after: &Flag, paths: &[String]) {
         let (removed, remedy) = removed_items(before, after, path);
         // --no-prerequisites says so itself.
         let is_asked_for = path == "prerequisites" && after.prerequisites.is_empty();
-        if !(removed.is_empty() || is_asked_for) {
-            progress(&format!(
-                "note: this replaces the {path}, and so removes {}; {remedy} keeps the others",
-                three_way::listed(&removed, ", ")
-            ));
+        if !is_asked_for {
+            note_replaced(path, &removed, remedy);
         }
+    }
+}
+
+/// Names the items that an option removes by replacing their list, and the `remedy` that changes only one.
+pub fn note_replaced(list: &str, removed: &[Item], remedy: &str) {
+    if !removed.is_empty() {
+        progress(&format!(
+            "note: this replaces the {list}, and so removes {}; {remedy} keeps the others",
+            three_way::listed(removed, ", ")
+        ));
     }
 }
 

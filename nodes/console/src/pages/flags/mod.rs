@@ -156,11 +156,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         (_, "rename") => copy_and_rename::rename(cx).await,
         (_, "labels") => settings::copy_labels(cx).await,
         (_, "autonomy") => {
-            let autonomy = Some(v1::AutonomyLevels {
-                growth: cx.form.choice("growth"),
-                protection: cx.form.choice("protection"),
-            });
-
+            let autonomy = Some(settings::edited_autonomy(cx).await?);
             let set = Operation::SetFlagAutonomy(v1::SetFlagAutonomyRequest {
                 name,
                 autonomy,

@@ -170,6 +170,8 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         }))) }
         (super::copy_and_rename::show(cx, flag))
         (card("Autonomy", cx.post(html! { fieldset.stack disabled[!cx.may(Role::Operate)] {
+            (form::opened(cx, "growth", &levels.growth.to_string()))
+            (form::opened(cx, "protection", &levels.protection.to_string()))
             (cx.field("growth", "Increasing traffic").initial(levels.growth).select(text::AUTONOMY))
             (cx.field("protection", "Reducing traffic and rolling back").initial(levels.protection).hint(text::AUTONOMY_HINT).select(text::AUTONOMY))
             (submit("autonomy", "Save autonomy", ""))
@@ -179,6 +181,17 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             div.actions { (super::archive::button(cx, flag, "danger").await?) }
         })) }
     } } })
+}
+
+/// The flag's autonomy, with the levels that the form has changed.
+pub async fn edited_autonomy(cx: &Context) -> Result<v1::AutonomyLevels> {
+    let name = cx.resource();
+    let flag = cx.read(v1::GetFlagRequest { name }).await?;
+    let levels = flag.autonomy.unwrap_or_default();
+    Ok(v1::AutonomyLevels {
+        growth: cx.form.merged_choice("growth", levels.growth),
+        protection: cx.form.merged_choice("protection", levels.protection),
+    })
 }
 
 /// Writes the flag's labels to the other environments that have it.
