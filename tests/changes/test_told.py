@@ -1,0 +1,165 @@
+"""Every change reaches the history, the audit log and the webhooks of each flag that it touches."""
+
+import json
+import threading
+from collections import defaultdict
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from changes.session import NodeTest
+from harness import wait_for
+
+
+class Receiver(BaseHTTPRequestHandler):
+    def do_POST(self):
+        event = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        self.server.events[self.path.strip("/")].append({"type": event["type"], **event["data"]})
+        self.send_response_only(204)
+        self.end_headers()
+
+
+class Told(NodeTest):
+    def setUp(self):
+        super().setUp()
+        self.server = self.enterContext(ThreadingHTTPServer(("127.0.0.1", 0), Receiver))
+        self.server.events = defaultdict(list)
+        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        self.addCleanup(self.server.shutdown)
+        for key in ("banner", "cart", "search"):
+            self.node.run(f"flag create {key}")
+
+    def listen(self, name, options=""):
+        self.node.run(f"webhook create {name} --url http://127.0.0.1:{self.server.server_port}/{name} {options}")
+
+    def heard(self, name, count):
+        """A webhook's events, once it has `count`. They arrive in order, so an extra one shows among them."""
+        wait_for(f"{count} events of {name}", lambda: len(self.server.events[name]) >= count)
+        return self.server.events[name]
+
+    def kinds(self, name, count):
+        return [(event["type"], event["flag"]) for event in self.heard(name, count)]
+
+    def newest_version(self, key):
+        return self.node.read(f"flag history {key}")["versions"][0]
+
+    def records(self, key):
+        return self.node.read(f"audit list --flag {key}")["records"]
+
+    def file(self, name, content):
+        path = self.node.folder / name
+        path.write_text(json.dumps(content))
+        return path
+
+    def test_each_direct_edit_sends_one_event(self):
+        node = self.node
+        node.run("segment set staff --clause 'team = \"shop\"'")
+        node.run("segment set insiders --clause 'in-segment(staff)'")
+        node.run("flag on cart --for 'in-segment(insiders)'")
+        self.listen("chat", "--flag cart")
+        self.listen("pager", "--event flag")
+
+        flagd = {
+            "flags": {"cart": {"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "on"}}
+        }
+        edits = [
+            ("segment add staff --unit ann", "segment staff"),
+            ("segment set staff --clause 'team = \"tills\"'", "segment staff"),
+            ("flag set cart --update --default on", "(set, version 3)"),
+            ("flag revert cart --to 1", "(revert, version 4)"),
+            ("flag force cart --variant on --unit bob", "version 5"),
+            (f"flag import {self.file('flags.json', flagd)} --overwrite", "(import, version 6)"),
+            ("flag archive cart", "(archive, version 7)"),
+        ]
+        for command, _ in edits:
+            node.run("flag set banner --update --description " + command.split()[1])
+            node.run(command)
+
+        self.assertEqual(self.kinds("chat", len(edits)), [("change.flag", "cart")] * len(edits))
+        for event, (_, words) in zip(self.heard("chat", len(edits)), edits, strict=True):
+            self.assertIn(words, event["summary"])
+        node.run("trip search --reason slow")
+        self.assertEqual(self.kinds("pager", 1), [("flag.trip", "search")])
+
+    def test_a_webhook_gets_only_the_most_specific_event_that_it_asks_for(self):
+        self.listen("all")
+        self.listen("second", "--flag cart")
+        self.listen("versions", "--event change.flag")
+        self.node.run("change submit --reason 'Spring launch' -- flag on banner + flag on cart")
+        self.node.run("trip cart --reason 'Orders fail'")
+        self.node.run("flag set cart --update --description Basket")
+
+        later = [("flag.trip", "cart"), ("change.flag", "cart")]
+        self.assertEqual(self.kinds("all", 3), [("change.applied", "banner"), *later])
+        self.assertEqual(self.kinds("second", 3), [("change.applied", "cart"), *later])
+        versions = self.heard("versions", 4)
+        self.assertEqual([event["flag"] for event in versions], ["banner", "cart", "cart", "cart"])
+        self.assertIn("Reason: Spring launch", versions[1]["summary"])
+        self.assertIn("Reason: Orders fail", versions[2]["summary"])
+
+    def test_a_large_import_counts_the_flags_that_it_does_not_name(self):
+        self.listen("all")
+        self.listen("last", "--flag f59")
+        flag = {"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "on"}
+        document = {"flags": {f"f{number:02}": flag for number in range(60)}}
+        self.node.run(f"flag import {self.file('flags.json', document)}")
+
+        self.assertEqual(self.kinds("last", 1), [("change.flag", "f59")])
+        events = self.heard("all", 51)
+        self.assertEqual([event["flag"] for event in events], [f"f{number:02}" for number in range(50)] + [""])
+        self.assertIn("10 more flags", events[-1]["summary"])
+
+    def test_a_promoted_segment_is_told_to_the_other_flags_that_use_it(self):
+        node = self.node
+        staging = node.in_environment("staging")
+        for client, team in ((node, "shop"), (staging, "tills")):
+            client.run(f"segment set staff --clause 'team = \"{team}\"'")
+        staging.run("flag create cart --here")
+        staging.run("flag on cart --for 'in-segment(staff)'")
+        node.run("flag on banner --for 'in-segment(staff)'")
+        self.listen("chat", "--flag banner --event change.flag")
+        node.run("environment promote --flag cart --from staging --to production --replace-segments")
+
+        (event,) = self.heard("chat", 1)
+        self.assertIn("segment staff, which banner uses", event["summary"])
+        self.assertIn("segment.set", [record["action"] for record in self.records("banner")[:2]])
+
+    def test_the_reason_is_in_the_history_and_the_audit_log(self):
+        node = self.node
+        node.run("experiment run search --metric purchase")
+        for key, command, reason in (
+            ("cart", "ask 'turn on cart because legal signed off' --yes", "legal signed off"),
+            ("cart", "flag off cart --reason 'Zahlung stört'", "Zahlung stört"),
+            ("banner", "trip banner --reason 'It flickers'", "It flickers"),
+            ("banner", "resume banner --reason 'Fixed in build 9'", "Fixed in build 9"),
+            ("banner", "rollout start banner --by-time --stage-time 1d --reason 'Ready now'", "Ready now"),
+            ("banner", "rollout cancel banner --reason 'Not ready'", "Not ready"),
+            ("search", "experiment stop search-test --ship on --reason 'Clear win'", "Clear win"),
+        ):
+            with self.subTest(command):
+                node.run(command)
+                self.assertIn(reason, self.newest_version(key).get("description", ""))
+                self.assertIn(reason, " ".join(node.run(f"flag history {key}").split()))
+                self.assertIn(reason, self.records(key)[0]["detail"])
+
+        stop = next(record for record in self.records("search") if record["action"] == "experiment.stop")
+        self.assertIn("shipped on", stop["detail"])
+
+    def test_a_version_names_the_approver_and_the_reason_of_its_request(self):
+        node = self.node
+        node.run("change submit --id now --request-approval --reason 'Beta is stable' -- flag on cart")
+        node.run("change approve now --principal human:ben")
+        version = self.newest_version("cart")
+        self.assertEqual((version["description"], version["approver"]["id"]), ("Beta is stable", "ben"))
+
+        node.run("change submit --reason 'Sale begins' --at +2s -- flag on banner")
+        wait_for("the schedule", lambda: self.newest_version("banner").get("schedule"))
+        self.assertIn("Sale begins", self.newest_version("banner")["description"])
+
+    def test_a_launch_that_is_cancelled_with_another_flags_is_told(self):
+        node = self.node
+        node.run("change submit --reason Launch --at +1h -- flag on banner + flag on cart")
+        self.listen("chat", "--flag banner --event change.cancelled")
+        node.run("flag off cart --reason 'Not this week'")
+
+        (cancelled,) = [record for record in self.records("banner") if record["action"] == "schedule.cancel"]
+        self.assertIn("Not this week", cancelled["detail"])
+        self.assertEqual(self.kinds("chat", 1), [("change.cancelled", "banner")])
