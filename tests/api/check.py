@@ -11,7 +11,7 @@ from api.items import COMPLETE
 from api.listing import Listing
 from api.paths import Binding, Path, public_paths
 
-RELEASES = ("b501f66", "1b123f3", "ae71a2dc", "c9d1ddde", "6cd031c4", "fa8dffda")
+RELEASES = ("b501f66", "1b123f3", "ae71a2dc", "c9d1ddde", "6cd031c4", "fa8dffda", "7456b910")
 OPEN_CRATES = {"featureops_client", "featureops_evaluation", "featureops_api", "featureops_proto"}
 RELEASED = sources.ROOT / "tests/api/released.txt"
 EXCEPTIONS = sources.ROOT / "tests/api/exceptions.toml"

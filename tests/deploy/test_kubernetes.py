@@ -12,7 +12,7 @@ from pathlib import Path
 from harness import free_address, spawn, wait_for
 
 CHART = "nodes/deploy/helm/featureops"
-RELEASES = ["b501f66", "1b123f3", "ae71a2dc", "c9d1ddde", "6cd031c4", "fa8dffda"]
+RELEASES = ["b501f66", "1b123f3", "ae71a2dc", "c9d1ddde", "6cd031c4", "fa8dffda", "7456b910"]
 OWN_VALUES = "--set image.repository=registry.example/featureops --set storage.size=20Gi --set bootstrap=true"
 
 

@@ -61,6 +61,10 @@ const SIXTH: Release = Release {
     commit: "fa8dffda",
     check: assert_teams_and_applied_file,
 };
+const SEVENTH: Release = Release {
+    commit: "7456b910",
+    check: assert_teams_and_applied_file,
+};
 
 impl Release {
     fn path(&self, name: &str) -> PathBuf {
@@ -558,6 +562,56 @@ fn a_backup_of_fa8dffda_restores() {
 #[test]
 fn a_relay_folder_of_fa8dffda_serves_its_rules_and_sends_its_queue() {
     assert_relay_serves_and_sends(&SIXTH);
+}
+
+#[test]
+fn a_data_folder_of_7456b910_opens() {
+    let site = SEVENTH.site_with("data");
+    SEVENTH.sign_in(&site);
+    SEVENTH.assert_opens_and_upgrades(&site);
+}
+
+#[test]
+fn a_backup_of_7456b910_restores() {
+    let site = SEVENTH.restored_site();
+    SEVENTH.extract("data/history", &site);
+    SEVENTH.sign_in(&site);
+    SEVENTH.assert_opens_and_upgrades(&site);
+}
+
+#[test]
+fn a_relay_folder_of_7456b910_serves_its_rules_and_sends_its_queue() {
+    assert_relay_serves_and_sends(&SEVENTH);
+}
+
+/// The release stored no order of buckets, and its raises and cuts left maps with several borders.
+#[test]
+fn shares_of_7456b910_return_to_the_same_users_after_the_raise() {
+    let site = SEVENTH.site_with("data");
+    SEVENTH.sign_in(&site);
+    let runtime = runtime();
+    let _node = runtime.block_on(site.start()).unwrap();
+    let line = Line(&site);
+    line.ends(0, &["upgrade", "raise", "--to", &FEATURE_LEVEL.to_string()]);
+
+    let approver = site.beside("tokens/approver.token");
+    let approver = approver.to_str().unwrap();
+    line.ends(
+        0,
+        &["change", "approve", "waiting", "--token-file", approver],
+    );
+    let raised = line.json(0, &["flag", "get", "raised"]);
+    assert_eq!(
+        raised["rules"][0]["split"]["variants"][0]["weightBasisPoints"],
+        5_000
+    );
+
+    for (flag, released_share) in [("raised", "25%"), ("lowered", "25%"), ("wandering", "45%")] {
+        for share in ["80%", "5%", released_share] {
+            line.ends(0, &["flag", "on", flag, "--share", share]);
+        }
+    }
+    assert_assignments_and_history(&SEVENTH, &site);
 }
 
 fn assert_relay_serves_and_sends(release: &Release) {
