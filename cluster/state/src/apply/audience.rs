@@ -1,19 +1,64 @@
 //! An experiment's audience, which is a last rule on its flag that keeps everyone else on the default variant.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::{Refusal, SetFlag, StartExperiment};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Rule, experiment};
+use featureops_proto::v1::{Condition, Flag, Rule, experiment};
 
-use super::{Context, Outcome};
+use super::{Context, Outcome, wrong_state};
 use crate::State;
 use crate::access::changes::part;
 use crate::effect::Effect;
+use crate::flags::MAX_RULES;
+use crate::state::Key;
 
 /// Starts the id of such a rule.
 const RULE_PREFIX: &str = "outside-";
 
+/// Refuses a flag that could not be evaluated with the audience's rule.
+fn check_has_room(flag: &Flag, audience: &str) -> Result<(), Refusal> {
+    let message = if !flag.targeting.is_empty() {
+        "needs a rule on the flag, which has JsonLogic targeting and so can have no rules; replace the targeting with rules, or leave the audience out"
+    } else if flag.rules.len() > MAX_RULES {
+        "needs a rule on the flag, which has as many rules as it may; remove one first"
+    } else {
+        return Ok(());
+    };
+    wrong_state("experiment.audience", audience, message)
+}
+
 impl State {
+    /// Removes the rule of an experiment that ends without a new default. Left behind, it would exclude its users from later
+    /// releases. Returns whether the flag had it.
+    pub(super) fn remove_audience_rule(
+        &mut self,
+        number: u32,
+        flag: &Key,
+        shipped: Option<&str>,
+    ) -> bool {
+        if self.feature_level() < levels::EXACT_UNDO {
+            return false;
+        }
+        let live = self.flags.get(flag).filter(|record| !record.archived);
+        let Some(mut definition) = live.and_then(|record| record.definition.clone()) else {
+            return false;
+        };
+        if shipped.is_some_and(|variant| variant != definition.default_variant()) {
+            return false;
+        }
+
+        let id = format!("{RULE_PREFIX}{number}");
+        let default = definition.default_variant.clone().map(Serve::Variant);
+        let is_unneeded =
+            |last: &mut Rule| last.id == id && (default.is_none() || last.serve == default);
+        if definition.rules.pop_if(is_unneeded).is_none() {
+            return false;
+        }
+        self.define(flag, Some(definition));
+        true
+    }
+
     pub(super) fn start_for_audience(
         &mut self,
         ctx: &Context,
@@ -61,6 +106,10 @@ impl State {
             serve,
             name: String::new(),
         });
+
+        if self.feature_level() >= levels::EVALUABLE_FLAGS {
+            check_has_room(&flag, &draft.audience)?;
+        }
 
         let set = SetFlag {
             flag: Some(flag),

@@ -451,6 +451,18 @@ impl State {
             if !known.is_some_and(|definition| definition.variants.contains_key(serve)) {
                 return invalid("serve", serve, "not among the flag's variants");
             }
+
+            let needs_missing_room = known.is_some_and(|definition| {
+                !definition.prerequisites.is_empty()
+                    && definition.rules.len() >= crate::flags::MAX_RULES
+            });
+            if needs_missing_room
+                && self.feature_level() >= featureops_proto::internal::levels::EVALUABLE_FLAGS
+            {
+                let message =
+                    "needs a rule on the flag, which has as many rules as it may; remove one first";
+                return wrong_state("serve", serve, message);
+            }
         }
 
         self.end_experiment(ctx, number, &flag, c.serve.as_deref(), effects);
@@ -504,6 +516,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) {
         let now = ctx.now_ms;
+        let lost_audience_rule = self.remove_audience_rule(number, flag, serve);
         let shipped = serve.and_then(|variant| self.prepare_ship(number, flag, variant));
         let Some(record) = self.experiment_mut(number) else {
             return;
@@ -585,6 +598,9 @@ impl State {
 
         if holds || serve.is_some() {
             self.change_flag(ctx, flag, change, "");
+        }
+        if lost_audience_rule && serve.is_none() {
+            self.change_flag(ctx, flag, Change::Set, "");
         }
         if holds {
             self.supersede(ctx, flag, effects);

@@ -16,11 +16,10 @@ use super::{Context, Outcome, flag_changed, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::experiments::policies::is_contextual;
-use crate::flags::Change;
+use crate::flags::{Change, MAX_RULES};
 use crate::state::Key;
 
 // The limits of `featureops_evaluation`, which the state machine does not depend on. A test compares the two.
-const MAX_RULES: usize = 256;
 const MAX_CONDITIONS: usize = 64;
 const MAX_FLAG_BYTES: usize = 256 * 1024;
 const MAX_NUMBER: f64 = ((1_u64 << 53) - 1) as f64;

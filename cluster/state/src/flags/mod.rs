@@ -32,6 +32,8 @@ use crate::experiments::DEFAULT_COOL_DOWN_SECONDS;
 use crate::experiments::allocation::weights_of;
 use crate::state::{Key, key};
 
+/// The rules that a flag may have, the same limit as in evaluation.
+pub(crate) const MAX_RULES: usize = 256;
 /// Versions of a flag that are kept.
 pub const MAX_HISTORY: usize = 100;
 /// Bytes of a flag's history: beyond them its oldest versions go, also before there are [`MAX_HISTORY`]. The same on every replica.

@@ -12,12 +12,12 @@ use featureops_proto::v1::{Flag, Rollout, Rule};
 use super::rollouts::{at_share, taken_back};
 use super::shares;
 use crate::State;
+use crate::flags::MAX_RULES;
 use crate::flags::earlier_splits::{covers, same_audience};
 use crate::state::Key;
 
 /// The fields besides the rules that a start can change, and that the rollout therefore stores.
 const SWITCH_FIELDS: [&str; 2] = ["disabled", "disabled_serves_safe"];
-const MAX_RULES: usize = 256;
 
 /// What a rollout stores of its flag at the start.
 pub(crate) fn stored_for_cancelling(flag: &Flag) -> Flag {

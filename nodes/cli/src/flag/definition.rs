@@ -243,6 +243,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         progress(&format!("warning: {doubt}"));
     }
 
+    let revives = args.update && before.as_ref().is_some_and(|stored| stored.archived);
     let replaces_variants = args.update && !args.fields.variant.is_empty();
     let request = v1::SetFlagRequest {
         flag: Some(flag),
@@ -261,6 +262,11 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         _ => failure,
     })?;
 
+    if revives {
+        progress(
+            "warning: the flag was archived, and this edit brings it back with all its rules and overrides",
+        );
+    }
     if let Some(before) = replaced {
         items::note_replaced_lists(before, &named_flag, &replaced_lists);
         if !args.update {

@@ -199,6 +199,7 @@ impl Flags {
                 .read(|state| state.flag(name.environment, name.id));
 
             let held = held.ok_or_else(|| refusal::not_found("flag.name", &flag.name))?;
+            check_not_revived(&held, &mask.paths)?;
 
             // A partial write depends on the fields that it omits, so it applies only to the version it was
             // merged with.
@@ -278,6 +279,26 @@ impl Flags {
 
         Ok(against)
     }
+}
+
+/// Any write brings an archived flag back. That must not be the side effect of one that does not say who gets the flag.
+fn check_not_revived(held: &Flag, paths: &[String]) -> Result<(), Status> {
+    const TARGETING_FIELDS: [&str; 4] = ["rules", "targeting", "default_variant", "disabled"];
+    let names_targeting = paths
+        .iter()
+        .any(|path| TARGETING_FIELDS.contains(&path.as_str()));
+    if !held.archived || names_targeting {
+        return Ok(());
+    }
+
+    let key = id_of(&held.name, Collection::Flags);
+    let version = held.flag_version;
+    Err(refusal::coded(
+        featureops_proto::ErrorCode::WrongState,
+        format!(
+            "{key} is archived, and this edit would serve it again; first restore it with 'featureops flag revert {key} --to {version}'"
+        ),
+    ))
 }
 
 /// Adds warnings about an imported flag's invalid parts.

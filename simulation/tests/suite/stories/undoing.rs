@@ -215,3 +215,48 @@ fn a_ship_leaves_a_ramp_its_other_variant() {
         assert_eq!(count_on(&shipped, |user| user.country == "IT"), 60);
     });
 }
+
+#[test]
+fn an_experiment_that_ships_nothing_takes_its_audience_along() {
+    for stop in ["", "--ship off"] {
+        with_flag(|_, operator| {
+            operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+            operator.run(&format!("experiment stop f-test {stop}"));
+            assert_eq!(count_on(&crowd(operator), |_| true), 0);
+            operator.run("flag on f");
+            assert_eq!(count_on(&crowd(operator), |_| true), 120);
+        });
+    }
+}
+
+#[test]
+fn a_flag_with_json_logic_gets_no_audience_rule() {
+    with_flag(|_, operator| {
+        operator.run(
+            r#"flag set f --update --targeting '{"if":[{"==":[{"var":"plan"},"team"]},"on"]}'"#,
+        );
+        let before = crowd(operator);
+        let refused = operator.attempt(&format!("experiment run f --metric order --for {SPAIN}"));
+        assert_says(&refused.stderr, "JsonLogic");
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn a_label_or_an_override_does_not_bring_an_archived_flag_back() {
+    with_flag(|_, operator| {
+        operator.run(&format!("flag on f --for {TEAM}"));
+        let before = crowd(operator);
+        operator.run("flag archive f --yes");
+        for line in [
+            "flag set f --update --description Old",
+            "flag force f --unit qa --variant on",
+        ] {
+            assert_says(&operator.attempt(line).stderr, "is archived");
+        }
+        assert_eq!(operator.json("flag get f")["archived"], true);
+
+        operator.run("flag revert f --to 3");
+        assert_eq!(crowd(operator), before);
+    });
+}
