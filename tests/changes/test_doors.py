@@ -1,5 +1,7 @@
 """Approvals, teams and freezes bind campaigns, holdouts and agents, and whatever needs approval can be requested."""
 
+import json
+
 from changes.session import HERE, Forms, NodeTest, add_people, console_page, get_flag, served_variants
 from harness import wait_for
 
@@ -53,7 +55,7 @@ class Doors(NodeTest):
         self.propose_round()
         turn = "metric set order --kind proportion --direction lower"
         self.assertIn("belongs to the team shop", self.node.refused(turn, "otto"))
-        self.assertIn("takes a person", self.node.refused(turn, "bot"))
+        self.assertIn("a metric of the campaign", self.node.refused(turn, "bot"))
 
         self.node.run("campaign stop title")
         self.node.run(turn, "otto")
@@ -171,6 +173,27 @@ class Doors(NodeTest):
         self.assertFalse(get_flag(self.node, "title").get("trip"))
         self.node.refused("change submit --reason x -- flag archive title", "paul")
 
+    def test_only_a_teams_reviewer_overrules_its_protection(self):
+        self.add_teams()
+        self.node.run("autonomy set title --protection recommend")
+        self.node.run("alarm title --source monitor --reason errors")
+        self.assertIn("reviewer of the team shop", self.node.refused("decision reject 1", "ava"))
+        self.node.run("decision approve 1", "rita")
+        self.assertIn("reviewer of the flag's team", self.node.refused("decision revert 1", "ava"))
+
+        self.node.run(f"change approve {self.request('decision revert 1', 'ava')}", "rita")
+        self.assertFalse(get_flag(self.node, "title").get("trip"))
+
+    def test_an_import_that_overwrites_can_be_requested(self):
+        self.add_teams()
+        flag = {"state": "ENABLED", "variants": {"plain": "Order", "bold": "ORDER"}, "defaultVariant": "bold"}
+        path = self.node.folder / "flags.json"
+        path.write_text(json.dumps({"flags": {"title": flag}}))
+        self.node.run("change policy --require-approval")
+
+        self.node.run(f"change approve {self.request(f'flag import {path} --overwrite', 'ed')}", "rita")
+        self.assertEqual(get_flag(self.node, "title")["defaultVariant"], "bold")
+
 
 class Freezes(NodeTest):
     def test_an_agents_launch_waits_for_a_person(self):
@@ -186,8 +209,8 @@ class Freezes(NodeTest):
         self.assertLess(served_variants(node, USERS)["cart"].count("on"), 20)
 
         change_id = change["name"].rsplit("/", 1)[1]
-        node.run(f"change refresh {change_id}", "bot")
-        node.run(f"change approve {change_id}", "rita")
+        etag = node.read(f"change refresh {change_id}", "bot")["etag"]
+        node.run(f"change approve {change_id} --etag {etag}", "rita")
         self.assertEqual(set(served_variants(node, USERS)["cart"]), {"on"})
         node.run("flag off cart", "bot")
         self.assertNotIn("on", served_variants(node, USERS)["cart"])

@@ -39,7 +39,8 @@ impl State {
     }
 
     /// Whether this caller's command needs approval. Ending a rollout's guardrails early takes the right to remove guardrails, or an approval.
-    /// During a freeze, an agent needs one to raise exposure in any environment.
+    /// During a freeze, an agent needs one to raise exposure in any environment. So does an approver who undoes the
+    /// protection of a flag whose team requires its own reviewers.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_approval_for(&self, who: &Principal, command: &C) -> bool {
@@ -55,7 +56,20 @@ impl State {
         };
         self.needs_approval(command)
             || self.waits_in_freeze(who, command)
+            || self.waits_for_team_reviewer(who, command)
             || matches!(command, C::ChangeRollout(change) if ends_guardrails(change))
+    }
+
+    /// Whether the command reverts a protective decision about a flag whose team lets only others approve.
+    pub(crate) fn waits_for_team_reviewer(&self, who: &Principal, command: &C) -> bool {
+        let C::ResolveDecision(resolve) = command else {
+            return false;
+        };
+        let is_reserved = |flag: &String| self.check_team_reviewer(who, flag).is_err();
+
+        self.feature_level() >= levels::APPROVAL_BY_EFFECT
+            && self.undoes_protection(resolve, part(&resolve.name, 1), part(&resolve.name, 3))
+            && self.concerns(command).flags.iter().any(is_reserved)
     }
 
     pub(super) fn can_raise_exposure(&self, command: &C, environment: &str, id: &str) -> bool {

@@ -87,6 +87,8 @@ impl State {
         }
         let rule = if self.waits_in_freeze(&ctx.principal, command) {
             "is in a freeze, so an agent needs a person's approval for this change"
+        } else if self.waits_for_team_reviewer(&ctx.principal, command) {
+            "requires approval by a reviewer of the flag's team for this change"
         } else {
             "requires approval for this change"
         };

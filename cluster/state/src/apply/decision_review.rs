@@ -73,6 +73,11 @@ impl State {
             }
             Resolution::Reject => {
                 self.require_status(&c.name, &decision, Status::Proposed)?;
+
+                // Turning down a protection approves the traffic that it would have taken away.
+                if protects(&decision) && self.feature_level() >= levels::APPROVAL_BY_EFFECT {
+                    self.check_team_reviewer(&ctx.principal, &flag.1)?;
+                }
                 self.resolve(ctx, number, Status::Rejected, &c.note, effects);
                 self.cool_down(ctx, &flag);
             }
@@ -412,6 +417,15 @@ impl State {
             effects,
         );
     }
+}
+
+/// Whether a decision rolls back, is a guardrail's step, or takes a variant out of an experiment.
+fn protects(decision: &Decision) -> bool {
+    let mut shares = decision.weights_before.iter().zip(&decision.weights_after);
+    decision.action() == Action::Trip
+        || decision.guard.as_ref().is_some_and(|guard| !guard.advance)
+        || (decision.action() == Action::Reallocate
+            && shares.any(|(before, after)| *before > 0 && *after == 0))
 }
 
 fn same_person(a: &Principal, b: &Principal) -> bool {
