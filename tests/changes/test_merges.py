@@ -116,11 +116,12 @@ class DelayedWrites(MergeTest):
     def test_steps_follow_each_other_and_the_last_one_restores(self):
         node = self.node
         node.run(f"flag set fee {PRICES}")
-        for seconds, price in [(5, 7), (4, 6)]:
-            node.run(f"schedule create fee --at +{seconds}s --put-variant small={price}")
         node.run(f"flag set tip {PRICES}")
-        for seconds, price in [(4, 6), (5, 4)]:
-            node.run(f"schedule create tip --at +{seconds}s --variant small={price} --variant large=9")
+        first, second = soon(8), soon(9)
+        for time, price in [(second, 7), (first, 6)]:
+            node.run(f"schedule create fee --at {time} --put-variant small={price}")
+        for time, price in [(first, 6), (second, 4)]:
+            node.run(f"schedule create tip --at {time} --variant small={price} --variant large=9")
         node.run("flag set tip --update --put-variant large=8")
         self.await_schedules()
         self.assertEqual({schedule["state"] for schedule in self.schedules()}, {"DONE"})
@@ -253,7 +254,7 @@ class Commands(MergeTest):
             (f"flag set fee {PRICES}", "resets its owner; its tags; its overrides"),
             ("segment set big --clause 'plan = 1'", "removes the clause seats > 9"),
             ("environment set --metadata zone=2", "removes the metadata shop"),
-            ("guardrail set fee --metric errors:limit=7% --dry-run", "errors:limit=9%,hold-only"),
+            ("guardrail set fee --metric errors:limit=7% --dry-run", "errors:limit=9%,telemetry,hold-only"),
         ]:
             self.assertIn(named, node.run(line, with_stderr=True), line)
 

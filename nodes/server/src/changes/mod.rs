@@ -13,6 +13,7 @@ pub mod timeline;
 
 use std::collections::BTreeSet;
 
+use featureops_cluster::environment::BoxFuture;
 use featureops_core::access::grant::check;
 use featureops_core::access::rules;
 use featureops_core::capture::capture_with_warnings;
@@ -280,7 +281,24 @@ fn uses_shared_rules(set: &SetFlagRequest) -> bool {
 }
 
 /// Authorizes and compiles the operations, and tries them on a copy of the state.
-pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRecord, Status> {
+pub fn prepare(
+    caller: &Caller,
+    given: ChangeRequest,
+) -> BoxFuture<'_, Result<ChangeRecord, Status>> {
+    Box::pin(prepared(caller, given))
+}
+
+/// The entry that an operation's handler would propose, and its warnings. These futures are large, and a console's save nests
+/// them deeply. Boxing them outside an `async fn` keeps them out of its stack frame.
+fn captured<'a>(
+    caller: &'a Caller,
+    operation: &Operation,
+) -> BoxFuture<'a, Result<(Entry, Vec<String>), Status>> {
+    let call = operation::call(caller, operation, String::new(), true);
+    Box::pin(capture_with_warnings(call))
+}
+
+async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRecord, Status> {
     check_shape(&given)?;
     given.request_approval |= given.file.is_some()
         && given.operations.is_empty()
@@ -353,9 +371,7 @@ pub async fn prepare(caller: &Caller, mut given: ChangeRequest) -> Result<Change
                 }
             }
             _ => {
-                let (entry, more) =
-                    capture_with_warnings(operation::call(caller, operation, String::new(), true))
-                        .await?;
+                let (entry, more) = captured(caller, operation).await?;
                 warnings.extend(more);
                 entry
             }

@@ -19,6 +19,8 @@ pub mod switch;
 mod targeting;
 mod usage;
 
+use futures_util::future::BoxFuture;
+
 use featureops_proto::internal::levels;
 
 use super::changes::{amend, submit as change};
@@ -83,45 +85,38 @@ pub async fn show(cx: &Context) -> Result<Page> {
     })
 }
 
-pub async fn act(cx: &Context) -> Result<Outcome> {
+/// Not `async`: an unoptimized poll keeps stack space for every future that it could await, and a save nests deeply.
+pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     let name = cx.resource();
     let reason = cx.form.text("reason");
     let etag = cx.form.text("etag");
     match (cx.segment(2), cx.action()) {
         (_, "trip") => {
-            cx.save(
-                v1::TripFlagRequest {
-                    name,
-                    reason,
-                    ..Default::default()
-                },
-                "The kill switch is on",
-            )
-            .await
+            let trip = v1::TripFlagRequest {
+                name,
+                reason,
+                ..Default::default()
+            };
+
+            Box::pin(cx.save(trip, "The kill switch is on"))
         }
         (_, "resume") => {
-            change::one(
-                cx,
-                Operation::ResumeFlag(v1::ResumeFlagRequest {
-                    name,
-                    reason,
-                    ..Default::default()
-                }),
-                "Flag resumed",
-            )
-            .await
+            let resume = Operation::ResumeFlag(v1::ResumeFlagRequest {
+                name,
+                reason,
+                ..Default::default()
+            });
+
+            Box::pin(change::one(cx, resume, "Flag resumed"))
         }
         (_, "archive") => {
-            change::one(
-                cx,
-                Operation::ArchiveFlag(v1::ArchiveFlagRequest {
-                    name,
-                    etag,
-                    ..Default::default()
-                }),
-                "Flag archived",
-            )
-            .await
+            let archive = Operation::ArchiveFlag(v1::ArchiveFlagRequest {
+                name,
+                etag,
+                ..Default::default()
+            });
+
+            Box::pin(change::one(cx, archive, "Flag archived"))
         }
         (_, "revert") => {
             let to_version = cx.form.raw("version").parse().unwrap_or_default();
@@ -132,7 +127,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 ..Default::default()
             });
 
-            change::one(cx, revert, &format!("Restored version {to_version}")).await
+            let notice = format!("Restored version {to_version}");
+            Box::pin(async move { change::one(cx, revert, &notice).await })
         }
         (_, "unschedule") => {
             let name = cx.name("schedules", &cx.form.text("schedule"));
@@ -141,21 +137,21 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 ..Default::default()
             });
 
-            change::direct_or_request(
+            Box::pin(change::direct_or_request(
                 cx,
                 cancel,
                 "Keep a change beyond its end",
                 "Scheduled change cancelled",
-            )
-            .await
+            ))
         }
-        (_, "team") => super::teams::assign(cx, vec![cx.key().to_owned()], String::new())
-            .await
-            .and(cx.done("Team saved")),
-        (_, "duplicate") => copy_and_rename::duplicate(cx).await,
-        (_, "rename") => copy_and_rename::rename(cx).await,
-        (_, "labels") => settings::copy_labels(cx).await,
-        (_, "autonomy") => {
+        (_, "team") => Box::pin(async move {
+            super::teams::assign(cx, vec![cx.key().to_owned()], String::new()).await?;
+            cx.done("Team saved")
+        }),
+        (_, "duplicate") => Box::pin(copy_and_rename::duplicate(cx)),
+        (_, "rename") => Box::pin(copy_and_rename::rename(cx)),
+        (_, "labels") => Box::pin(settings::copy_labels(cx)),
+        (_, "autonomy") => Box::pin(async move {
             let autonomy = Some(settings::edited_autonomy(cx).await?);
             let set = Operation::SetFlagAutonomy(v1::SetFlagAutonomyRequest {
                 name,
@@ -164,15 +160,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             });
 
             change::direct_or_request(cx, set, "Raise a flag's autonomy", "Autonomy saved").await
-        }
+        }),
         (_, action) if action.starts_with("rollout-") || rollout::is_confirmed(cx) => {
-            rollout::act(cx).await
+            Box::pin(rollout::act(cx))
         }
-        ("explain", _) => explain::act(cx).await,
-        ("guardrails", _) => guardrails::act(cx).await,
-        ("settings", _) => review::act(cx, settings::edit).await,
-        ("", _) => review::act(cx, targeting::edit).await,
-        _ => unknown_action(),
+        ("explain", _) => Box::pin(explain::act(cx)),
+        ("guardrails", _) => Box::pin(guardrails::act(cx)),
+        ("settings", _) => Box::pin(review::act(cx, settings::edit)),
+        ("", _) => Box::pin(review::act(cx, targeting::edit)),
+        _ => Box::pin(std::future::ready(unknown_action())),
     }
 }
 
