@@ -114,6 +114,14 @@ pub enum Reason {
     },
     /// A guardrail cannot judge the flag.
     GuardrailsBlind,
+    /// A guardrail has found harm in the last hour, and the flag's protection level let it only record this decision.
+    HarmRecorded {
+        decision: String,
+    },
+    /// The flag's growth level lets an experiment that climbs in steps neither take nor propose the next one.
+    GrowthOff,
+    /// A person has rejected the next step of such an experiment, so it is not proposed again.
+    StepRejected,
     NeedsApproval,
     /// The campaign has paused itself, or is about to.
     Interrupted {
@@ -163,6 +171,9 @@ impl Reason {
             Self::Asks => ("asks", Waits),
             Self::Proposal { .. } => ("proposal", Waits),
             Self::GuardrailsBlind => ("guardrails_blind", Waits),
+            Self::HarmRecorded { .. } => ("harm_recorded", Waits),
+            Self::GrowthOff => ("growth_off", Waits),
+            Self::StepRejected => ("step_rejected", Waits),
             Self::NeedsApproval => ("needs_approval", Waits),
             Self::Interrupted { .. } => ("interrupted", Waits),
             Self::AutonomyLimited => ("autonomy_limited", Waits),

@@ -1,11 +1,12 @@
 //! The standing of what gives users a variant under test: rollouts, experiments, ramps and campaigns.
 
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::{ExperimentRecord, FlagRecord};
 use featureops_proto::v1::campaign::State as CampaignState;
-use featureops_proto::v1::decision::Status;
+use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::{Policy, State as ExperimentState};
 use featureops_proto::v1::rollout::State as RolloutState;
-use featureops_proto::v1::{AutonomyLevel, Campaign, GuardAction, GuardHealth, Rollout};
+use featureops_proto::v1::{AutonomyLevel, Campaign, Decision, GuardAction, GuardHealth, Rollout};
 use featureops_proto::{Collection, Name, unix_ms};
 
 use super::{Reason, Standing, Subject, flag_name};
@@ -40,6 +41,16 @@ fn only_variant(record: &ExperimentRecord) -> Option<Reason> {
     Some(Reason::OneVariant {
         variant: definition.arms.get(position)?.variant.clone(),
     })
+}
+
+fn time_of(decision: &Decision) -> i64 {
+    decision.time.as_ref().map_or(0, unix_ms)
+}
+
+/// Whether a decision takes traffic from a variant because of harm.
+fn protects(decision: &Decision) -> bool {
+    let mut guard = decision.guard.iter();
+    decision.action() == Action::Trip || guard.any(|guard| guard.action() > GuardAction::Hold)
 }
 
 impl State {
@@ -109,6 +120,10 @@ impl State {
             let has_guardrails = definition.is_some_and(|design| !design.guardrails.is_empty());
             reasons.extend(self.guard_reasons(flag, has_guardrails));
 
+            if definition.is_some_and(|design| design.policy() == Policy::Ramp) {
+                reasons.extend(self.stopped_climb(flag, record));
+            }
+
             // A fixed split collects its result in a freeze too.
             if definition.is_some_and(|design| design.policy() == Policy::Fixed) {
                 reasons.retain(|reason| *reason != Reason::GuardrailPause);
@@ -124,6 +139,19 @@ impl State {
             record.start_ms,
             reasons,
         )
+    }
+
+    /// Why an experiment that climbs in steps will not reach its next one.
+    fn stopped_climb(&self, flag: &FlagRecord, record: &ExperimentRecord) -> Option<Reason> {
+        let id = key(&flag.environment, &flag.flag);
+        if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A2Recommend {
+            return Some(Reason::GrowthOff);
+        }
+
+        self.flag_decisions(&flag.environment, &flag.flag)
+            .take_while(|decision| time_of(decision) >= record.allocated_ms)
+            .any(|decision| decision.status() == Status::Rejected && !protects(decision))
+            .then_some(Reason::StepRejected)
     }
 
     /// The experiments that another system assigned. Nothing in a flag can stop them.
@@ -204,8 +232,18 @@ impl State {
                 decision: decision.name.clone(),
             });
 
+        let since_ms = plan.reset_ms.max(self.log_time_ms() - HOUR_MS);
+        let recorded_harm = self
+            .flag_decisions(environment, &record.flag)
+            .take_while(|decision| only_records && time_of(decision) >= since_ms)
+            .find(|decision| decision.status() == Status::Shadow && protects(decision))
+            .map(|decision| Reason::HarmRecorded {
+                decision: decision.name.clone(),
+            });
+
         [
             is_reduced.then_some(Reason::Reduced),
+            recorded_harm,
             is_blind.then_some(Reason::GuardrailsBlind),
             proposal,
             (is_held && !is_reduced).then_some(Reason::GuardrailPause),

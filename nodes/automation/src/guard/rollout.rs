@@ -434,6 +434,21 @@ pub fn stalled(state: &State, environment: &str, flag: &str) -> Option<String> {
         .or_else(|| question(&rollout).map(|waiting| waiting.text()))
 }
 
+/// The open incident that keeps a rollout from completing, or that reports it as overdue.
+pub(crate) fn holding_incident(state: &State, environment: &str, flag: &str) -> Option<u64> {
+    let rollout = state.rollout(environment, flag)?;
+    let course = rollout.course.as_ref()?;
+    if !course.is_overdue && next_stage(&rollout).is_some() {
+        return None;
+    }
+
+    let plan = state.guard_plan(environment, flag)?;
+    if plan.rules.is_empty() {
+        return None;
+    }
+    incidents::open_about(state, &plan, course.overruled_ms)
+}
+
 /// Whatever has called for a person in the inbox does so in the status too, so that a pipeline does not wait for it.
 fn with_inbox(state: &State, rollout: &Rollout, plan: &GuardPlan, waiting: Waiting) -> Waiting {
     let Some(course) = rollout

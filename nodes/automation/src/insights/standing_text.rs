@@ -99,6 +99,12 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
         Reason::Asks => "it asks a person whether to go on".to_owned(),
         Reason::Proposal { decision } => format!("decision {} needs approval", key_of(decision)),
         Reason::GuardrailsBlind => "a guardrail cannot judge it".to_owned(),
+        Reason::HarmRecorded { decision } => format!(
+            "a guardrail has found harm, and may only record it, as decision {}",
+            key_of(decision)
+        ),
+        Reason::GrowthOff => format!("the growth level of {flag} allows no next step"),
+        Reason::StepRejected => "a person has rejected its next step".to_owned(),
         Reason::NeedsApproval => "it needs approval".to_owned(),
         Reason::Interrupted { cause } => cause.clone(),
         Reason::AutonomyLimited => "the environment limits autonomy to less than A4".to_owned(),
@@ -161,9 +167,7 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
 
     match reason {
         Reason::NoUsers(barrier) => barrier_step(standing, barrier),
-        Reason::OneVariant { .. } => format!(
-            "Split its traffic again with `featureops experiment set-allocation`, or end it with {end}."
-        ),
+        Reason::OneVariant { .. } => format!("Split its traffic again, or end it with {end}."),
         Reason::VariantsEdited => format!("End it with {end}, and start a new one."),
         Reason::Overtaken { .. } | Reason::AuthorLacksRights | Reason::EndPassed { .. } => {
             format!("Cancel it with {end}, and make the change again if it is still wanted.")
@@ -188,7 +192,7 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
                 Subject::Campaign => format!("campaign resume {id}"),
                 _ => format!("rollout resume {flag}"),
             });
-            format!("Resume it with {resume}, or end it with {end}.")
+            format!("Run {resume} to go on, or {end} to end it.")
         }
         Reason::Reduced | Reason::GuardrailsBlind if standing.subject == Subject::Rollout => {
             format!(
@@ -200,6 +204,15 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
             "{} shows why, and how to go on.",
             run(format!("guardrail get {flag}"))
         ),
+        Reason::HarmRecorded { .. } => format!(
+            "Unless that is intended, run {}.",
+            run(format!("trip {flag} --reason TEXT"))
+        ),
+        Reason::GrowthOff => format!(
+            "To have its steps proposed, run {}. To end it, run {end}.",
+            run(format!("autonomy set {flag} --growth recommend"))
+        ),
+        Reason::StepRejected => format!("Set its split by hand, or end it with {end}."),
         Reason::Asks => format!("To go on, run {}.", run(format!("rollout advance {flag}"))),
         Reason::Proposal { decision } => format!(
             "Review it with {}.",

@@ -177,6 +177,7 @@ fn add_evidence(
             concern.summary = format!("{flag} serves its safe variant");
             concern.detail = state.flag(environment, flag)?.trip?.reason;
         }
+        (_, Reason::HarmRecorded { .. }) => {}
         (Subject::Rollout, Reason::NoUsers(_)) => {
             concern.summary = format!("The rollout of {flag} reaches no user");
         }
@@ -239,6 +240,16 @@ fn of_targeting(state: &State, standing: &Standing) -> Option<Concern> {
             "Remove the targeting, or make it return null for the users who should enter."
                 .to_owned(),
         )
+    })
+}
+
+/// The concern of a rollout that waits for an incident, which has the item in the inbox.
+fn of_incident(state: &State, standing: &Standing) -> Option<Concern> {
+    let number = rollout::holding_incident(state, environment(standing), standing.flag())?;
+    let cause = format!("incident {number} is open");
+    Some(Concern {
+        is_for_inbox: false,
+        ..Concern::new(standing, Progress::Waits, "incident", cause, String::new())
     })
 }
 
@@ -313,7 +324,11 @@ fn concern(
     let reason = leading_reason(state, standing);
     let computed = match (standing.subject, reason) {
         _ if standing.progress() == Progress::CannotFinish => None,
+        (_, Some(Reason::HarmRecorded { .. })) => None,
         (Subject::Experiment, Some(Reason::Tripped | Reason::Paused)) => None,
+        (Subject::Rollout, _) if standing.progress() < Progress::Waits => {
+            of_incident(state, standing)
+        }
         (Subject::Experiment, _) => {
             of_targeting(state, standing).or_else(|| of_result(state, standing))
         }

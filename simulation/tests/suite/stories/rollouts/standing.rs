@@ -138,6 +138,70 @@ fn a_paused_experiment_is_listed_and_rolled_back_when_it_does_harm() {
 }
 
 #[test]
+fn harm_that_a_guardrail_may_only_record_is_in_the_inbox() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        start_test(&operator);
+        operator.run("autonomy set cart --protection observe");
+        assert_all_clear(&operator);
+
+        visit(story, "refund", [2, 50]);
+        story.wait_until(5 * MINUTE, || !inbox_of(&operator).items.is_empty());
+        follow(&operator, &only_item(&operator, "harm_recorded"));
+        assert_eq!(users_with(&operator, "cart", 20), 0);
+    });
+}
+
+#[test]
+fn an_experiment_that_may_not_climb_says_so() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set purchase --kind proportion");
+        operator.run("flag create cart");
+        operator.run(
+            "experiment create climb --flag cart --arm off --arm on --primary-metric purchase --policy ramp --step 5%:1m --step 20%:1m",
+        );
+        operator.run("experiment start climb");
+        assert_all_clear(&operator);
+
+        operator.run("autonomy set cart --growth observe");
+        follow(&operator, &only_item(&operator, "growth_off"));
+        visit(story, "purchase", [20, 20]);
+        story.wait_until(20 * MINUTE, || {
+            standing_of(&operator, Kind::Experiment).1 == "proposal"
+        });
+
+        operator.run(&format!(
+            "decision reject {}",
+            inbox_of(&operator).items[0].name
+        ));
+        only_item(&operator, "step_rejected");
+    });
+}
+
+#[test]
+fn a_campaign_that_cannot_go_on_has_one_item() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set purchase --kind proportion");
+        operator.run("flag create offer --variant coupon=Coupon --variant gift=Gift");
+        operator.run("campaign create offer --primary-metric purchase --idea gift --no-generation");
+        story.wait(10 * MINUTE);
+        assert_eq!(
+            standing_of(&operator, Kind::Campaign).0,
+            Progress::Progresses
+        );
+        assert_all_clear(&operator);
+
+        operator.run("flag off offer");
+        follow(&operator, &only_item(&operator, "no_users"));
+        operator.run("campaign pause offer");
+        follow(&operator, &only_item(&operator, "paused"));
+        assert_all_clear(&operator);
+    });
+}
+
+#[test]
 fn an_experiment_that_no_user_can_enter_says_why() {
     Story::play(1, |story| {
         let operator = story.operator();
