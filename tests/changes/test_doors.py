@@ -214,3 +214,27 @@ class Freezes(NodeTest):
         self.assertEqual(set(served_variants(node, USERS)["cart"]), {"on"})
         node.run("flag off cart", "bot")
         self.assertNotIn("on", served_variants(node, USERS)["cart"])
+
+
+class Pauses(NodeTest):
+    def test_an_agent_cannot_end_a_pause_and_then_launch(self):
+        node = self.node
+        endings = {
+            "cancelled": "rollout cancel cancelled",
+            "disabled": "flag off disabled",
+            "lowered": "flag on lowered --share 1%",
+            "reverted": "flag revert reverted --to 1",
+        }
+        node.run("telemetry configure --period 1s")
+        for key in endings:
+            node.run(f"flag create {key}")
+            node.run(f"rollout start {key} --stages 10:5s,100:5s --guardrail http.server.request.duration:p95")
+        add_people(node, bot="agent")
+
+        for key, ending in endings.items():
+            wait_for("the pause", lambda key=key: node.attempt(f"flag on {key} --dry-run", "bot").returncode)
+            node.run(ending, "bot")
+            self.assertIn("a guardrail has paused", node.refused(f"flag on {key} --share 100%", "bot"))
+
+            node.run(f"flag on {key} --share 20%")
+            node.run(f"flag on {key}", "bot")
