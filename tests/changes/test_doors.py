@@ -84,7 +84,8 @@ class Doors(NodeTest):
         self.node.run("campaign pause title", "ed")
         self.assertIn("requires approval", self.node.refused("campaign resume title", "ed"))
 
-        change = self.request("campaign resume title", "ed")
+        self.node.create_token("tom", "--role edit --flags title")
+        change = self.request("campaign resume title", "tom")
         self.assertIn("Resume the campaign title on autopilot", self.node.run(f"change show {change}"))
         self.assertEqual(get_flag(self.node, "title")["autonomy"]["growth"], "A2_RECOMMEND")
         self.node.refused(f"change approve {change}", "ava")

@@ -66,6 +66,9 @@ fn flag_of(state: &State, operation: &Operation, name: &str) -> String {
             .and_then(|number| state.decision(environment, number))
             .map(|decision| key_of(&decision.flag).to_owned()),
         (_, Some("flags" | "guards" | "rollouts")) => Some(id.to_owned()),
+        (_, Some("campaigns")) => state
+            .stored::<featureops_proto::v1::Campaign>(environment, id)
+            .map(|campaign| campaign.value.flag),
         (_, Some("schedules")) => state
             .schedule(environment, id)
             .map(|schedule| schedule.flag),
