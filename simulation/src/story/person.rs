@@ -1,7 +1,8 @@
 //! Someone in a story, who runs commands and calls the API with their own rights.
 
+use featureops_cli::internal::CommandLine;
 use featureops_proto::internal::Rpc;
-use featureops_terminal::surroundings::Surroundings;
+use featureops_terminal::surroundings::{Captured, Surroundings};
 use serde_json::Value;
 use tonic::Status;
 
@@ -54,9 +55,13 @@ impl<'a> Person<'a> {
         }
     }
 
-    /// Runs `featureops LINE`, with a shell's rules for quotes.
+    /// The secret with which this person signs in to the console.
+    pub fn secret(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
+
     #[track_caller]
-    pub fn attempt(&self, line: &str) -> Output {
+    fn arguments(&self, line: &str) -> Vec<String> {
         let mut arguments = Vec::new();
         arguments.extend(self.token.iter().map(|token| format!("--token={token}")));
         arguments.extend(
@@ -66,14 +71,35 @@ impl<'a> Person<'a> {
         );
 
         arguments.extend(shlex::split(line).expect("the command's quotes should match"));
+        arguments
+    }
 
+    fn surroundings(&self) -> Surroundings {
+        Surroundings::new(
+            self.story.channel.clone(),
+            self.story.environment.clock.clone(),
+            self.story.environment.entropy.clone(),
+        )
+    }
+
+    /// Starts a command that runs until the story ends, such as `mcp`. Returns its standard error, which grows as time passes.
+    #[track_caller]
+    pub fn start(&self, line: &str) -> Captured {
+        let arguments = self.arguments(line);
+        let surroundings = self.surroundings();
+        let stderr = surroundings.stderr.clone();
+        self.story.spawn(async move {
+            CommandLine::default().run(arguments, &surroundings).await;
+        });
+        stderr
+    }
+
+    /// Runs `featureops LINE`, with a shell's rules for quotes.
+    #[track_caller]
+    pub fn attempt(&self, line: &str) -> Output {
+        let arguments = self.arguments(line);
+        let surroundings = self.surroundings();
         let story = self.story;
-        let surroundings = Surroundings::new(
-            story.channel.clone(),
-            story.environment.clock.clone(),
-            story.environment.entropy.clone(),
-        );
-
         let exit = story.block_on(
             story
                 .command_line

@@ -62,6 +62,10 @@ fn a_member_requests_the_resume_of_their_own_flag_only() {
         member.run("flag on maps");
         member.run("trip maps --reason errors");
         assert_says(
+            &member.attempt("trip maps --reason errors").stderr,
+            "tripped already",
+        );
+        assert_says(
             &member.attempt("resume maps --reason fixed").stderr,
             "to request it",
         );

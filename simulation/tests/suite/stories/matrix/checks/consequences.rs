@@ -1,0 +1,288 @@
+//! A write names what it disturbs, and one that disturbs nothing shows no warning.
+
+use featureops_proto::v1;
+
+use super::{Finding, finding};
+use crate::stories::matrix::crowd::{CROWD, Users};
+use crate::stories::matrix::operations::Subject;
+use crate::stories::matrix::step::Record;
+use crate::stories::matrix::view::View;
+use crate::stories::matrix::world::Actor;
+
+const ENROLLED_USERS_MOVE: &str = "enrolled users move";
+
+struct Disturbance {
+    subject: Subject,
+    what: &'static str,
+    /// An answer names it if it has one of these.
+    words: &'static [&'static str],
+}
+
+const fn words_for(subject: Subject) -> &'static [&'static str] {
+    match subject {
+        Subject::Rollout => &["rollout"],
+        Subject::Experiment => &["experiment", "cart-test"],
+        Subject::Campaign => &["campaign"],
+        Subject::Guardrail => &["guardrail"],
+        Subject::Schedule => &["schedule", "launch", "will fail"],
+        Subject::Request => &["request", "refresh"],
+    }
+}
+
+#[derive(Default)]
+struct Disturbances(Vec<Disturbance>);
+
+impl Disturbances {
+    fn add_if(&mut self, has_happened: bool, subject: Subject, what: &'static str) {
+        let words = words_for(subject);
+        self.0.extend(has_happened.then_some(Disturbance {
+            subject,
+            what,
+            words,
+        }));
+    }
+
+    fn of_rollout(&mut self, before: &View, after: &View) {
+        let Some(old) = before.rollout() else { return };
+        let Some(new) = after
+            .rollout()
+            .filter(|new| new.start_time == old.start_time)
+        else {
+            return self.add_if(true, Subject::Rollout, "the rollout ends");
+        };
+        self.add_if(
+            new.stage_time != old.stage_time,
+            Subject::Rollout,
+            "the rollout's stage starts again",
+        );
+        self.add_if(
+            has_new_value(before, after),
+            Subject::Rollout,
+            "the rollout's variant gets another value",
+        );
+        let is_split = |view: &View| {
+            view.users()
+                .iter()
+                .any(|served| served.reason == v1::Reason::Split)
+        };
+        self.add_if(
+            is_split(before) && !is_split(after),
+            Subject::Rollout,
+            "the rollout reaches nobody",
+        );
+    }
+
+    fn of_experiment(&mut self, before: &View, after: &View) {
+        let Some(old) = before.experiment() else {
+            return;
+        };
+        let mut add_if = |has_happened, what| self.add_if(has_happened, Subject::Experiment, what);
+        let Some(new) = after.experiment().filter(|new| new.name == old.name) else {
+            return add_if(true, "the experiment ends");
+        };
+
+        let phase = |experiment: &v1::Experiment| {
+            experiment
+                .allocation
+                .as_ref()
+                .map(|allocation| allocation.generation)
+        };
+        add_if(
+            phase(old) != phase(new),
+            "the experiment starts a new phase",
+        );
+        add_if(
+            has_new_value(before, after),
+            "a variant of the experiment gets another value",
+        );
+        let enrolled = CROWD
+            .iter()
+            .filter(|user| user.is_active() && before.users()[user.number].is_in_experiment);
+        let mut enrolled = enrolled.map(|user| user.number);
+        add_if(
+            enrolled.any(|user| before.users()[user].variant != after.users()[user].variant),
+            ENROLLED_USERS_MOVE,
+        );
+        let has_audience = |view: &View| {
+            view.cart()
+                .rules
+                .iter()
+                .any(|rule| rule.id.starts_with("outside-"))
+        };
+        add_if(
+            has_audience(before) && !has_audience(after),
+            "the experiment loses its audience",
+        );
+        add_if(
+            before.keeps_history && !after.keeps_history && !old.added_metrics.is_empty(),
+            "the experiment loses a metric",
+        );
+    }
+
+    fn of_guardrails(&mut self, before: &View, after: &View) {
+        let goes_on = after.rollout().is_some() || after.experiment().is_some();
+        let is_lifted = before.is_reduced() && !after.is_reduced() && goes_on && after.is_serving();
+        self.add_if(is_lifted, Subject::Guardrail, "a guardrail's pause ends");
+        let may_act = |view: &View| {
+            view.guard_status()
+                .is_some_and(|status| status.autonomy() >= v1::AutonomyLevel::A2Recommend)
+        };
+        self.add_if(
+            may_act(before) && !may_act(after) && goes_on,
+            Subject::Guardrail,
+            "the guardrails may no longer act",
+        );
+    }
+
+    fn of_schedules(&mut self, before: &View, after: &View) {
+        let is_dropped = |pending: &v1::Schedule| {
+            let mut schedules = after.schedules.iter();
+            schedules.any(|schedule| {
+                schedule.name == pending.name && schedule.state() == v1::schedule::State::Cancelled
+            })
+        };
+        self.add_if(
+            before.pending_schedules().any(is_dropped),
+            Subject::Schedule,
+            "a schedule is cancelled",
+        );
+        if before
+            .pending_schedules()
+            .any(|pending| pending.flag == "wallet" && is_dropped(pending))
+        {
+            self.0.push(Disturbance {
+                subject: Subject::Request,
+                what: "another flag's schedule is cancelled",
+                words: &["wallet"],
+            });
+        }
+
+        let failures = |view: &View| {
+            view.timeline
+                .iter()
+                .filter(|step| !step.failure.is_empty())
+                .count()
+        };
+        self.add_if(
+            failures(after) > failures(before),
+            Subject::Schedule,
+            "a schedule will fail",
+        );
+        let frozen = |view: &View| {
+            let starts = view
+                .pending_schedules()
+                .filter(|schedule| !schedule.intent.iter().any(|intent| intent.is_end));
+            starts.filter(|_| view.is_frozen()).count()
+        };
+        if frozen(after) > frozen(before) {
+            let words: &[&str] = if before.is_frozen() {
+                &["freeze"]
+            } else {
+                words_for(Subject::Schedule)
+            };
+            self.0.push(Disturbance {
+                subject: Subject::Schedule,
+                what: "a freeze holds a schedule",
+                words,
+            });
+        }
+    }
+}
+
+fn has_new_value(before: &View, after: &View) -> bool {
+    let value = |view: &View, variant: &str| view.cart().variants.get(variant).cloned();
+    ["on", "off"]
+        .into_iter()
+        .any(|variant| value(before, variant) != value(after, variant))
+}
+
+fn disturbances(before: &View, after: &View) -> Vec<Disturbance> {
+    let mut found = Disturbances::default();
+    found.of_rollout(before, after);
+    found.of_experiment(before, after);
+    found.of_guardrails(before, after);
+    found.of_schedules(before, after);
+    let has_stopped = before.has_active_campaign() && !after.has_active_campaign();
+    found.add_if(has_stopped, Subject::Campaign, "the campaign stops");
+    found.0
+}
+
+pub fn named(record: &Record) -> Vec<Finding> {
+    if !record.answer.is_done || record.actor != Actor::Author {
+        return Vec::new();
+    }
+    let dry_run = record
+        .dry_run
+        .iter()
+        .map(|dry_run| ("the dry run", &dry_run.answer));
+    let mut findings = Vec::new();
+    for disturbance in disturbances(&record.before, &record.after) {
+        let operation = record.step.operation;
+        let names_the_user =
+            matches!(operation.users, Users::One(_)) && disturbance.what == ENROLLED_USERS_MOVE;
+        if operation.steers.contains(&disturbance.subject) || names_the_user {
+            continue;
+        }
+        let mut answers = [("the answer", &record.answer)]
+            .into_iter()
+            .chain(dry_run.clone());
+        let is_named = |text: &str| {
+            disturbance
+                .words
+                .iter()
+                .any(|word| text.to_lowercase().contains(word))
+        };
+        if let Some((place, answer)) = answers.find(|(_, answer)| !is_named(&answer.text)) {
+            findings.push(finding(
+                format!("{}, and {place} does not say so", disturbance.what),
+                &answer.text,
+            ));
+        }
+    }
+    findings
+}
+
+/// A write is healthy if it changes nothing but labels, or if it is an everyday edit of a flag on which nothing else rests.
+pub fn no_false_warning(record: &Record) -> Vec<Finding> {
+    const LABELS: [&str; 5] = ["/owner", "/description", "/tags", "/unit", "/team"];
+    let Record { before, after, .. } = record;
+    let changed = before.changed_fields(after);
+    let is_label = |path: &String| {
+        LABELS.iter().any(|label| path.contains(label)) && !path.contains("unitCount")
+    };
+    let is_relabelling = !changed.is_empty() && changed.keys().all(is_label);
+    let operation = record.step.operation;
+    let cart = before.cart();
+    let is_plain =
+        cart.prerequisites.is_empty() && cart.targeting.is_empty() && before.holdouts.is_empty();
+    let is_idle = !before.has_automation() && before.requests.is_empty() && before.is_serving();
+    let is_first_release = cart.flag_version == 1
+        && matches!(operation.users, Users::Country(_) | Users::EveryoneElse);
+    let is_everyday = operation.share.is_some()
+        || operation.command.starts_with("flag force")
+        || is_first_release;
+    let is_ordinary = is_plain && is_idle && is_everyday;
+    if !record.answer.is_done || !(is_relabelling || is_ordinary) {
+        return Vec::new();
+    }
+
+    let review = record
+        .dry_run
+        .as_ref()
+        .and_then(|dry_run| dry_run.review.as_ref());
+    let printed = record
+        .answer
+        .stderr
+        .lines()
+        .filter(|line| line.starts_with("warning"));
+    let warnings = printed.chain(
+        review
+            .iter()
+            .flat_map(|review| &review.warnings)
+            .map(String::as_str),
+    );
+    let beginning = |warning: &str| Vec::from_iter(warning.split(' ').take(6)).join(" ");
+    warnings
+        .map(|warning| finding(beginning(warning), warning))
+        .collect()
+}

@@ -1,0 +1,193 @@
+//! Whatever is under way is watched and visible, and every change is told.
+
+use featureops_proto::v1::inbox::item::Kind;
+use featureops_proto::v1::{self, decision};
+use featureops_text::format::key_of;
+
+use super::{Finding, finding};
+use crate::stories::matrix::operations::REASON;
+use crate::stories::matrix::step::{Overview, Record, Then, is_under_test};
+use crate::stories::matrix::view::{CART, View};
+
+pub fn guardrails_act(record: &Record) -> Vec<Finding> {
+    let Some(later) = record
+        .later
+        .as_ref()
+        .filter(|_| record.step.then == Then::Harm)
+    else {
+        return Vec::new();
+    };
+    let harmed = |view: &View| {
+        view.users()
+            .iter()
+            .filter(|served| served.variant == "on")
+            .count()
+    };
+    let has_proposed = later
+        .view
+        .decisions
+        .iter()
+        .any(|(_, status)| *status == decision::Status::Proposed);
+    let has_acted = harmed(&later.view) < harmed(&record.after) || later.view.cart().trip.is_some();
+    if has_acted || has_proposed || !is_under_test(&record.after) {
+        return Vec::new();
+    }
+    vec![finding(
+        "a harmful variant keeps its users",
+        format!("{:?}", later.view.guard_status()),
+    )]
+}
+
+/// What has not ended, each with the words of which an overview must have one.
+fn under_way(view: &View) -> Vec<(&'static str, Vec<&str>)> {
+    let mut things = Vec::new();
+    things.extend(view.rollout().map(|_| ("a rollout", vec![CART])));
+    things.extend(view.experiment().map(|_| ("an experiment", vec![CART])));
+    things.extend(view.campaign().map(|_| ("a campaign", vec![CART])));
+    things.extend(
+        view.pending_schedules()
+            .map(|schedule| ("a schedule", vec![schedule.flag.as_str()])),
+    );
+    things.extend(
+        view.requests
+            .iter()
+            .map(|request| ("a request", vec![CART, key_of(&request.name)])),
+    );
+    things.extend(
+        view.cart()
+            .trip
+            .as_ref()
+            .map(|_| ("a kill switch", vec![CART])),
+    );
+    things
+}
+
+/// What waits for a person or cannot finish, each with a word that its item in the inbox must have.
+fn waiting(view: &View, now_ms: i64) -> Vec<(&'static str, &str)> {
+    let mut things = Vec::new();
+    let mut add_if =
+        |is_waiting: bool, what, word| things.extend(is_waiting.then_some((what, word)));
+    let has_users = view.users().iter().any(|served| served.is_in_experiment);
+    let is_open = view
+        .experiment()
+        .is_some_and(|experiment| experiment.enrollment_close_time.is_none());
+    add_if(
+        is_open && !has_users,
+        "an experiment that no user can enter",
+        CART,
+    );
+    add_if(
+        view.cart().trip.is_some() && !view.cart().archived,
+        "a kill switch",
+        CART,
+    );
+    // The autopilot goes on by itself without a variant that it has removed.
+    add_if(
+        view.is_reduced() && view.guard_status().is_some(),
+        "a guardrail's reduction",
+        CART,
+    );
+    let needs_person = |campaign: &v1::Campaign| campaign.needs_approval || campaign.paused_itself;
+    add_if(
+        view.campaign().is_some_and(needs_person),
+        "a campaign that waits",
+        CART,
+    );
+    for request in &view.requests {
+        add_if(true, "a request", key_of(&request.name));
+        add_if(
+            !request.conflict.is_empty(),
+            "an outdated request",
+            "refresh",
+        );
+    }
+    for schedule in &view.schedules {
+        let is_overdue = schedule.state() == v1::schedule::State::Pending
+            && schedule
+                .time
+                .is_some_and(|time| time.seconds * 1_000 < now_ms - 30_000);
+        add_if(is_overdue, "an overdue schedule", &schedule.flag);
+        add_if(
+            schedule.state() == v1::schedule::State::Failed,
+            "a failed schedule",
+            &schedule.flag,
+        );
+    }
+    things
+}
+
+fn missing(view: &View, overview: &Overview) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (what, words) in under_way(view) {
+        for (place, text) in [("status", &overview.status), ("Home", &overview.home)] {
+            if !words.iter().any(|word| text.to_lowercase().contains(word)) {
+                findings.push(finding(format!("{place} lacks {what}"), text));
+            }
+        }
+    }
+
+    let items = overview
+        .inbox
+        .iter()
+        .filter(|item| item.kind() != Kind::Removal);
+    let inbox: String = items
+        .map(|item| format!("{} {} {}\n", item.name, item.summary, item.detail))
+        .collect();
+    for (what, word) in waiting(view, overview.now_ms) {
+        if !inbox.to_lowercase().contains(word) {
+            findings.push(finding(format!("the inbox lacks {what}"), &inbox));
+        }
+    }
+    findings
+}
+
+pub fn visible(record: &Record) -> Vec<Finding> {
+    let now = record
+        .overview
+        .iter()
+        .map(|overview| (&record.after, overview));
+    let later = record
+        .later
+        .iter()
+        .filter_map(|later| Some((&later.view, later.overview.as_ref()?)));
+    now.chain(later)
+        .flat_map(|(view, overview)| missing(view, overview))
+        .collect()
+}
+
+pub fn told(record: &Record) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for told in &record.told {
+        let flag = told.flag;
+        let places = [
+            ("history", told.history.as_ref()),
+            ("audit log", Some(&told.audit)),
+        ];
+        for (place, text) in places
+            .into_iter()
+            .filter_map(|(place, text)| Some((place, text?)))
+        {
+            // An approved request applies in the name of the colleague who wrote it.
+            let is_approval = record.step.operation.name == "approve-request";
+            if !text.contains(if is_approval {
+                "colleague"
+            } else {
+                record.actor.name()
+            }) {
+                findings.push(finding(
+                    format!("the {place} of {flag} lacks the author"),
+                    text,
+                ));
+            } else if record.answer.has_reason && !text.contains(REASON) {
+                findings.push(finding(
+                    format!("the {place} of {flag} lacks the reason"),
+                    text,
+                ));
+            }
+        }
+        if told.deliveries == Some(0) {
+            findings.push(finding(format!("the webhook of {flag} heard nothing"), ""));
+        }
+    }
+    findings
+}

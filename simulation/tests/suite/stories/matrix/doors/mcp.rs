@@ -1,0 +1,73 @@
+//! A coding agent's call of the tool `apply_change`, through `featureops mcp --http`.
+
+use featureops_simulation::story::SECOND;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::Answer;
+use crate::stories::matrix::operations::REASON;
+use crate::stories::matrix::world::World;
+
+/// Returns the server's address.
+fn start_server(world: &World<'_>) -> String {
+    let stderr = world
+        .person
+        .start("mcp --http 127.0.0.1:0 --allow-writes --apply-in production");
+    world.story.jump(SECOND / 10);
+    world
+        .story
+        .wait_until(10 * SECOND, || stderr.text().contains("/mcp"));
+    let text = stderr.text();
+    let (_, url) = text.split_once("http://").unwrap();
+    url.split_once("/mcp").unwrap().0.to_owned()
+}
+
+async fn post(address: &str, secret: &str, body: &str) -> String {
+    let request = format!(
+        "POST /mcp HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {secret}\r\nContent-Type: application/json\r\n\
+         Accept: application/json, text/event-stream\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+pub fn apply_change(world: &World<'_>, sentence: &str) -> Answer {
+    let address = world.mcp_address.get_or_init(|| start_server(world));
+    let arguments = json!({"text": sentence, "reason": REASON});
+    world.note(&format!(
+        "{}: MCP apply_change {arguments}",
+        world.actor.name()
+    ));
+    let call = json!({
+        "jsonrpc": "2.0",
+        "id": 1,
+        "method": "tools/call",
+        "params": {"name": "apply_change", "arguments": arguments},
+    });
+
+    let secret = world.person.secret().unwrap();
+    let response = world
+        .story
+        .block_on(post(address, secret, &call.to_string()));
+    let (_, body) = response.split_once("\r\n\r\n").unwrap();
+    let reply: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("{response}"));
+    let result = &reply["result"];
+    assert!(result.is_object(), "{reply}");
+    let content = &result["structuredContent"];
+    let is_waiting = content["pendingChange"]
+        .as_str()
+        .is_some_and(|name| !name.is_empty());
+    Answer {
+        is_done: result["isError"] != true && !is_waiting,
+        text: result["content"][0]["text"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
+        stderr: String::new(),
+        has_reason: true,
+    }
+}

@@ -1,0 +1,44 @@
+//! The matrix: every writing operation in every situation and through every door, judged by the product's promises.
+//!
+//! `docs/development/stories.md` says how to run it and how to extend it.
+
+mod cells;
+mod checks;
+mod completeness;
+mod crowd;
+mod doors;
+mod operations;
+mod planted;
+mod report;
+mod sequences;
+mod situations;
+mod step;
+mod view;
+mod world;
+
+use self::report::Report;
+use super::generated;
+
+const SAMPLE_SIZE: usize = 300;
+
+#[test]
+fn every_cell_keeps_the_promises() {
+    let mut cells = cells::selected();
+    if !cells::has_selection() {
+        let count = cells.len();
+        cells = cells::sample(&cells, generated::seeds(1).start, SAMPLE_SIZE);
+        println!("a sample of {} of the {count} cells", cells.len());
+    }
+    let report = Report::default();
+    cells::play(&cells, &report);
+    report.finish("cells", "matrix::every_cell");
+}
+
+#[test]
+fn random_sequences_keep_the_promises() {
+    let report = Report::default();
+    for seed in generated::seeds(featureops_testkit::count(10, 100)) {
+        sequences::play(seed, &report);
+    }
+    report.finish("steps", "matrix::random_sequences");
+}

@@ -1,0 +1,98 @@
+//! Random sequences of the matrix's operations, through random doors, with the matrix's checks after each.
+
+use featureops_simulation::story::Story;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::checks;
+use super::crowd::Users;
+use super::doors::Door;
+use super::operations::{OPERATIONS, Operation};
+use super::report::Report;
+use super::situations::SITUATIONS;
+use super::step::{self, Step, Then};
+use super::view::View;
+use super::world::{Actor, World};
+
+const STEPS: usize = 8;
+/// These would leave the later steps without the colleague, the rights or the resources that they need.
+const LEFT_OUT: [&str; 5] = [
+    "require-approval",
+    "delete-staging",
+    "create",
+    "delete-segment",
+    "on-with-another",
+];
+
+fn weight(operation: &Operation) -> u32 {
+    match operation.users {
+        _ if LEFT_OUT.contains(&operation.name) => 0,
+        // Few states have what it needs.
+        _ if operation.home != "rules" => 4,
+        Users::Nobody => 1,
+        _ => 3,
+    }
+}
+
+fn draw(rng: &mut StdRng, view: &View) -> Step {
+    let applicable: Vec<_> = OPERATIONS
+        .iter()
+        .copied()
+        .filter(|operation| operation.applies_to(view))
+        .collect();
+    let operation = *applicable
+        .choose_weighted(rng, |operation| weight(operation))
+        .unwrap();
+    let doors: Vec<_> = Door::ALL
+        .into_iter()
+        .filter(|door| door.takes(operation))
+        .collect();
+    let door = if rng.gen_bool(0.5) {
+        Door::Command
+    } else {
+        *doors.choose(rng).unwrap()
+    };
+    let mut sequels = vec![
+        (12, Then::Nothing),
+        (2, Then::Wait),
+        (1, Then::Harm),
+        (1, Then::Restart),
+    ];
+    // At the other doors, a colleague's edit would be undone too.
+    sequels.extend((door == Door::Command).then_some((6, Then::Undo)));
+    let (_, then) = *sequels.choose_weighted(rng, |(weight, _)| *weight).unwrap();
+    Step {
+        operation,
+        door,
+        then,
+    }
+}
+
+/// Ends at the first step that fails, because the state is then no longer one that the product allows.
+pub fn play(seed: u64, report: &Report) {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let situation = SITUATIONS.choose(&mut rng).unwrap();
+    let replay = format!("FEATUREOPS_SEED={seed} FEATUREOPS_STORIES=1");
+    report.catching(&replay, || {
+        Story::play(super::cells::SEED, |story| {
+            let world = World::prepare(story, situation, Actor::Author);
+            let mut view = world.view();
+            for _ in 0..STEPS {
+                let record = step::play(&world, draw(&mut rng, &view), view, None);
+                let findings = checks::findings(&record);
+                let has_failed = !findings.is_empty();
+                report.add(
+                    &replay,
+                    &world.transcript(),
+                    findings,
+                    record.answer.is_done,
+                );
+                if has_failed {
+                    return;
+                }
+                view = world.view();
+            }
+        });
+    });
+}
