@@ -318,8 +318,13 @@ fn execute(mut command: clap::Command) -> ExitCode {
     ExitCode::from(exit as u8)
 }
 
+/// A console form calls the API on its own stack, and unoptimized handlers have large frames. Together they need about
+/// the default of 2 MiB. Only the pages that a thread uses take memory.
+const THREAD_STACK_BYTES: usize = 8 << 20;
+
 fn dispatch_on_new_runtime(cli: Cli) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_stack_size(THREAD_STACK_BYTES)
         .enable_all()
         .build()
         .map_err(|error| Failure::internal(format!("runtime could not start: {error}")))?;
