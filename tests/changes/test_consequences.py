@@ -88,14 +88,21 @@ class Rollouts(ConsequenceTest):
         self.assert_warns("flag set cart --update --safe on", "makes it the safe variant of cart")
         self.assert_warns("autonomy set cart --protection observe", "cannot roll it back by themselves")
 
+    def test_redefining_the_metric_of_a_guardrail_is_named(self):
+        metric = "metric set latency --kind mean --direction"
+        self.node.run(f"{metric} lower")
+        self.start_rollout(options="--guardrail latency:p95")
+        self.assert_quiet(f"{metric} lower --description Speed")
+        self.assert_warns(f"{metric} higher --description Speed", "changes what its guardrail on latency measures")
+
     def test_removing_a_guardrail_is_named_only_during_a_release(self):
         self.node.run("metric set timeout --kind proportion --direction lower")
         self.node.run("flag create cart")
-        self.assert_quiet("guardrail set cart --metric timeout", "guardrail delete cart")
+        self.assert_quiet("guardrail set cart --metric timeout", "guardrail remove cart")
 
         self.node.run("guardrail set cart --metric timeout")
         self.node.run("rollout start cart --by-time")
-        self.assert_warns("guardrail delete cart", "no guardrail on timeout")
+        self.assert_warns("guardrail remove cart", "no guardrail on timeout")
 
     def test_its_ordinary_course_shows_no_warning(self):
         self.guard()
@@ -180,6 +187,16 @@ class SchedulesAndRequests(ConsequenceTest):
         self.assert_warns("freeze add --for 7d --reason Holidays", "scheduled change of sale", "will fail", "freeze")
         self.assert_warns("flag on banner --at +1d --until +3d", "scheduled change of banner", "will fail", "freeze")
         self.assert_quiet("flag on sale --at +8d")
+
+    def test_the_review_of_a_launch_names_the_freeze_that_will_hold_it(self):
+        self.node.run("flag create sale")
+        submit = "change submit --request-approval --reason Sale --at +1d"
+        self.assert_quiet(f"{submit} --id early -- flag on sale")
+        self.node.run("freeze add --for 7d --reason Holidays")
+
+        self.assertIn("is delayed, because a freeze", self.node.run("change show early"))
+        self.assertIn("is delayed, because a freeze", self.warnings(f"{submit} -- flag on sale --share 10%"))
+        self.assertEqual(self.warnings("flag on sale --at +2d --until +3d").count("a freeze"), 1)
 
     def test_an_archive_and_the_deletion_of_an_environment_name_their_schedules(self):
         staging = "--environment staging"

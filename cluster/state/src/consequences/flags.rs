@@ -3,7 +3,7 @@
 use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::has_idle_prerequisites;
-use featureops_proto::log::FlagRecord;
+use featureops_proto::log::{FlagRecord, MetricRecord};
 use featureops_proto::v1::rollout::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, Flag};
 use featureops_proto::{Collection, Name};
@@ -128,16 +128,39 @@ fn guardrails(old: &FlagPicture, new: &FlagPicture) -> Vec<Kind> {
         return Vec::new();
     }
 
-    let metrics: Vec<String> = before.metrics.difference(&after.metrics).cloned().collect();
+    let mut removed = Vec::new();
+    let mut redefined = Vec::new();
+    for (metric, old_record) in &before.metrics {
+        match after.metrics.get(metric) {
+            None => removed.push(metric.clone()),
+            Some(new_record) if is_redefined(old_record.as_deref(), new_record.as_deref()) => {
+                redefined.push(metric.clone());
+            }
+            Some(_) => {}
+        }
+    }
     let is_disarmed = !after.metrics.is_empty()
         && after.protection < before.protection.min(AutonomyLevel::A3Guarded);
 
     let mut kinds = Vec::new();
-    if !metrics.is_empty() {
-        kinds.push(Kind::GuardrailsRemoved { metrics });
+    if !removed.is_empty() {
+        kinds.push(Kind::GuardrailsRemoved { metrics: removed });
+    }
+    if !redefined.is_empty() {
+        kinds.push(Kind::GuardrailMetricsChanged { metrics: redefined });
     }
     kinds.extend(is_disarmed.then_some(Kind::GuardrailsDisarmed));
     kinds
+}
+
+/// Choosing a direction that was only assumed completes a definition.
+fn is_redefined(old: Option<&MetricRecord>, new: Option<&MetricRecord>) -> bool {
+    let [old, new] = [old, new].map(|record| record?.definition.as_ref());
+    old.zip(new).is_some_and(|(old, new)| {
+        old.kind != new.kind
+            || old.event_definition() != new.event_definition()
+            || (old.direction != new.direction && !old.direction_assumed)
+    })
 }
 
 fn safe_variant(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {

@@ -58,6 +58,10 @@ pub enum Kind {
     GuardrailsRemoved {
         metrics: Vec<String>,
     },
+    /// These metrics now read other events, or count the other direction as harm.
+    GuardrailMetricsChanged {
+        metrics: Vec<String>,
+    },
     /// The protection level no longer lets guardrails act by themselves.
     GuardrailsDisarmed,
     GuardrailPauseEnded,

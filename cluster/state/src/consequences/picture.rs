@@ -1,9 +1,9 @@
 //! The records within a write's reach, at one moment. Records are shared with the state, so a picture is cheap.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use featureops_proto::log::{ExperimentRecord, FlagRecord};
+use featureops_proto::log::{ExperimentRecord, FlagRecord, MetricRecord};
 use featureops_proto::v1::{AutonomyLevel, HoldoutShare};
 
 use super::audience::Audience;
@@ -12,7 +12,7 @@ use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::guards::{rollouts, shares};
 use crate::standing::{Standing, Subject};
-use crate::state::Key;
+use crate::state::{Key, key};
 
 /// What the history's settings mean by a retention of 0.
 const DEFAULT_RETENTION_DAYS: u32 = 90;
@@ -37,8 +37,8 @@ pub(super) struct FlagPicture {
 
 #[derive(Debug)]
 pub(super) struct Guardrails {
-    /// The metrics on which a guardrail can reduce traffic.
-    pub metrics: BTreeSet<String>,
+    /// The metrics on which a guardrail can reduce traffic. One from telemetry has no record.
+    pub metrics: BTreeMap<String, Option<Arc<MetricRecord>>>,
     pub protection: AutonomyLevel,
 }
 
@@ -143,9 +143,13 @@ impl State {
             .into_iter()
             .flat_map(|definition| &definition.guardrails)
             .map(|guardrail| guardrail.metric.clone());
+        let with_record = |metric: String| {
+            let record = self.metrics.get(&key(&id.0, &metric)).cloned();
+            (metric, record)
+        };
 
         Guardrails {
-            metrics: of_plan.chain(of_experiment).collect(),
+            metrics: of_plan.chain(of_experiment).map(with_record).collect(),
             protection: self.effective_level(id, ActionClass::Trip),
         }
     }

@@ -639,6 +639,7 @@ fn reviewed(
     }
 
     request.review = Some(review);
+    crate::consequences::review::add(caller, before, &after, &record, &mut request);
     Ok((
         ChangeRecord {
             request: Some(request),

@@ -21,7 +21,6 @@ use featureops_text::words;
 
 use super::action::{action, guardrails, segment_of};
 use crate::caller::Caller;
-use crate::consequences;
 
 const CONTEXT_LINES: usize = 2;
 /// Bounds a review, which is stored. What is left out is counted in a warning.
@@ -71,9 +70,6 @@ pub fn of(
         summary: summary(environment, before, after, commands),
         ..ChangeReview::default()
     };
-    let found = consequences::review::of(caller, before, after, commands, change);
-    consequences::review::set(&mut review, found, after);
-
     let cancels = commands
         .iter()
         .filter(|command| matches!(command, Command::CancelSchedule(_)) && commands.len() > 1);

@@ -67,6 +67,10 @@ fn consequence(finding: &Finding) -> Consequence {
         Kind::GuardrailsRemoved { metrics } | Kind::ExperimentHistoryLost { metrics, .. } => {
             message.names = metrics.iter().take(MAX_NAMES).cloned().collect();
         }
+        Kind::GuardrailMetricsChanged { metrics } => {
+            "redefined".clone_into(&mut message.cause);
+            message.names = metrics.iter().take(MAX_NAMES).cloned().collect();
+        }
         Kind::HoldoutReleased {
             holdout, variant, ..
         } => message.names = vec![holdout.clone(), variant.clone()],
@@ -105,7 +109,9 @@ const fn code(kind: &Kind) -> Code {
         Kind::RolloutRestarted { .. } => Code::RolloutRestarted,
         Kind::RolloutRecounts => Code::RolloutRecounts,
         Kind::RolloutValueChanged { .. } => Code::RolloutValueChanged,
-        Kind::GuardrailsRemoved { .. } => Code::GuardrailsRemoved,
+        Kind::GuardrailsRemoved { .. } | Kind::GuardrailMetricsChanged { .. } => {
+            Code::GuardrailsRemoved
+        }
         Kind::GuardrailsDisarmed => Code::GuardrailsDisarmed,
         Kind::GuardrailPauseEnded => Code::GuardrailPauseEnded,
         Kind::SafeVariantLost { .. } => Code::SafeVariantLost,

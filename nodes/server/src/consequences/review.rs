@@ -4,9 +4,10 @@ use featureops_core::consequences::visible;
 use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry};
+use featureops_proto::unix_ms;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Consequences};
 use featureops_state::State;
-use featureops_state::consequences::Kind;
+use featureops_state::consequences::{Finding, Kind};
 use featureops_state::standing::Subject;
 use featureops_text::internal::consequences::warnings;
 use prost::Message as _;
@@ -16,33 +17,80 @@ use crate::caller::Caller;
 /// Bounds a review, which is stored.
 const MAX_FINDINGS: usize = 200;
 
-/// What the commands disturb, found as for a direct write.
-pub fn of(
+/// Adds what a change disturbs to its review. `after` is the state that its steps leave if they apply now.
+pub fn add(
     caller: &Caller,
     before: &State,
     after: &State,
-    commands: &[Command],
-    change: &ChangeRequest,
-) -> Consequences {
-    let mut findings = after.findings(&before.watch(commands));
+    record: &ChangeRecord,
+    change: &mut ChangeRequest,
+) {
+    let watch = before.watch(&commands(record));
+    let mut findings = after.findings(&watch);
+    findings
+        .items
+        .retain(|finding| finding.subject != change.name);
 
-    // A change with a time is rehearsed as if it applied now. Its timeline shows how it meets other schedules.
-    let is_timed = change.apply_time.is_some();
-    findings.items.retain(|finding| match &finding.kind {
-        Kind::Ended(standing) | Kind::Worse(standing, _) => {
-            standing.name != change.name
-                && !(is_timed && matches!(standing.subject, Subject::Schedule | Subject::Request))
-        }
-        _ => true,
-    });
+    // A change with a time ends a rollout then as it would now. What it does to schedules and requests shows once it is scheduled.
+    let apply_ms = change.apply_time.as_ref().map(unix_ms);
+    if apply_ms.is_some_and(|apply_ms| apply_ms > before.log_time_ms()) {
+        findings.items.retain(|finding| {
+            !matches!(subject(finding), Some(Subject::Schedule | Subject::Request))
+        });
+
+        let of_schedules = scheduled(caller, before, record, change)
+            .into_iter()
+            .flat_map(|state| state.findings(&watch).items)
+            .filter(|finding| subject(finding) == Some(Subject::Schedule));
+        findings.items.extend(of_schedules);
+        findings
+            .items
+            .sort_by_key(|finding| !finding.kind.is_destructive());
+    }
 
     let mut findings = visible(findings, caller.grant());
     findings.cut(MAX_FINDINGS);
-    super::message(&findings)
+    if let Some(review) = &mut change.review {
+        set(review, super::message(&findings), before);
+    }
+}
+
+fn commands(record: &ChangeRecord) -> Vec<Command> {
+    let steps = record.steps.iter();
+    steps
+        .filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command)
+        .collect()
+}
+
+const fn subject(finding: &Finding) -> Option<Subject> {
+    match &finding.kind {
+        Kind::Ended(standing) | Kind::Worse(standing, _) => Some(standing.subject),
+        _ => None,
+    }
+}
+
+/// The state with the change's schedules. `None` if they would be refused, which its submission or approval reports.
+fn scheduled(
+    caller: &Caller,
+    before: &State,
+    record: &ChangeRecord,
+    change: &ChangeRequest,
+) -> Option<State> {
+    let mut request = change.clone();
+    request
+        .author
+        .get_or_insert_with(|| caller.principal.clone());
+    let record = ChangeRecord {
+        request: Some(request),
+        ..record.clone()
+    };
+
+    let mut state = before.clone();
+    state.change_conflict(record).is_none().then_some(state)
 }
 
 /// Replaces a review's consequences, which come first among its warnings.
-pub fn set(review: &mut ChangeReview, consequences: Consequences, state: &State) {
+fn set(review: &mut ChangeReview, consequences: Consequences, state: &State) {
     let earlier = review.consequences.take().unwrap_or_default();
     let earlier = warnings(&earlier);
     let mut lines = warnings(&consequences);
@@ -63,23 +111,13 @@ pub fn set(review: &mut ChangeReview, consequences: Consequences, state: &State)
 /// Works out a pending change's consequences anew, because an experiment or a schedule may have begun since its review.
 pub fn update(caller: &Caller, state: &State, record: &ChangeRecord, change: &mut ChangeRequest) {
     let author = change.author.clone().unwrap_or_default();
-    let commands: Vec<Command> = record
-        .steps
+    let mut after = state.clone();
+    let applies = commands(record)
         .iter()
-        .filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command)
-        .collect();
+        .all(|command| after.rehearse_step(&author, command).is_ok());
 
     // A change that no longer applies keeps its review, and shows its conflict.
-    let mut after = state.clone();
-    if commands
-        .iter()
-        .any(|command| after.rehearse_step(&author, command).is_err())
-    {
-        return;
-    }
-
-    let consequences = of(caller, state, &after, &commands, change);
-    if let Some(review) = &mut change.review {
-        set(review, consequences, state);
+    if applies {
+        add(caller, state, &after, record, change);
     }
 }

@@ -9,6 +9,7 @@ use featureops_state::standing::{Progress, Reason, Standing, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::dependents;
 use featureops_text::results::NEW_PHASE;
+use featureops_text::span::moment_text;
 use featureops_text::words;
 
 use super::MAX_NAMES;
@@ -42,6 +43,10 @@ pub fn sentence(finding: &Finding) -> String {
         }
         Kind::GuardrailsRemoved { metrics } => format!(
             "{flag} is being released, and after this no guardrail on {} can reduce its traffic.",
+            listed(metrics)
+        ),
+        Kind::GuardrailMetricsChanged { metrics } => format!(
+            "{flag} is being released, and this changes what its guardrail on {} measures, so harm by the earlier definition can go unseen.",
             listed(metrics)
         ),
         Kind::GuardrailsDisarmed => format!(
@@ -166,7 +171,7 @@ fn moved_users(finding: &Finding, mover: &Mover, users: u64) -> String {
 }
 
 fn schedule_time(standing: &Standing) -> String {
-    words::time(Some(&timestamp(standing.time_ms)))
+    moment_text(Some(&timestamp(standing.time_ms)))
 }
 
 fn ended(standing: &Standing) -> String {
@@ -208,13 +213,16 @@ fn worse(standing: &Standing, reason: &Reason) -> String {
 
     let cause = standing_text::cause(standing, reason);
     let sentence = format!("{subject} {verb}, because {}.", cause.trim_end_matches('.'));
-    match reason {
-        // The answer to a kill switch says how to resume.
-        Reason::Tripped => sentence,
-        _ => format!("{sentence} {}", standing_text::next_step(standing, reason))
-            .trim_end()
-            .to_owned(),
-    }
+    let next_step = match (standing.subject, reason) {
+        (Subject::Schedule, Reason::MissedInFreeze { .. } | Reason::Overdue { .. }) => {
+            "To keep its time, remove the freeze or make the change by hand.".to_owned()
+        }
+
+        // A review or a dry run cannot know a new schedule's id, and the answer to a kill switch says how to resume.
+        (Subject::Schedule, _) | (_, Reason::Tripped) => String::new(),
+        _ => standing_text::next_step(standing, reason),
+    };
+    format!("{sentence} {next_step}").trim_end().to_owned()
 }
 
 /// In the words of a token's list of dependents, so that a client shows each once.
