@@ -92,6 +92,7 @@ class DelayedWrites(MergeTest):
         for key, door, field, is_conflict, _ in cases:
             if not is_conflict:
                 if door == "requested":
+                    self.assertIn("must refresh", node.refused(f"--principal human:ben change approve {key}"), key)
                     self.approve(key)
                 self.assertTrue(has_both(get_flag(node, key), field), get_flag(node, key))
                 continue
@@ -248,10 +249,16 @@ class Commands(MergeTest):
         node.run("environment set --metadata shop=1")
         node.run("guardrail set fee --metric errors:limit=9%,hold-only")
         node.run(f"--environment staging flag set fee {PRICES}")
+        node.run("telemetry configure --segments plan")
+        node.run("flag create cart")
+        node.run("metric set buy --kind proportion")
+        node.run("experiment create try --flag cart --arm off --arm on --primary-metric buy --dimension plan")
         for line, named in [
             ("environment promote --from staging --to production --dry-run", "owner, tags of fee"),
             ("flag set fee --update --tag app", "removes the tag web"),
             (f"flag set fee {PRICES}", "resets its owner; its tags; its overrides"),
+            ("telemetry configure --segments tier --dry-run", "removes plan"),
+            ("experiment edit try --dimension tier --dry-run", "removes plan"),
             ("segment set big --clause 'plan = 1'", "removes the clause seats > 9"),
             ("environment set --metadata zone=2", "removes the metadata shop"),
             ("guardrail set fee --metric errors:limit=7% --dry-run", "errors:limit=9%,telemetry,hold-only"),
@@ -259,6 +266,8 @@ class Commands(MergeTest):
             self.assertIn(named, node.run(line, with_stderr=True), line)
 
         self.assertEqual(node.read("environment set --put-metadata shop=1")["metadata"], {"shop": 1, "zone": 2})
+        self.assertEqual(node.read("experiment edit try --add --dimension tier")["dimensions"], ["plan", "tier"])
+        self.assertEqual(node.read("telemetry configure --add --segments tier")["segmentAttributes"], ["plan", "tier"])
         (rule,) = node.read("guardrail set fee --update --metric errors:limit=7%")["rules"]
         self.assertEqual((rule["limitBasisPoints"], rule["holdOnly"]), (700, True))
 

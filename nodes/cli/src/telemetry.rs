@@ -37,6 +37,9 @@ pub enum TelemetryCommand {
         /// The attributes that define segments. Replaces the list.
         #[arg(long, value_name = "NAMES", value_delimiter = ',')]
         segments: Vec<String>,
+        /// Add the attributes of --segments to the list, instead of replacing it.
+        #[arg(long, requires = "segments")]
+        add: bool,
         #[command(flatten)]
         write: WriteArgs,
     },
@@ -74,9 +77,21 @@ pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Fai
         }
         TelemetryCommand::Configure {
             period,
-            segments,
+            mut segments,
+            add,
             write,
         } => {
+            if !segments.is_empty() {
+                let stored = session.read(v1::GetTelemetrySettingsRequest {}).await?;
+                let mut others = stored.segment_attributes;
+                others.retain(|name| !segments.contains(name));
+                if add {
+                    segments.splice(..0, others);
+                } else {
+                    crate::flag::definition::items::note_replaced("segments", &others, "--add");
+                }
+            }
+
             let given = v1::TelemetrySettings {
                 period_seconds: period.unwrap_or(0),
                 segment_attributes: segments,

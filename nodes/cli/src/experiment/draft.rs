@@ -12,6 +12,7 @@ use featureops_text::draft::remove_generated_arms;
 
 use super::definition::DefinitionArgs;
 use super::{ChangeArgs, show_written, state};
+use crate::flag::definition::items::note_replaced;
 use crate::layer;
 
 #[derive(Debug, Args)]
@@ -33,8 +34,8 @@ pub struct CreateArgs {
   featureops experiment edit checkout-test --guardrail errors --planned-units 50000
   featureops experiment edit checkout-test --clear guardrail
 
-A repeatable option replaces its whole list, and --file the whole definition. The defaults shown are those of
-`experiment create`. The flag cannot change.")]
+Without --add, a repeatable option replaces its whole list. --file replaces the whole definition. The defaults shown are
+those of `experiment create`. The flag cannot change.")]
 pub struct EditArgs {
     key: String,
     #[command(flatten)]
@@ -48,6 +49,9 @@ pub struct EditArgs {
         conflicts_with = "file"
     )]
     clear: Vec<Setting>,
+    /// Add the given guardrails, secondary metrics, holdouts, dimensions and covariates to the draft's, instead of replacing those.
+    #[arg(long, conflicts_with = "file")]
+    add: bool,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -123,8 +127,51 @@ impl EditArgs {
         self.clear
             .iter()
             .for_each(|setting| setting.clear(&mut draft));
+        let before = draft.clone();
         self.definition.apply(&mut draft)?;
+
+        let metric = |guardrail: &v1::Guardrail| guardrail.metric.clone();
+        self.keep_or_name(
+            "guardrails",
+            before.guardrails,
+            &mut draft.guardrails,
+            metric,
+        );
+        let attribute = |covariate: &v1::Covariate| covariate.attribute.clone();
+        self.keep_or_name(
+            "covariates",
+            before.covariates,
+            &mut draft.covariates,
+            attribute,
+        );
+        for (list, old, new) in [
+            (
+                "secondary metrics",
+                before.secondary_metrics,
+                &mut draft.secondary_metrics,
+            ),
+            ("holdouts", before.holdouts, &mut draft.holdouts),
+            ("dimensions", before.dimensions, &mut draft.dimensions),
+        ] {
+            self.keep_or_name(list, old, new, String::clone);
+        }
         Ok(draft)
+    }
+
+    /// With `--add`, keeps the items that an option has replaced. Otherwise it names them.
+    fn keep_or_name<T>(
+        &self,
+        list: &str,
+        mut old: Vec<T>,
+        new: &mut Vec<T>,
+        name: impl Fn(&T) -> String,
+    ) {
+        old.retain(|item| new.iter().all(|given| name(given) != name(item)));
+        if self.add {
+            new.splice(..0, old);
+        } else {
+            note_replaced(list, &Vec::from_iter(old.iter().map(name)), "--add");
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use featureops_core::targeting::timeline::Timeline;
 use featureops_core::{definition, rebase};
-use featureops_proto::internal::flag::{copy, differing};
+use featureops_proto::internal::flag::{FIELDS, Kind, copy, differing};
 use featureops_proto::internal::levels;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::unix_ms;
@@ -44,6 +44,14 @@ pub fn edit_of(set: &SetFlagRequest, base: &Flag) -> ScheduledChange {
         update_mask: given_mask.or(altered),
         base: None,
     }
+}
+
+/// Whether a write changes a label of the flag, such as its tags.
+pub fn writes_labels(set: &SetFlagRequest, flag: &Flag) -> bool {
+    let paths = edit_of(set, flag).update_mask.unwrap_or_default().paths;
+    FIELDS
+        .iter()
+        .any(|(label, kind)| *kind == Kind::Label && paths.iter().any(|path| path == label))
 }
 
 /// The fields of `flag` that a change writes, as its base. `None` if the change writes the whole definition.

@@ -465,10 +465,18 @@ fn pin_target(
         operation,
         featureops_proto::internal::operation::target(operation),
     ) {
-        (Operation::SetFlag(_), _) => {
-            step.base = state
-                .flag(&caller.environment, &step.flag)
-                .map(definition::flag)
+        (Operation::SetFlag(set), _) => {
+            let flag = state.flag(&caller.environment, &step.flag);
+
+            // A flag's pin leaves out its labels, so approving would replace a later edit of the same label.
+            if let Some(flag) = &flag
+                && merges::writes_labels(set, flag)
+            {
+                record
+                    .flag_etags
+                    .insert(step.flag.clone(), flag.etag.clone());
+            }
+            step.base = flag.map(definition::flag);
         }
         (
             Operation::SetSegment(_) | Operation::StartExperiment(_) | Operation::StopExperiment(_),

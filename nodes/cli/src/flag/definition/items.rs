@@ -206,7 +206,7 @@ pub fn note_replaced_lists(before: &Flag, after: &Flag, paths: &[String]) {
 }
 
 /// Names the items that an option removes by replacing their list, and the `remedy` that changes only one.
-pub fn note_replaced(list: &str, removed: &[Item], remedy: &str) {
+pub fn note_replaced(list: &str, removed: &[impl std::fmt::Display], remedy: &str) {
     if !removed.is_empty() {
         progress(&format!(
             "note: this replaces the {list}, and so removes {}; {remedy} keeps the others",

@@ -135,11 +135,17 @@ async fn base_field(cx: &Context, shown: &v1::Flag) -> Result<Markup> {
 
     // The editor of a request shows the flag as that request would leave it.
     let mut base = definition(shown);
+    base.etag.clone_from(&shown.etag);
     if cx.form.get(amend::PARAMETER).is_some() {
         let name = shown.name.clone();
-        base = definition(&cx.read(v1::GetFlagRequest { name }).await?);
+        let current = cx.read(v1::GetFlagRequest { name }).await?;
+        base = definition(&current);
+
+        // Without an etag, the review warns that the request could not be carried over to this version.
+        if shown.etag == current.etag {
+            base.etag = current.etag;
+        }
     }
-    base.etag.clone_from(&shown.etag);
     Ok(ui::hidden_message("base", &base))
 }
 
@@ -204,10 +210,13 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
     };
 
     let preview = Change::new(cx, [operation])?.preview(cx).await?;
+    let opened_etag = cx.form.message::<v1::Flag>("base")?.etag;
     let more = html! {
         (hidden("reviewed_etag", &current.etag))
-        @if cx.form.message::<v1::Flag>("base")?.etag != current.etag {
-            (edited_meanwhile("flag", &draft.conflicts))
+        @if opened_etag != current.etag {
+            @if opened_etag.is_empty() {
+                (ui::banner(Tone::Warning, "This flag may have changed since your request", "The form shows your request as you made it. Saving replaces the lines marked -, so add the ones that you want to keep and review again."))
+            } @else { (edited_meanwhile("flag", &draft.conflicts)) }
             @if let Some(review) = &preview.review { (ui::diff(&review.diff)) }
         }
     };
