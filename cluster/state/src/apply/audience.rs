@@ -11,7 +11,7 @@ use crate::State;
 use crate::access::changes::part;
 use crate::effect::Effect;
 use crate::flags::MAX_RULES;
-use crate::state::Key;
+use crate::state::{Key, key};
 
 /// Starts the id of such a rule.
 const RULE_PREFIX: &str = "outside-";
@@ -57,6 +57,26 @@ impl State {
         }
         self.define(flag, Some(definition));
         true
+    }
+
+    /// The audience's rule stands in for the default, so users whom a holdout keeps from the default must not get it by that rule.
+    fn keep_held_variants(&mut self, flag: &Key, number: u32) {
+        if self.feature_level() < levels::EXACT_UNDO {
+            return;
+        }
+        let Some(record) = self.flag_mut(flag) else {
+            return;
+        };
+        let Some(definition) = &record.definition else {
+            return;
+        };
+        for held in &mut record.held_variants {
+            if held.applies_to(definition) {
+                held.shipped_rules
+                    .retain(|id| definition.rules.iter().any(|rule| rule.id == *id));
+                held.shipped_rules.push(format!("{RULE_PREFIX}{number}"));
+            }
+        }
     }
 
     pub(super) fn start_for_audience(
@@ -118,7 +138,9 @@ impl State {
 
         self.atomically(effects, |state, effects| {
             state.set_flag(ctx, &set, effects)?;
-            state.start_experiment(ctx, c, effects)
+            let started = state.start_experiment(ctx, c, effects)?;
+            state.keep_held_variants(&key(environment, &draft.flag), draft.number);
+            Ok(started)
         })
     }
 }

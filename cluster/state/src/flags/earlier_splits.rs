@@ -206,10 +206,14 @@ impl State {
         for rule in &mut definition.rules {
             let follows_one_variant = predecessor(&present.rules, rule)
                 .is_none_or(|old| matches!(old.serve, Some(Serve::Variant(_))));
-            let last_split = earlier
+            let own = earlier
                 .iter()
-                .find(|known| same_audience(&known.conditions, &rule.conditions))
-                .and_then(split_of);
+                .filter(|known| same_audience(&known.conditions, &rule.conditions));
+            let wider = present
+                .rules
+                .iter()
+                .filter(|old| covers(&old.conditions, &rule.conditions));
+            let last_split = own.chain(wider).find_map(split_of);
             if let (Some(Serve::Split(split)), Some(last_split)) = (&mut rule.serve, last_split)
                 && follows_one_variant
                 && split.sticky

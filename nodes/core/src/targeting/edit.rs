@@ -6,11 +6,11 @@ use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
-use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use tonic::Status;
 
+use super::recall;
 use super::share::{ALL, Target, is_partial, names_users, parts, same_conditions, serves};
 use crate::refusal;
 
@@ -39,12 +39,15 @@ pub fn apply_with_past(
             super::exclusion::restore_rule(&mut flag, &past, &audience.conditions);
             Ok(flag)
         }
-        Edit::TurnOn(share) if share.attribute.is_empty() && starts_split(held, share) => {
-            let with_attribute = Share {
-                attribute: last_attribute(past, &share.conditions).unwrap_or_default(),
-                ..share.clone()
-            };
-            apply(&held.name, Some(held), &Edit::TurnOn(with_attribute))
+        Edit::TurnOn(share) if !held.archived && starts_split(held, share) => {
+            let past: Vec<Flag> = past.collect();
+            let mut share = share.clone();
+            if share.attribute.is_empty() {
+                share.attribute = recall::attribute(held, &past, &share.conditions);
+            }
+            let mut flag = turn_on(held.clone(), &share, &past, false)?;
+            recall::restore_place(&mut flag, held, &past, &share.conditions);
+            Ok(flag)
         }
         _ => apply(&held.name, Some(held), edit),
     }
@@ -52,26 +55,8 @@ pub fn apply_with_past(
 
 /// Whether the edit divides an audience that has one variant now.
 fn starts_split(flag: &Flag, share: &Share) -> bool {
-    let is_divided = flag
-        .rules
-        .iter()
-        .find(|rule| lint::covers(&rule.conditions, &share.conditions))
-        .is_some_and(is_partial);
     let divides = !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL);
-    divides && !is_divided
-}
-
-/// What the audience's last split was by. A share that returns after 100% or an exclusion must count the same things again.
-fn last_attribute(mut past: impl Iterator<Item = Flag>, audience: &[Condition]) -> Option<String> {
-    past.find_map(|flag| {
-        let mut rules = flag.rules.into_iter();
-        let rule = rules.find(|rule| same_conditions(&rule.conditions, audience))?;
-        match rule.serve? {
-            Serve::Split(split) => Some(split.attribute),
-            Serve::Ramp(_) => Some(String::new()),
-            Serve::Variant(_) => None,
-        }
-    })
+    divides && recall::is_undivided(flag, &share.conditions)
 }
 
 /// The edited flag as a cluster at this feature level can store it.
@@ -142,7 +127,7 @@ fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Re
     };
 
     match edit {
-        Edit::TurnOn(share) => return turn_on(flag, share, is_one_rule),
+        Edit::TurnOn(share) => return turn_on(flag, share, &[], is_one_rule),
         Edit::TurnOff(Audience { conditions }) => return turn_off(flag, conditions),
         Edit::Exception(Exception { unit, variant }) if variant.is_empty() => {
             drop(flag.forced.remove(unit))
@@ -316,7 +301,34 @@ fn turn_off(mut flag: Flag, conditions: &[Condition]) -> Result<Flag, Status> {
     })
 }
 
-fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Status> {
+/// What the users get who are not in the share: the default, or the one before it, or else the variant that means off.
+fn other_variant(
+    flag: &Flag,
+    past: &[Flag],
+    variant: &str,
+    share: &Share,
+    was_off: bool,
+) -> Option<String> {
+    let mut candidates = Vec::new();
+    if !was_off {
+        candidates.extend(flag.default_variant.as_deref());
+        let is_released =
+            flag.default_variant() == variant && off_variant(flag).is_none_or(|off| off != variant);
+        if is_released && share.conditions.is_empty() {
+            candidates.extend(recall::earlier_default(flag, past, variant));
+        }
+    }
+    candidates.extend(off_variant(flag).map(String::as_str));
+    let other = candidates.into_iter().find(|name| *name != variant);
+    other.map(str::to_owned)
+}
+
+fn turn_on(
+    mut flag: Flag,
+    share: &Share,
+    past: &[Flag],
+    is_one_rule: bool,
+) -> Result<Flag, Status> {
     let key = key_of(&flag.name).to_owned();
     let basis_points = share.basis_points.unwrap_or(ALL);
     if basis_points > ALL {
@@ -399,15 +411,8 @@ fn turn_on(mut flag: Flag, share: &Share, is_one_rule: bool) -> Result<Flag, Sta
         ));
     }
 
-    let default = flag.default_variant.as_ref().filter(|_| !was_off);
-    let other = [default, off_variant(&flag)]
-        .into_iter()
-        .flatten()
-        .find(|name| **name != variant);
-
-    let Some(other) = other
-        .or((basis_points == ALL && !share.only).then_some(&variant))
-        .cloned()
+    let other = other_variant(&flag, past, &variant, share, was_off);
+    let Some(other) = other.or((basis_points == ALL && !share.only).then(|| variant.clone()))
     else {
         return refuse(format!(
             "{variant} is what the other users of {key} get; give the share of another variant"

@@ -316,6 +316,16 @@ impl Applied<'_> {
         }
     }
 
+    /// Whether the users whom no rule names have as much of the edit's variant in both flags.
+    fn has_same_share(&self, one: &Flag, other: &Flag) -> bool {
+        let [one, other] = [one, other].map(|flag| lint::shares(flag, &[]));
+        let Edit::TurnOn(share) = self.edit else {
+            return one == other;
+        };
+        let variant = self.variant(share);
+        basis_points(&one, variant) == basis_points(&other, variant)
+    }
+
     /// Raises a share that the edit lowered, unless someone has changed it since.
     fn give_back(&self, flag: &mut Flag, earlier: &Flag, is_spared: impl Fn(&Rule) -> bool) {
         let left = by_rules(&self.after);
@@ -338,7 +348,7 @@ impl Applied<'_> {
             };
 
             self.restore_audience(flag, earlier, |rule| is_as_left(rule) && !is_spared(rule));
-        } else if lint::shares(&now, &[]) == lint::shares(&left, &[]) {
+        } else if self.has_same_share(&now, &left) {
             restore_rest(flag, earlier);
         }
     }

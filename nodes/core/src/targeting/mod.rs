@@ -6,5 +6,7 @@ pub mod edit;
 mod end;
 pub mod exclusion;
 pub mod intent;
+#[doc(hidden)]
+pub mod recall;
 pub mod share;
 pub mod timeline;

@@ -230,13 +230,23 @@ impl Target {
         }
 
         rule.serve = Some(self.serve(donor.unwrap_or(&rule).serve.as_ref()));
+        let off = featureops_proto::internal::flag::off_variant(flag).cloned();
         let rules = &mut flag.rules;
         let catch_all = rules
             .iter()
             .position(|rule| rule.conditions.is_empty())
             .unwrap_or(rules.len());
 
-        let behind_exclusions = rules.iter().rposition(is_exclusion).map_or(0, |at| at + 1);
+        let keeps_users_out = |other: &Rule| {
+            let serves_off = off
+                .as_ref()
+                .is_some_and(|off| *off != self.variant && serves(other, off));
+            is_exclusion(other) || !other.conditions.is_empty() && serves_off
+        };
+        let behind_exclusions = rules
+            .iter()
+            .rposition(keeps_users_out)
+            .map_or(0, |at| at + 1);
         let at = if self.turns_off || names_users(conditions) {
             0
         } else if lifts && is_partial(&rule) {

@@ -143,6 +143,9 @@ pub fn of(
         review.warnings.extend(side_effects(&old, &new));
         review
             .warnings
+            .extend(lost_audiences(environment, before, &old, &new));
+        review
+            .warnings
             .extend(inverse_prerequisites(environment, after, &new));
         review.warnings.extend(
             lints(environment, (before, &old), (after, &new)).map(|lint| format!("{key}: {lint}.")),
@@ -382,6 +385,22 @@ fn rollout_warnings(environment: &str, before: &State, state: &State, flag: &Fla
     }
 
     warnings
+}
+
+/// Lowering a release to everyone looks like its undo, but leaves out the audiences that had a rule of their own before it.
+fn lost_audiences(environment: &str, before: &State, old: &Flag, new: &Flag) -> Option<String> {
+    let key = key_of(&old.name);
+    let history = before.flag_history(environment, key)?;
+    let versions = history
+        .newest_first()
+        .filter_map(|version| Some((version.flag_version, version.definition?)));
+    let (version, lost) =
+        featureops_core::targeting::recall::replaced_by_release(old, new, versions)?;
+    Some(format!(
+        "{key}: turning it on for everyone replaced {}, such as: {}. This does not bring them back; 'featureops flag revert {key} --to {version}' does.",
+        plural(lost.len() as u64, "rule"),
+        words::rule(lost.first()?)
+    ))
 }
 
 /// What an edit does that its audiences do not show.

@@ -3,6 +3,7 @@
 use featureops_automation::guard::{defaults, queries, readers};
 use featureops_core::definition::{self, covers, keep_buckets};
 use featureops_core::targeting::edit::{self, refuse};
+use featureops_core::targeting::recall;
 use featureops_core::targeting::share::{ALL, same_conditions};
 use featureops_core::{Core, refusal};
 use featureops_guard::suggest::{refusals, with_defaults};
@@ -258,6 +259,22 @@ fn per_event_warnings(rollout: &Rollout) -> impl Iterator<Item = String> {
     })
 }
 
+/// What the audience was split by before it got one variant. Empty if it is split now, because that rule then says so itself.
+fn earlier_attribute(
+    state: &State,
+    environment: &str,
+    flag: &Flag,
+    audience: &[Condition],
+) -> String {
+    if !recall::is_undivided(flag, audience) {
+        return String::new();
+    }
+    let history = state.flag_history(environment, featureops_text::format::key_of(&flag.name));
+    let versions = history.iter().flat_map(|history| history.newest_first());
+    let past: Vec<Flag> = versions.filter_map(|version| version.definition).collect();
+    recall::attribute(flag, &past, audience)
+}
+
 fn complete(
     state: &State,
     environment: &str,
@@ -266,11 +283,16 @@ fn complete(
 ) -> Result<Command, Status> {
     let name = Name::format(environment, Collection::Flags, key);
     let held = state.flag(environment, key);
+    let attribute = match &held {
+        Some(flag) if given.attribute.is_empty() => {
+            earlier_attribute(state, environment, flag, &given.conditions)
+        }
+        _ => given.attribute.clone(),
+    };
     let at = |basis_points: u32| {
         let Rollout {
             conditions,
             variant,
-            attribute,
             ..
         } = given.clone();
 
@@ -280,7 +302,7 @@ fn complete(
             Share {
                 conditions,
                 variant,
-                attribute,
+                attribute: attribute.clone(),
                 basis_points: Some(basis_points),
                 ..Share::default()
             },

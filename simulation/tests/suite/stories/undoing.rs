@@ -260,3 +260,82 @@ fn a_label_or_an_override_does_not_bring_an_archived_flag_back() {
         assert_eq!(crowd(operator), before);
     });
 }
+
+#[test]
+fn overlapping_shares_keep_their_order_through_a_detour() {
+    for (of_team, of_spain) in [(10, 70), (70, 10)] {
+        with_flag(|_, operator| {
+            operator.run(&format!("flag on f --for {TEAM} --share {of_team}%"));
+            let share = format!("flag on f --for {SPAIN} --share {of_spain}%");
+            operator.run(&share);
+            let before = crowd(operator);
+            for detour in ["on", "off"] {
+                operator.run(&format!("flag {detour} f --for {SPAIN}"));
+                operator.run(&share);
+                assert_eq!(crowd(operator), before, "after {detour}");
+            }
+        });
+    }
+}
+
+#[test]
+fn a_share_of_accounts_stays_one_for_an_audience_and_a_rollout() {
+    with_flag(|_, operator| {
+        operator.run("flag on f --share 40% --by account");
+        let before = crowd(operator);
+        operator.run(&format!("flag on f --for {SPAIN}"));
+        operator.run(&format!("flag on f --for {SPAIN} --share 40%"));
+        assert_eq!(crowd(operator), before);
+
+        operator.run("flag on f");
+        operator.run("flag off f");
+        operator.run("rollout start f --by-time --stages 40,100");
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn lowering_a_full_release_names_the_rules_that_it_replaced() {
+    with_flag(|_, operator| {
+        operator.run(&format!("flag on f --for {TEAM}"));
+        operator.run("flag on f --share 20%");
+        let before = crowd(operator);
+        operator.run("flag on f");
+        let lowered = operator.attempt("flag on f --share 20%");
+        assert_says(&(lowered.stdout + &lowered.stderr), "flag revert f --to 3");
+        operator.run("flag revert f --to 3");
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn with_three_variants_the_rest_keep_theirs_and_an_exclusion_holds() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create f --variant old --variant newer --variant on");
+        operator.run("flag on f --variant newer");
+        operator.run("flag on f --variant on --share 30%");
+        let before = crowd(&operator);
+        operator.run("flag on f --variant on");
+        operator.run("flag on f --variant on --share 30%");
+        assert_eq!(crowd(&operator), before);
+
+        operator.run(&format!("flag off f --for {SPAIN}"));
+        operator.run(&format!("flag on f --variant on --for {TEAM}"));
+        assert_eq!(count_on(&crowd(&operator), |user| user.country == "ES"), 0);
+    });
+}
+
+#[test]
+fn an_experiments_audience_releases_no_holdout() {
+    with_flag(|_, operator| {
+        operator.run("holdout set year --share 20% --everywhere true");
+        operator.run("experiment run f --metric order");
+        operator.run("experiment stop f-test --ship on");
+        let in_italy = || count_on(&crowd(operator), |user| user.country == "IT");
+        let before = in_italy();
+        assert!(before < 60);
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        assert_eq!(in_italy(), before);
+    });
+}
