@@ -59,6 +59,30 @@ impl State {
         true
     }
 
+    /// Gives an earlier definition the rule of the flag's present experiment. Without it, a revert would enroll everyone.
+    pub(super) fn keep_audience_rule(&self, flag: &Key, earlier: &mut Flag) -> Result<(), Refusal> {
+        if self.feature_level() < levels::EXACT_UNDO {
+            return Ok(());
+        }
+        let Some(record) = self.flags.get(flag) else {
+            return Ok(());
+        };
+        let id = format!("{RULE_PREFIX}{}", record.experiment);
+        let mut present = record.definition.iter().flat_map(|held| &held.rules);
+        let Some(mut rule) = present.find(|rule| rule.id == id).cloned() else {
+            return Ok(());
+        };
+        if earlier.rules.iter().any(|kept| kept.id == id) {
+            return Ok(());
+        }
+
+        if let Some(default) = &earlier.default_variant {
+            rule.serve = Some(Serve::Variant(default.clone()));
+        }
+        earlier.rules.push(rule);
+        check_has_room(earlier, &id)
+    }
+
     /// The audience's rule stands in for the default, so users whom a holdout keeps from the default must not get it by that rule.
     fn keep_held_variants(&mut self, flag: &Key, number: u32) {
         if self.feature_level() < levels::EXACT_UNDO {

@@ -137,11 +137,12 @@ impl State {
                 .filter(|_| known)
         };
 
-        let Some(definition) = definition else {
+        let Some(mut definition) = definition else {
             let message = "not among the versions kept; list them with flag history";
             return not_found("to_version", c.to_version, message);
         };
 
+        self.keep_audience_rule(&key, &mut definition)?;
         self.check_holds_experiment(ctx, &key, record, &definition)?;
         self.check_named(&key, &definition)?;
         let serves = self.define_with_maps(&key, Some(definition));

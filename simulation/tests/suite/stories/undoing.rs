@@ -339,3 +339,13 @@ fn an_experiments_audience_releases_no_holdout() {
         assert_eq!(in_italy(), before);
     });
 }
+
+#[test]
+fn a_revert_keeps_the_audience_of_a_running_experiment() {
+    with_flag(|_, operator| {
+        operator.run("flag on f");
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        operator.run("flag revert f --to 1");
+        assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 0);
+    });
+}
