@@ -91,8 +91,9 @@ class DelayedWrites(MergeTest):
         reasons = {schedule["flag"]: schedule["reason"] for schedule in self.schedules()}
         for key, door, field, is_conflict, _ in cases:
             if not is_conflict:
-                if door == "requested":
-                    self.assertIn("must refresh", node.refused(f"--principal human:ben change approve {key}"), key)
+                if door == "requested" and field == "tags":
+                    node.run(f"--principal human:ben change approve {key}")
+                elif door == "requested":
                     self.approve(key)
                 self.assertTrue(has_both(get_flag(node, key), field), get_flag(node, key))
                 continue
@@ -153,6 +154,27 @@ class DelayedWrites(MergeTest):
         console_page(node, "changes/up", form, "move")
         self.await_schedules()
         self.assertEqual(get_flag(node, "fee")["variants"], {"small": 5, "large": 8})
+
+    def test_an_approval_never_replaces_a_later_owner(self):
+        node = self.node
+        node.run("flag create cart")
+        node.run("change submit --id own --reason test --request-approval -- flag set cart --update --owner ada")
+        node.run("flag set cart --update --owner bo")
+        self.assertIn("must refresh", node.refused("--principal human:ben change approve own"))
+        self.assertIn("the owner, which has been set to bo", node.refused("change refresh own"))
+
+    def test_a_wider_rule_or_a_narrower_clause_conflicts_with_another_edit_of_it(self):
+        node = self.node
+        node.run("flag create cart")
+        node.run("flag on cart --for 'seats = 1'")
+        node.run("segment set few --clause 'seats in [1, 2, 3]'")
+        request = "change submit --reason test --request-approval --id"
+        node.run(f"{request} rule -- flag set cart --update --rule 'seats in [1, 2] -> on'")
+        node.run(f"{request} clause -- segment set few --clause 'seats in [1, 2, 3] and plan = 1'")
+        node.run("flag off cart --for 'seats = 1'")
+        node.run("segment set few --clause 'seats in [1, 2]'")
+        self.assertIn("what that rule serves has been changed", node.refused("change refresh rule"))
+        self.assertIn("the clause seats", node.refused("change refresh clause"))
 
     def test_a_refreshed_segment_changes_only_what_was_requested(self):
         node = self.node

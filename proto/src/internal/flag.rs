@@ -110,13 +110,24 @@ pub fn differing(one: &Flag, other: &Flag) -> Vec<String> {
     differing_exactly(&one, &other)
 }
 
-/// Gives an edit of `base` the labels that others have changed since, unless the edit changes them too.
+/// Gives an edit of `base` the labels that others have changed since, unless the edit changes them too. From feature level 10,
+/// which stores a base with its version, the edit's tags are merged with theirs.
 pub fn keep_labels(edited: &mut Flag, base: &Flag, current: &Flag) {
     let edited_paths = differing_exactly(edited, base);
     for (path, _) in FIELDS.iter().filter(|(path, kind)| {
         *kind == Kind::Label && edited_paths.iter().all(|edited_path| edited_path != path)
     }) {
         copy(edited, current, path);
+    }
+
+    if base.flag_version > 0 && current.tags != base.tags {
+        let is_kept = |tag: &&String| edited.tags.contains(tag) || !base.tags.contains(tag);
+        let is_added = |tag: &&String| !base.tags.contains(tag) && !current.tags.contains(tag);
+        let kept = current.tags.iter().filter(is_kept);
+        edited.tags = kept
+            .chain(edited.tags.iter().filter(is_added))
+            .cloned()
+            .collect();
     }
 
     for rule in &mut edited.rules {

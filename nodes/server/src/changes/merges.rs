@@ -46,12 +46,24 @@ pub fn edit_of(set: &SetFlagRequest, base: &Flag) -> ScheduledChange {
     }
 }
 
-/// Whether a write changes a label of the flag, such as its tags.
-pub fn writes_labels(set: &SetFlagRequest, flag: &Flag) -> bool {
-    let paths = edit_of(set, flag).update_mask.unwrap_or_default().paths;
+/// Whether a write changes a label of the flag that an approval cannot merge, such as its owner.
+pub fn writes_single_label(state: &State, set: &SetFlagRequest, flag: &Flag) -> bool {
+    let mut paths = edit_of(set, flag).update_mask.unwrap_or_default().paths;
+    if state.feature_level() >= levels::MERGED_LISTS {
+        paths.retain(|path| path != "tags");
+    }
     FIELDS
         .iter()
         .any(|(label, kind)| *kind == Kind::Label && paths.iter().any(|path| path == label))
+}
+
+/// The base of a step that writes this flag. With its version, an approval merges its tags.
+pub fn base_of_step(state: &State, flag: Flag) -> Flag {
+    let merges_lists = state.feature_level() >= levels::MERGED_LISTS;
+    Flag {
+        flag_version: if merges_lists { flag.flag_version } else { 0 },
+        ..definition::flag(flag)
+    }
 }
 
 /// The fields of `flag` that a change writes, as its base. `None` if the change writes the whole definition.

@@ -470,13 +470,13 @@ fn pin_target(
 
             // A flag's pin leaves out its labels, so approving would replace a later edit of the same label.
             if let Some(flag) = &flag
-                && merges::writes_labels(set, flag)
+                && merges::writes_single_label(state, set, flag)
             {
                 record
                     .flag_etags
                     .insert(step.flag.clone(), flag.etag.clone());
             }
-            step.base = flag.map(definition::flag);
+            step.base = flag.map(|flag| merges::base_of_step(state, flag));
         }
         (
             Operation::SetSegment(_) | Operation::StartExperiment(_) | Operation::StopExperiment(_),

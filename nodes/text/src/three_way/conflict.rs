@@ -49,6 +49,9 @@ pub enum Conflict {
     RuleForOthers(String),
     /// The edit changes the rule with this id, and the other side removed it.
     RuleRemoved(String),
+    /// The edit gives the rule with this id other conditions, and the other side changed what it serves. Together they would
+    /// give one side's users the other side's variant.
+    RuleServesOther(String),
     RulesReordered,
 }
 
@@ -88,6 +91,10 @@ impl Display for Conflict {
                     "it changes the rule {id}, which has been removed since"
                 )
             }
+            Self::RuleServesOther(id) => write!(
+                out,
+                "it changes whom the rule {id} is for, and what that rule serves has been changed since"
+            ),
             Self::RulesReordered => write!(out, "it reorders rules that have been changed since"),
         }
     }

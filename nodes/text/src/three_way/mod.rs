@@ -271,34 +271,40 @@ fn merged_list(versions: Sides<Option<&SegmentClause>>) -> Option<SegmentClause>
     })
 }
 
-/// A clause has no id, so an edit of one is a removal and an addition. Two such edits would add up to a wider segment than
-/// either side meant, so they conflict.
+/// A clause has no id, so an edit of one is a removal and an addition. Together with another edit of that clause it would give a
+/// wider segment than either side meant, so the two conflict.
 fn clauses(sides: Sides<&[SegmentClause]>, conflicts: &mut Vec<Conflict>) -> Vec<SegmentClause> {
     let mut entries = sides.map(with_keys);
-    let has = |list: &[(ClauseKey, SegmentClause)], key: &ClauseKey| {
-        list.iter().any(|(listed_key, _)| listed_key == key)
-    };
-    let added = |list: &[(ClauseKey, SegmentClause)]| -> BTreeSet<ClauseKey> {
-        let keys = list.iter().map(|(key, _)| key.clone());
-        keys.filter(|key| !has(&entries.base, key)).collect()
-    };
+    let base = BTreeMap::from_iter(entries.base.clone());
+    let edited = BTreeMap::from_iter(entries.edited.clone());
+    let current = BTreeMap::from_iter(entries.current.clone());
+    let is_new = |key: &&ClauseKey| !base.contains_key(*key);
+    let added_by_edit = Vec::from_iter(edited.keys().filter(is_new));
+    let added_by_others = Vec::from_iter(current.keys().filter(is_new));
 
-    let added_by_others = added(&entries.current);
-    if added(&entries.edited) != added_by_others {
-        let replaced_by_both = entries
-            .base
-            .iter()
-            .filter(|(key, _)| !has(&entries.edited, key) && !has(&entries.current, key));
-        let known = conflicts.len();
-        conflicts.extend(replaced_by_both.map(|(_, clause)| Conflict::Changed {
-            item: Item::Clause(words::conditions(&clause.conditions)),
-            now: None,
-        }));
-        if conflicts.len() > known {
-            entries
-                .current
-                .retain(|(key, _)| !added_by_others.contains(key));
+    for (key, clause) in &base {
+        let is_conflict = match (edited.get(key), current.get(key)) {
+            (None, None) => added_by_edit != added_by_others,
+            (None, Some(now)) => now != clause && !added_by_edit.is_empty(),
+            (Some(new), None) => new != clause && !added_by_others.is_empty(),
+            (Some(_), Some(_)) => false,
+        };
+        if !is_conflict {
+            continue;
         }
+        conflicts.push(Conflict::Changed {
+            item: Item::Clause(words::conditions(&clause.conditions)),
+            now: current
+                .get(key)
+                .map(|now| words::conditions(&now.conditions)),
+        });
+
+        // With the other side's edit taken back, the result has this one.
+        let is_replaced = !current.contains_key(key);
+        entries.current.retain(|(other, _)| {
+            other != key && !(is_replaced && added_by_others.contains(&other))
+        });
+        entries.current.push((key.clone(), clause.clone()));
     }
 
     keyed(entries, |_, versions| merged_list(versions))
@@ -393,6 +399,20 @@ mod tests {
             ("k in [1,2]", "", "k in [1,2,3,4]", "k in [3,4]", 0),
             ("a = 1", "a = 2", "a = 3", "a = 2", 1),
             ("a = 1", "", "a = 3", "", 1),
+            (
+                "k in [1,2]",
+                "k in [1,2] and a = 1",
+                "k in [1,3]",
+                "k in [1,2] and a = 1",
+                1,
+            ),
+            (
+                "k in [1,2]",
+                "k in [1,3]",
+                "k in [1,2] and a = 1",
+                "k in [1,3]",
+                1,
+            ),
         ] {
             let merged = segment(Sides {
                 base: &with_clauses(base),

@@ -152,6 +152,11 @@ fn changed(current: &Rule) -> Conflict {
     }
 }
 
+/// Whether the edit's new audience would get a variant or share that the other side chose for the old one.
+fn would_mix(base: &Rule, edited: &Rule, current: &Rule) -> bool {
+    !is_same_audience(base, edited) && current.serve != base.serve && current.serve != edited.serve
+}
+
 /// Takes the parts that the edit changes. Returns whether the other side had given one of them another value.
 fn edit_rule(current: &mut Rule, base: Option<&Rule>, edited: &Rule) -> bool {
     let Some(base) = base else {
@@ -218,6 +223,9 @@ fn combined(sides: Sides<Vec<Rule>>, off: Option<&str>) -> Result<Merged<Vec<Rul
             None => is_same_audience(other, rule) && find(&base, &other.id).is_none(),
         };
         match merged.iter_mut().find(is_same) {
+            Some(current) if before.is_some_and(|known| would_mix(known, rule, current)) => {
+                return Err(Conflict::RuleServesOther(rule.id.clone()));
+            }
             Some(current) => {
                 let conflict = changed(current);
                 if edit_rule(current, before, rule) {
@@ -304,6 +312,14 @@ mod tests {
     fn a_new_exclusion_also_holds_for_a_rule_that_others_added() {
         let result = merged("", "a: x = 1 -> off", "b: y = 1 -> on");
         assert_eq!(result.value, list("a: x = 1 -> off; b: y = 1 -> on"));
+    }
+
+    #[test]
+    fn one_sides_audience_never_gets_the_other_sides_variant() {
+        for edited in ["a: x in [1,2] -> on", "a: y = 1 -> on"] {
+            let conflicts = merged("a: x = 1 -> on", edited, "a: x = 1 -> off").conflicts;
+            assert_eq!(conflicts, [Conflict::RuleServesOther("a".to_owned())]);
+        }
     }
 
     #[test]
