@@ -28,6 +28,8 @@ class Told(NodeTest):
             self.node.run(f"flag create {key}")
 
     def listen(self, name, options=""):
+        # A new webhook also hears of change requests that have the same log time as its creation.
+        self.node.wait_for_tick()
         self.node.run(f"webhook create {name} --url http://127.0.0.1:{self.server.server_port}/{name} {options}")
 
     def heard(self, name, count):
