@@ -3,10 +3,11 @@
 import json
 import threading
 from collections import defaultdict
+from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from changes.session import NodeTest
-from harness import wait_for
+from harness import Node, wait_for
 
 
 class Receiver(BaseHTTPRequestHandler):
@@ -165,3 +166,14 @@ class Told(NodeTest):
         (cancelled,) = [record for record in self.records("banner") if record["action"] == "schedule.cancel"]
         self.assertIn("Not this week", cancelled["detail"])
         self.assertEqual(self.kinds("chat", 1), [("change.cancelled", "banner")])
+
+    def test_a_cluster_at_level_9_stores_nothing_new(self):
+        variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
+        self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()
+        node.run("flag create cart")
+        node.run("ask 'turn on cart because legal signed off' --yes")
+
+        self.assertEqual(self.newest_version("cart").keys() & {"description", "position"}, set())
+        self.assertEqual(self.records("cart")[0]["detail"], "version 2")
+        url = f"http://127.0.0.1:{self.server.server_port}/"
+        self.assertIn("feature level 10", node.refused(f"webhook create chat --url {url} --event change.flag"))
