@@ -192,12 +192,12 @@ impl Context {
 
     /// Whether the cluster's feature level has teams and comments.
     pub const fn has_teams(&self) -> bool {
-        self.caller.feature_level >= 7
+        self.caller.feature_level >= levels::TEAMS
     }
 
     /// Whether the cluster's feature level has change requests and what came with them.
     pub const fn has_changes(&self) -> bool {
-        self.caller.feature_level >= 5
+        self.caller.feature_level >= levels::CHANGE_REQUESTS
     }
 
     /// Shows an error beside its field, and returns it as a banner.
