@@ -141,7 +141,8 @@ fn running<'a>(thing: &'a UnderWay, flags: &Statuses) -> Option<Running<'a>> {
         under_way::Kind::Experiment if flag.is_empty() => format!("{id} runs in another system"),
         under_way::Kind::Experiment if thing.reason.is_empty() => "In an experiment".to_owned(),
         under_way::Kind::Experiment => format!("In experiment {id}"),
-        under_way::Kind::Rollout | under_way::Kind::Ramp => status
+        under_way::Kind::Ramp => format!("Rolling out by the ramp of rule {id}"),
+        under_way::Kind::Rollout => status
             .filter(|status| status.kind() == Kind::RollingOut)
             .map_or_else(|| "In a rollout".to_owned(), review::status),
         under_way::Kind::Reduction => status.map(review::status).unwrap_or_default(),

@@ -13,6 +13,23 @@ use crate::State;
 use crate::flags::dependency_graph::MAX_LEVELS;
 use crate::state::key;
 
+/// Whether everyone who meets the first condition also meets the second.
+fn implies(given: &Condition, wanted: &Condition) -> bool {
+    let lists_values = |condition: &Condition| {
+        matches!(condition.operator(), Operator::Equals | Operator::In)
+            && condition.options.is_none()
+    };
+    let is_subset = lists_values(given)
+        && lists_values(wanted)
+        && given.attribute == wanted.attribute
+        && given
+            .values
+            .iter()
+            .all(|value| wanted.values.contains(value));
+
+    given == wanted || is_subset
+}
+
 impl State {
     /// What keeps all users from a rule, or without one, from the experiment that comes after the rules.
     pub(super) fn barrier(&self, record: &FlagRecord, target: Option<&Rule>) -> Option<Barrier> {
@@ -44,6 +61,46 @@ impl State {
             .iter()
             .take_while(|rule| target.is_none_or(|target| target.id != rule.id))
             .find_map(|rule| self.takes_audience(environment, rule, audience))
+            .or_else(|| match target {
+                Some(_) => None,
+                None => self.takes_segment(environment, &flag.rules),
+            })
+    }
+
+    /// The barrier where one rule leaves only a segment to the experiment, and other rules take all of that segment.
+    fn takes_segment(&self, environment: &str, rules: &[Rule]) -> Option<Barrier> {
+        let taking = |audience: &[Condition]| {
+            let mut all = rules.iter();
+            all.find_map(|rule| self.takes_audience(environment, rule, audience))
+        };
+
+        rules.iter().find_map(|rule| {
+            let [outside] = rule.conditions.as_slice() else {
+                return None;
+            };
+            let (Operator::NotInSegment, [value]) = (outside.operator(), outside.values.as_slice())
+            else {
+                return None;
+            };
+
+            let inside = Condition {
+                operator: Operator::InSegment.into(),
+                ..outside.clone()
+            };
+            taking(&[inside]).or_else(|| {
+                let Some(Kind::StringValue(segment)) = &value.kind else {
+                    return None;
+                };
+                let id = key(environment, segment);
+                if self.segment_units.contains_key(&id) {
+                    return None;
+                }
+
+                let clauses = &self.segments.get(&id)?.definition.as_ref()?.clauses;
+                let by_clause = clauses.iter().map(|clause| taking(&clause.conditions));
+                by_clause.collect::<Option<Vec<_>>>()?.pop()
+            })
+        })
     }
 
     /// The barrier that a rule is, if it holds for everyone in an audience.
@@ -55,7 +112,7 @@ impl State {
     ) -> Option<Barrier> {
         let mut barrier = None;
         for condition in &rule.conditions {
-            if !audience.contains(condition) {
+            if !audience.iter().any(|given| implies(given, condition)) {
                 barrier =
                     Some(self.empty_segment(environment, condition, Operator::NotInSegment)?);
             }

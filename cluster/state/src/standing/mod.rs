@@ -4,6 +4,7 @@
 //! It reads definitions and records, and analyzes no events, so it is cheap to ask about one flag.
 
 mod barriers;
+mod endings;
 mod releases;
 mod requests;
 mod schedules;
@@ -86,6 +87,11 @@ pub enum Reason {
         until_ms: i64,
         by: String,
     },
+    /// The schedule with this id will end the rollout, or turn the experiment's flag off.
+    CutShort {
+        schedule: String,
+        time_ms: i64,
+    },
     AuthorLacksRights,
     /// The flag that a schedule archives is tripped, in an experiment, or required by another flag.
     CannotArchive,
@@ -131,6 +137,8 @@ pub enum Reason {
     AutonomyLimited,
     /// The environment allows a campaign too little traffic on new variants.
     NoBudget,
+    /// The schedule's time has come, and a guardrail's pause holds it.
+    HeldByGuardrail,
     /// The schedule's time has come, and a freeze holds it.
     Overdue {
         until_ms: i64,
@@ -159,6 +167,7 @@ impl Reason {
             Self::VariantsEdited => ("variants_edited", CannotFinish),
             Self::Overtaken { .. } => ("overtaken", CannotFinish),
             Self::MissedInFreeze { .. } => ("missed_in_freeze", CannotFinish),
+            Self::CutShort { .. } => ("cut_short", CannotFinish),
             Self::AuthorLacksRights => ("author_lacks_rights", CannotFinish),
             Self::CannotArchive => ("cannot_archive", CannotFinish),
             Self::Outdated { .. } => ("outdated", CannotFinish),
@@ -178,6 +187,7 @@ impl Reason {
             Self::Interrupted { .. } => ("interrupted", Waits),
             Self::AutonomyLimited => ("autonomy_limited", Waits),
             Self::NoBudget => ("no_budget", Waits),
+            Self::HeldByGuardrail => ("held_by_guardrail", Waits),
             Self::Overdue { .. } => ("overdue", Waits),
             Self::Frozen { .. } => ("frozen", Delayed),
             Self::GuardrailPause => ("guardrail_pause", Delayed),
@@ -202,7 +212,7 @@ impl Reason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
     pub subject: Subject,
-    /// The resource's name. A kill switch, a ramp and a reduction have their flag's.
+    /// The resource's name. A kill switch and a reduction have their flag's, and a ramp adds `/rules/ID` to that.
     pub name: String,
     /// The keys of its flags. A freeze and an experiment that another system assigned have none.
     pub flags: Vec<String>,
@@ -294,7 +304,7 @@ impl State {
         });
 
         let mut all = Vec::from_iter(kill_switch);
-        all.extend(self.release_standing(record));
+        all.extend(self.release_standings(record));
         all.extend(self.schedule_standings(record));
         all
     }

@@ -6,7 +6,9 @@ use featureops_proto::v1::campaign::State as CampaignState;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::{Policy, State as ExperimentState};
 use featureops_proto::v1::rollout::State as RolloutState;
-use featureops_proto::v1::{AutonomyLevel, Campaign, Decision, GuardAction, GuardHealth, Rollout};
+use featureops_proto::v1::{
+    AutonomyLevel, Campaign, Decision, GuardAction, GuardHealth, Rollout, Rule,
+};
 use featureops_proto::{Collection, Name, unix_ms};
 
 use super::{Reason, Standing, Subject, flag_name};
@@ -54,20 +56,25 @@ fn protects(decision: &Decision) -> bool {
 }
 
 impl State {
-    /// A flag has at most one rollout or experiment. Without either, a guardrail's reduction or a ramp can be under way.
-    pub(super) fn release_standing(&self, record: &FlagRecord) -> Option<Standing> {
-        if let Some(rollout) = rollouts::active(record) {
-            return Some(self.rollout_standing(record, rollout));
-        }
-        if let Some(experiment) = self.experiments.get(&record.experiment) {
-            return Some(self.experiment_standing(record, experiment));
-        }
+    /// A flag has at most one rollout or experiment, and any number of ramps.
+    pub(super) fn release_standings(&self, record: &FlagRecord) -> Vec<Standing> {
+        let experiment = self.experiments.get(&record.experiment);
+        let mut all = match (rollouts::active(record), experiment) {
+            (Some(rollout), _) => vec![self.rollout_standing(record, rollout)],
+            (None, Some(experiment)) => vec![self.experiment_standing(record, experiment)],
+            (None, None) => Vec::new(),
+        };
         if record.archived {
-            return None;
+            return all;
         }
 
-        self.ramp_standing(record)
-            .or_else(|| self.reduction_standing(record))
+        for rule in record.definition.iter().flat_map(|flag| &flag.rules) {
+            all.extend(self.ramp_standing(record, rule, all.is_empty()));
+        }
+        if all.is_empty() {
+            all.extend(self.reduction_standing(record));
+        }
+        all
     }
 
     fn rollout_standing(&self, record: &FlagRecord, rollout: &Rollout) -> Standing {
@@ -83,6 +90,7 @@ impl State {
             let mut rules = record.definition.iter().flat_map(|flag| &flag.rules);
             let rule = rules.find(|rule| rule.id == rollout.rule);
             reasons.extend(self.barrier(record, rule).map(Reason::NoUsers));
+            reasons.extend(self.rollout_ending(record, rollout));
             reasons.extend((rollout.state() == RolloutState::Paused).then_some(Reason::Paused));
             reasons.extend(is_suspect.then_some(Reason::Suspect));
             reasons.extend(self.guard_reasons(record, false));
@@ -115,6 +123,7 @@ impl State {
         } else {
             reasons.extend(self.barrier(flag, None).map(Reason::NoUsers));
             reasons.extend(only_variant(record));
+            reasons.extend(self.experiment_ending(flag, record));
             reasons.extend((record.state() == ExperimentState::Paused).then_some(Reason::Paused));
 
             let has_guardrails = definition.is_some_and(|design| !design.guardrails.is_empty());
@@ -166,26 +175,28 @@ impl State {
             .collect()
     }
 
-    fn ramp_standing(&self, record: &FlagRecord) -> Option<Standing> {
-        let rules = &record.definition.as_ref()?.rules;
-        let is_paused = |id: &str| {
-            let mut paused = record.guard.iter().flat_map(|guard| &guard.paused_ramps);
-            paused.any(|rule| rule.id == id)
-        };
-        let ramp = rules
-            .iter()
-            .find(|rule| shares::is_growing(rule, self.log_time_ms()) || is_paused(&rule.id))?;
+    /// What the flag's guardrails wait for is said once, by the first of its standings.
+    fn ramp_standing(&self, record: &FlagRecord, rule: &Rule, is_first: bool) -> Option<Standing> {
+        let mut paused = record.guard.iter().flat_map(|guard| &guard.paused_ramps);
+        let is_paused = paused.any(|ramp| ramp.id == rule.id);
+        if !is_paused && !shares::is_growing(rule, self.log_time_ms()) {
+            return None;
+        }
 
         let mut reasons = Vec::new();
         if record.trip.is_some() {
             reasons.push(Reason::Tripped);
         } else {
-            reasons.extend(self.barrier(record, Some(ramp)).map(Reason::NoUsers));
-            reasons.extend(self.guard_reasons(record, false));
+            reasons.extend(self.barrier(record, Some(rule)).map(Reason::NoUsers));
+            if is_first {
+                reasons.extend(self.guard_reasons(record, false));
+            } else if is_paused {
+                reasons.push(Reason::GuardrailPause);
+            }
             reasons.extend(self.frozen_now(&record.environment));
         }
 
-        let name = flag_name(record);
+        let name = format!("{}/rules/{}", flag_name(record), rule.id);
         Some(Standing::new(Subject::Ramp, name, &record.flag, 0, reasons))
     }
 

@@ -135,6 +135,7 @@ impl State {
         }
         Some(match &flag.guard {
             Some(progress) if progress.action() > GuardAction::Hold => Reason::Reduced,
+            _ if time_ms(record) <= self.log_time_ms() => Reason::HeldByGuardrail,
             _ => Reason::GuardrailPause,
         })
     }

@@ -83,6 +83,20 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
             "a freeze holds it until {}, and it is scheduled to end before then",
             time_text(*until_ms)
         ),
+        Reason::CutShort { schedule, time_ms } => {
+            let effect = match standing.subject {
+                Subject::Rollout => "ends it and its guardrails".to_owned(),
+                _ => format!("turns {flag} off"),
+            };
+            format!(
+                "the scheduled change {schedule} {effect} at {}",
+                time_text(*time_ms)
+            )
+        }
+        Reason::HeldByGuardrail => format!(
+            "it was due at {}, and a guardrail pauses traffic increases",
+            time_text(standing.time_ms)
+        ),
         Reason::AuthorLacksRights => "its author no longer has the right to make it".to_owned(),
         Reason::CannotArchive => format!(
             "{flag} cannot be archived while it is tripped, in an experiment or required by another flag"
@@ -134,7 +148,9 @@ fn end_command(standing: &Standing) -> String {
         Subject::Campaign => format!("campaign stop {id}"),
         Subject::Schedule => format!("schedule cancel {id}"),
         Subject::Request => format!("change cancel {id}"),
-        Subject::Ramp | Subject::Reduction | Subject::KillSwitch => format!("flag off {id}"),
+        Subject::Ramp | Subject::Reduction | Subject::KillSwitch => {
+            format!("flag off {}", standing.flag())
+        }
         Subject::Freeze => "freeze remove NUMBER".to_owned(),
     };
     command(standing, &words)
@@ -175,6 +191,10 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
         Reason::MissedInFreeze { .. } | Reason::Overdue { .. } => format!(
             "To keep its time, remove the freeze or make the change by hand. To drop it, run {end}."
         ),
+        Reason::CutShort { schedule, .. } => format!(
+            "Unless that is intended, run {}.",
+            run(format!("schedule cancel {schedule}"))
+        ),
         Reason::CannotArchive => format!("End that before its time, or cancel it with {end}."),
         Reason::Outdated { .. } => {
             format!(
@@ -200,7 +220,7 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
                 run(format!("rollout advance {flag}"))
             )
         }
-        Reason::Reduced | Reason::GuardrailsBlind => format!(
+        Reason::Reduced | Reason::GuardrailsBlind | Reason::HeldByGuardrail => format!(
             "{} shows why, and how to go on.",
             run(format!("guardrail get {flag}"))
         ),

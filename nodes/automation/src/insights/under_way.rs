@@ -177,7 +177,7 @@ fn add_evidence(
             concern.summary = format!("{flag} serves its safe variant");
             concern.detail = state.flag(environment, flag)?.trip?.reason;
         }
-        (_, Reason::HarmRecorded { .. }) => {}
+        (_, Reason::HarmRecorded { .. } | Reason::CutShort { .. }) => {}
         (Subject::Rollout, Reason::NoUsers(_)) => {
             concern.summary = format!("The rollout of {flag} reaches no user");
         }

@@ -354,9 +354,14 @@ impl Collector<'_> {
                 _ => concern.next_step.clone(),
             };
 
+            let name = match standing.subject {
+                Subject::Ramp => Name::format(self.environment, Collection::Flags, standing.flag()),
+                _ => standing.name.clone(),
+            };
+
             self.items.push(Item {
                 kind: kinds_of(standing.subject).1.into(),
-                name: standing.name.clone(),
+                name,
                 summary: concern.summary.clone(),
                 detail: concern.detail.clone(),
                 time: timestamp_if_set(concern.time_ms),

@@ -374,6 +374,47 @@ fn an_agent_cannot_widen_a_held_flag_through_its_segment() {
     done(driver.command_as(crate::driver::human("ana"), add(2)));
 }
 
+#[test]
+fn a_stage_that_a_pause_holds_past_its_time_waits_for_a_person() {
+    let mut driver = at_25_percent();
+    driver.raise(5);
+    stage(&mut driver, 50, 10);
+    done(hold_or_release(&mut driver, false));
+    let reasons = |driver: &Driver| {
+        let mut standings = driver.state.flag_standings("production", "checkout");
+        standings.remove(0).reasons
+    };
+
+    assert_eq!(reasons(&driver), [Reason::GuardrailPause]);
+    pass(&mut driver, 11);
+    assert_eq!(reasons(&driver), [Reason::HeldByGuardrail]);
+}
+
+#[test]
+fn each_ramp_of_a_flag_has_a_standing() {
+    let mut driver = ramping();
+    edit(&mut driver, crate::driver::human("ana"), |flag| {
+        let is_staff = v1::Condition {
+            attribute: "staff".into(),
+            operator: v1::condition::Operator::Exists.into(),
+            ..Default::default()
+        };
+        let for_staff = v1::Rule {
+            id: "staff".into(),
+            conditions: vec![is_staff],
+            ..flag.rules[0].clone()
+        };
+        flag.rules.insert(0, for_staff);
+    });
+
+    let standings = driver.state.flag_standings("production", "checkout");
+    let names: Vec<String> = standings.into_iter().map(|ramp| ramp.name).collect();
+    assert_eq!(
+        names,
+        ["staff", "all"].map(|id| format!("{FLAG}/rules/{id}"))
+    );
+}
+
 fn reduced_at(level: u32) -> (Driver, String) {
     let mut driver = at_25_percent();
     driver.raise(level);

@@ -80,6 +80,7 @@ async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -
         (Kind::Experiment, _) => (key_of(&thing.name).to_owned(), "Experiment"),
         (Kind::Freeze, _) => ("Automatic traffic increases wait".to_owned(), "Freeze"),
         (Kind::Campaign, _) => (cx.flag_name(flag), "Campaign"),
+        (Kind::Ramp, _) => (cx.flag_name(flag), "Ramp"),
         _ => (cx.flag_name(flag), "Release"),
     };
 

@@ -180,6 +180,52 @@ fn an_experiment_that_may_not_climb_says_so() {
 }
 
 #[test]
+fn a_schedule_that_will_cut_a_release_short_is_named() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create search");
+        operator.run("flag on search --share 50% --at +2h");
+        operator.run("flag on search --for 'plan = 1' --at +1h");
+        let started = operator.attempt("rollout start search --by-time --stages 10:1d,100");
+        assert_says(&format!("{started:?}"), "ends it and its guardrails");
+        follow(&operator, &only_item(&operator, "cut_short"));
+
+        // A change of another audience leaves the rollout alone.
+        story.skip(3 * HOUR);
+        assert_eq!(
+            standing_of(&operator, Kind::Rollout).0,
+            Progress::Progresses
+        );
+
+        start_test(&operator);
+        operator.run("flag off cart --at +1d --until +25h");
+        assert_all_clear(&operator);
+        operator.run("flag off cart --at +2d");
+        follow(&operator, &only_item(&operator, "cut_short"));
+        assert_all_clear(&operator);
+    });
+}
+
+#[test]
+fn an_experiment_whose_audience_a_rule_takes_is_in_the_inbox() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set purchase --kind proportion");
+        for (flag, country) in [("cart", "DE"), ("search", "FR")] {
+            operator.run(&format!("flag create {flag}"));
+            operator.run(&format!(
+                r#"flag on {flag} --for 'country in ["DE", "AT"]' --share 50%"#
+            ));
+            operator.run(&format!(
+                r#"experiment run {flag} --metric purchase --for 'country = "{country}"'"#
+            ));
+        }
+
+        assert_eq!(only_item(&operator, "no_users").flags, ["cart"]);
+    });
+}
+
+#[test]
 fn a_campaign_that_cannot_go_on_has_one_item() {
     Story::play(1, |story| {
         let operator = story.operator();
