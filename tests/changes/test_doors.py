@@ -2,7 +2,7 @@
 
 import json
 
-from changes.session import HERE, Forms, NodeTest, add_people, console_page, get_flag, served_variants
+from changes.session import HERE, Forms, NodeTest, add_people, console_page, get_flag, served_variants, soon
 from harness import wait_for
 
 USERS = [{"targetingKey": f"user-{n}"} for n in range(60)]
@@ -194,6 +194,23 @@ class Doors(NodeTest):
 
         self.node.run(f"change approve {self.request(f'flag import {path} --overwrite', 'ed')}", "rita")
         self.assertEqual(get_flag(self.node, "title")["defaultVariant"], "bold")
+
+    def test_one_person_cannot_make_the_second_step_of_a_sale_permanent(self):
+        node = self.node
+        node.run("flag create sale")
+        node.run(f"flag on sale --share 10% --at {soon(3_600)} --until {soon(18_000)} --reason Sale")
+        node.run(f"flag on sale --share 50% --at {soon(7_200)} --reason Sale")
+        node.run("change policy --require-approval")
+        changes = node.call("ChangeService/ListChanges", parent=HERE)["changes"]
+        scheduled = sorted((own for own in changes if own["state"] == "SCHEDULED"), key=lambda own: own["applyTime"])
+        first, second = (own["name"].rsplit("/", 1)[1] for own in scheduled)
+
+        self.assertIn("would become permanent", node.refused(f"change cancel {first}"))
+        start = min(node.call("ScheduleService/ListSchedules", parent=HERE)["schedules"], key=lambda own: own["time"])
+        self.assertIn("requires approval", node.refused(f"schedule cancel {start['name'].rsplit('/', 1)[1]}"))
+
+        node.run(f"change cancel {second}")
+        node.run(f"change cancel {first}")
 
 
 class Freezes(NodeTest):

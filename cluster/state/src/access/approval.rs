@@ -8,7 +8,9 @@ use featureops_proto::internal::levels;
 use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
-use featureops_proto::log::{ChangeCampaign, ChangeRollout, PutRecord, ResolveDecision};
+use featureops_proto::log::{
+    ChangeCampaign, ChangeRollout, PutRecord, ResolveDecision, ScheduleRecord,
+};
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
 use featureops_proto::v1::token::Role;
@@ -16,12 +18,14 @@ use featureops_proto::v1::{Campaign, ChangePolicy, Decision, Flag, Guard, Princi
 use prost::Message as _;
 
 use crate::State;
-use crate::access::changes::{STRICT_LEVEL, is_end, part};
+use crate::access::changes::{STRICT_LEVEL, change_of, is_end, part};
 use crate::access::oversight::default_levels;
 use crate::access::widening::starts_safe;
 use crate::apply::described;
 use crate::experiments::allocation::weights_of;
 use crate::experiments::campaigns::open_round;
+use crate::flags::schedules::{flag_of, time_ms};
+use crate::flags::stages::is_launch;
 use crate::state::key;
 use crate::store::Resource as _;
 
@@ -129,7 +133,9 @@ impl State {
             }
             C::PutRecord(put) => is_strict && self.redirects_rollback(put, environment, id),
             // The end is part of what was approved.
-            C::CancelSchedule(cancel) => is_strict && is_end(&cancel.name),
+            C::CancelSchedule(cancel) => {
+                (is_strict && is_end(&cancel.name)) || self.drops_end_of_later_step(environment, id)
+            }
 
             // These only protect, or let an approved plan go on.
             C::TripFlag(_) | C::PauseExperiment(_) | C::SetOversight(_) | C::DeleteRecord(_) => {
@@ -173,6 +179,37 @@ impl State {
             | C::NoteLiveness(_)
             | C::RaiseLevel(_) => false,
         }
+    }
+
+    /// Whether cancelling a scheduled start also cancels an end that a later launch, which has none of its own, relies on.
+    pub(crate) fn drops_end_of_later_step(&self, environment: &str, id: &str) -> bool {
+        if self.feature_level() < levels::APPROVAL_BY_EFFECT {
+            return false;
+        }
+        let (ends, starts): (Vec<&ScheduleRecord>, Vec<&ScheduleRecord>) = self
+            .schedules
+            .all()
+            .filter(|record| record.environment == environment && record.finish_position == 0)
+            .partition(|record| {
+                change_of(&record.schedule).is_some() && record.schedule.ends_with("-end")
+            });
+        let Some(cancelled) = starts.iter().find(|record| record.schedule == id) else {
+            return false;
+        };
+
+        let is_end_of = |end: &ScheduleRecord, start: &ScheduleRecord| {
+            change_of(&end.schedule) == change_of(&start.schedule)
+        };
+        let relies_on = |later: &ScheduleRecord, end: &ScheduleRecord| {
+            flag_of(later) == flag_of(end)
+                && is_launch(later)
+                && (time_ms(cancelled)..time_ms(end)).contains(&time_ms(later))
+                && !ends.iter().any(|other| is_end_of(other, later))
+        };
+
+        ends.iter()
+            .filter(|end| is_end_of(end, cancelled))
+            .any(|end| starts.iter().any(|later| relies_on(later, end)))
     }
 
     fn rollout_step_raises(&self, change: &ChangeRollout, environment: &str, id: &str) -> bool {

@@ -642,6 +642,18 @@ impl State {
                 .schedule(part(name, 1), part(name, 3))
                 .is_some_and(|schedule| schedule.state() == schedule::State::Pending)
             {
+                let environment = part(name, 1);
+                let id = part(name, 3);
+                if self.requires_approval(environment)
+                    && self.drops_end_of_later_step(environment, id)
+                {
+                    let message = format!(
+                        "a later launch relies on this change's end, and would become permanent; cancel that launch first, \
+                         or request it with 'featureops change submit --reason TEXT -- schedule cancel {id}'"
+                    );
+                    return not_permitted("", "", message);
+                }
+
                 self.execute(
                     ctx,
                     &C::CancelSchedule(CancelSchedule {
