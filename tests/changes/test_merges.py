@@ -218,9 +218,11 @@ class Editors(MergeTest):
 
     def test_two_people_each_add_a_sampled_attribute(self):
         forms = [self.form("settings/history", "attributes") for _ in range(2)]
-        for form, name in zip(forms, ("plan", "tier"), strict=True):
-            console_page(self.node, "settings/history", with_fields(form, attributes=name), "sample")
-        self.assertEqual(self.node.read("impact sample")["attributes"], ["plan", "tier"])
+        before = self.node.read("impact sample")["attributes"]
+        for form, name in zip(forms, ("seats", "zone"), strict=True):
+            edited = with_fields(form, attributes=", ".join([*before, name]))
+            console_page(self.node, "settings/history", edited, "sample")
+        self.assertEqual(self.node.read("impact sample")["attributes"], [*before, "seats", "zone"])
 
     def test_two_people_each_set_a_level_of_autonomy(self):
         self.node.run("flag create cart")
