@@ -6,6 +6,7 @@ writes runs with `--dry-run`. Other commands, and those with a placeholder, get 
 """
 
 import functools
+import re
 import shlex
 import subprocess
 from collections.abc import Callable
@@ -55,7 +56,7 @@ def harmless_arguments(suggestion: suggestions.Suggestion) -> list[str]:
         return words
 
     options = help_text(tuple(words))
-    if "--dry-run" not in options or "--" in words:
+    if not re.search(r"^ +--dry-run\b", options, re.MULTILINE) or "--" in words:
         return []
     # A change that needs approval also needs a reason, which only the person can write.
     lacks_reason = "--reason <" in options and "--reason" not in words
