@@ -125,6 +125,17 @@ class Told(NodeTest):
         self.assertIn("segment staff, which banner uses", event["summary"])
         self.assertIn("segment.set", [record["action"] for record in self.records("banner")[:2]])
 
+    def test_the_reason_for_a_segments_edit_reaches_its_flags(self):
+        node = self.node
+        node.run("segment set pilots --clause 'plan = \"pilot\"'")
+        node.run("flag on banner --for 'in-segment(pilots)'")
+        self.listen("chat", "--flag banner --event change.flag")
+        node.run("change submit --reason 'A customer asked' -- segment add pilots --unit u2")
+
+        (event,) = self.heard("chat", 1)
+        self.assertIn("A customer asked", event["summary"])
+        self.assertIn("A customer asked", " ".join(record["detail"] for record in self.records("banner")[:2]))
+
     def test_the_reason_is_in_the_history_and_the_audit_log(self):
         node = self.node
         node.run("experiment run search --metric purchase")

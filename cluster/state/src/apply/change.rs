@@ -523,6 +523,11 @@ impl State {
         let mut touched = Vec::new();
         for (command, title, step) in &commands {
             let mut about = self.about(&author, command, title.clone());
+
+            // A segment's edit makes no version of its flags, so only this record can give them the reason.
+            if matches!(command, C::SetSegment(_) | C::UpdateSegmentUnits(_)) {
+                about.reason = featureops_proto::internal::audit::kept_reason(&request.reason);
+            }
             let first_effect = effects.len();
             let execute = if step.rests_on_approval {
                 Self::execute_unchecked

@@ -133,7 +133,7 @@ fn remembered_runs(rule: &Rule, present: &[Rule], earlier: &[Rule]) -> Option<Ve
 
     let divided = previous.filter(|old| is_divided(old));
     let audience = divided.map_or(&rule.conditions, |old| &old.conditions);
-    let own = earlier
+    let of_audience = earlier
         .iter()
         .filter(|known| same_audience(&known.conditions, audience));
     let wider = earlier
@@ -145,7 +145,8 @@ fn remembered_runs(rule: &Rule, present: &[Rule], earlier: &[Rule]) -> Option<Ve
 
     // From 0% or 100% every map moves equally few users, so a split without a past starts as a new one does.
     let first_map = if divided.is_none() { listed } else { None };
-    own.chain(wider)
+    of_audience
+        .chain(wider)
         .filter_map(|known| map_of(known)?.at(&wanted))
         .chain(first_map)
         .filter(|next| served.as_ref().is_none_or(|map| map.moves_fewest_to(next)))
@@ -206,14 +207,14 @@ impl State {
         for rule in &mut definition.rules {
             let follows_one_variant = predecessor(&present.rules, rule)
                 .is_none_or(|old| matches!(old.serve, Some(Serve::Variant(_))));
-            let own = earlier
+            let of_audience = earlier
                 .iter()
                 .filter(|known| same_audience(&known.conditions, &rule.conditions));
             let wider = present
                 .rules
                 .iter()
                 .filter(|old| covers(&old.conditions, &rule.conditions));
-            let last_split = own.chain(wider).find_map(split_of);
+            let last_split = of_audience.chain(wider).find_map(split_of);
             if let (Some(Serve::Split(split)), Some(last_split)) = (&mut rule.serve, last_split)
                 && follows_one_variant
                 && split.sticky

@@ -318,10 +318,15 @@ impl Audited<'_> {
             variant => format!("and shipped {variant}"),
         };
 
+        let mut summary = format!("{} ended experiment {} {shipped}.", self.author, self.id);
+        if let Some(written) = state.conclusion(self.environment, self.id) {
+            summary += &format!(" Reason: {:.500}", written.conclusion);
+        }
+
         Some(Notice {
             event_type: EXPERIMENT_STOP,
             flag: ended.flag,
-            summary: format!("{} ended experiment {} {shipped}.", self.author, self.id),
+            summary,
         })
     }
 
@@ -364,10 +369,13 @@ impl Audited<'_> {
             _ => ("rollout.failed", "failed"),
         };
 
-        let summary = format!(
+        let mut summary = format!(
             "Scheduled change {} of {} {result}. {}",
             self.id, schedule.flag, schedule.description
         );
+        if let Some(author) = &schedule.author {
+            summary = format!("{} (scheduled by {})", summary.trim_end(), author.id);
+        }
         Some(Notice {
             event_type,
             flag: schedule.flag,

@@ -38,13 +38,13 @@ fn last_division<'a>(past: &'a [Flag], audience: &[Condition]) -> Option<(&'a [R
 
 /// What the audience was last split by, or else what a wider rule splits it by. Empty: the targeting key.
 pub fn attribute(flag: &Flag, past: &[Flag], audience: &[Condition]) -> String {
-    let own = last_division(past, audience).map(|(_, rule)| rule);
+    let own_rule = last_division(past, audience).map(|(_, rule)| rule);
     let wider = || {
         flag.rules
             .iter()
             .find(|rule| is_partial(rule) && covers(&rule.conditions, audience))
     };
-    match own.or_else(wider).and_then(|rule| rule.serve.as_ref()) {
+    match own_rule.or_else(wider).and_then(|rule| rule.serve.as_ref()) {
         Some(Serve::Split(split)) => split.attribute.clone(),
         _ => String::new(),
     }
