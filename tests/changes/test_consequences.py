@@ -207,6 +207,29 @@ class SchedulesAndRequests(ConsequenceTest):
         self.node.run("flag on sale --at +1d")
         self.assert_warns("flag archive sale", "scheduled change of sale")
 
+    def launch(self):
+        for key in ("cart", "wallet"):
+            self.node.run(f"flag create {key}")
+        self.node.run(f"change submit --reason Launch --at +1d -- flag on wallet + flag on cart {GERMANY}")
+
+    def test_a_write_names_the_launch_that_will_no_longer_apply(self):
+        self.launch()
+        self.assert_quiet("flag set cart --update --owner web")
+        warnings = self.warnings("experiment run cart --metric purchase")
+        self.assertRegex(warnings, "The scheduled change of cart on .* will fail")
+
+    def test_cancelling_part_of_a_launch_names_the_rest(self):
+        self.launch()
+        name = next(
+            schedule for schedule in self.node.read("schedule list")["schedules"] if schedule["flag"] == "cart"
+        )["name"]
+        self.assert_warns(f"schedule cancel {name}", "This cancels the scheduled change of wallet")
+
+    def test_a_schedule_names_the_rollout_that_it_will_end(self):
+        self.start_rollout()
+        self.assert_quiet("schedule create cart --at +1h --owner web")
+        self.assert_warns("""schedule create cart --at +2h --rule 'plan = "staff" -> on'""", "ends the rollout of cart")
+
     def test_an_edit_names_the_request_that_it_outdates(self):
         for key in ("cart", "other"):
             self.node.run(f"flag create {key}")

@@ -1,10 +1,13 @@
 //! Carries what a request's writes disturbed to its response, past handlers that return only a resource.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_proto::log::entry::Command;
-use featureops_state::consequences::{Finding, Findings};
+use featureops_proto::unix_ms;
+use featureops_state::State;
+use featureops_state::consequences::{Finding, Findings, Kind};
 use featureops_text::internal::consequences::{
     CONFIRM, CONFIRM_ANY, CONFIRM_DESTRUCTIVE, UNCONFIRMED,
 };
@@ -14,6 +17,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::access::grant::Grant;
 use crate::refusal;
+use crate::targeting::timeline::{Step, Timeline};
 
 tokio::task_local! {
     static FOUND: RefCell<Findings>;
@@ -59,6 +63,66 @@ pub fn visible(mut findings: Findings, grant: Option<&Arc<Grant>>) -> Findings {
         .retain(|finding| grant.covers(finding.environment()) && grant.covers_flag(&finding.flag));
     findings.left_out += count - findings.items.len();
     findings
+}
+
+/// The pending schedules within a write's reach that their flag's timeline can still apply.
+///
+/// The state machine cannot run a timeline, so the node that takes a request compares them before and after.
+pub struct ViableSchedules {
+    flags: Vec<(String, String)>,
+    names: BTreeSet<String>,
+}
+
+impl ViableSchedules {
+    /// A kill switch waits for no timeline.
+    #[must_use]
+    pub fn of(state: &State, commands: &[Command]) -> Self {
+        let flags = match commands {
+            [Command::TripFlag(_)] => Vec::new(),
+            _ => state.scheduled_flags_within_reach(commands),
+        };
+        let names = steps(state, &flags)
+            .filter(|step| step.failure.is_none())
+            .map(|step| step.schedule.name)
+            .collect();
+        Self { flags, names }
+    }
+
+    /// Adds those that fail in the state after the write, unless a finding says so already.
+    pub fn add_failures(&self, after: &State, findings: &mut Findings) {
+        let is_doomed = |name: &String| {
+            let mut known = findings.items.iter();
+            known.any(|finding| finding.subject == *name && finding.kind.is_destructive())
+        };
+        let failures: Vec<Finding> = steps(after, &self.flags)
+            .filter(|step| {
+                self.names.contains(&step.schedule.name) && !is_doomed(&step.schedule.name)
+            })
+            .filter_map(|step| {
+                let kind = Kind::ScheduleFails {
+                    time_ms: step.schedule.time.as_ref().map_or(0, unix_ms),
+                    why: step.failure?,
+                };
+                Some(Finding {
+                    subject: step.schedule.name,
+                    flag: step.schedule.flag,
+                    kind,
+                })
+            })
+            .collect();
+
+        findings.items.extend(failures);
+        findings
+            .items
+            .sort_by_key(|finding| !finding.kind.is_destructive());
+    }
+}
+
+fn steps(state: &State, flags: &[(String, String)]) -> impl Iterator<Item = Step> {
+    flags
+        .iter()
+        .filter_map(|(environment, flag)| Timeline::of(state, environment, flag))
+        .flatten()
 }
 
 /// The findings about which a caller wants to ask a person before the write.

@@ -10,6 +10,7 @@ use featureops_proto::ErrorCode;
 use featureops_proto::log::{self, BatchReply, CompiledAgainst, Done, Entry, Reply, entry, reply};
 use featureops_proto::v1::Principal;
 use featureops_state::State;
+use featureops_state::consequences::Findings;
 use prost::Message as _;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tonic::Status;
@@ -17,7 +18,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::access::grant::Grant;
 use crate::access::{Access, caller};
-use crate::consequences::{self, Confirmation};
+use crate::consequences::{self, Confirmation, ViableSchedules};
 use crate::draining::Parting;
 use crate::ingest::anonymous::AnonymousProducer;
 use crate::ingest::exposures::{Exposures, FactLog};
@@ -193,10 +194,14 @@ impl Core {
         let grant = write.from.grant.as_ref();
         let confirmation = Confirmation::of(&write.from.metadata, &write.command)?;
         let entry = self.entry_for(write, compiled_against)?;
+        let schedules = self
+            .replica
+            .read(|state| ViableSchedules::of(state, entry.command.as_slice()));
+
         if validate_only {
             let (state, done) = self.rehearse(entry).await?;
             if done.is_ok() {
-                consequences::report(state.findings_at(state.position()), grant);
+                consequences::report(findings_at(&state, state.position(), &schedules), grant);
             }
 
             let answer = done.and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
@@ -205,7 +210,7 @@ impl Core {
         }
 
         if let Some(confirmation) = confirmation {
-            Box::pin(self.hold_back(&entry, confirmation, grant)).await?;
+            Box::pin(self.hold_back(&entry, confirmation, &schedules, grant)).await?;
         }
 
         let (position, done) = self.propose(&entry).await?;
@@ -214,7 +219,7 @@ impl Core {
         // After a disk failure, the replica serves a frozen state, which can be older than what was published.
         let seen = self.replica.read(|state| {
             (is_published && state.position() >= position).then(|| {
-                let mut findings = state.findings_at(position);
+                let mut findings = findings_at(state, position, &schedules);
                 findings.is_unknown = findings.is_unknown && can_disturb(state, &entry);
                 (read(state, &done), findings)
             })
@@ -231,6 +236,7 @@ impl Core {
         &self,
         entry: &Entry,
         confirmation: Confirmation,
+        schedules: &ViableSchedules,
         grant: Option<&Arc<Grant>>,
     ) -> Result<(), Status> {
         let is_open = self
@@ -242,7 +248,7 @@ impl Core {
 
         // If the write is refused, the log says so, and the audit log records it.
         let (state, done) = self.rehearse(entry.clone()).await?;
-        let findings = state.findings_at(state.position());
+        let findings = findings_at(&state, state.position(), schedules);
         self.discard(state).await?;
         if done.is_err() || !confirmation.is_needed(&findings) {
             return Ok(());
@@ -601,6 +607,12 @@ impl FactLog for ReplicaFacts {
         let replica = self.0.clone();
         Box::pin(async move { replica.record(batch).await })
     }
+}
+
+fn findings_at(state: &State, position: u64, schedules: &ViableSchedules) -> Findings {
+    let mut findings = state.findings_at(position);
+    schedules.add_failures(state, &mut findings);
+    findings
 }
 
 fn can_disturb(state: &State, entry: &Entry) -> bool {

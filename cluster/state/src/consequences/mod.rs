@@ -11,6 +11,7 @@
 mod audience;
 mod experiments;
 mod flags;
+mod later;
 mod picture;
 mod reach;
 mod recent;
@@ -99,6 +100,11 @@ pub enum Kind {
         on: String,
         off: String,
     },
+    /// The flag's timeline shows that the schedule no longer applies. Only a node can work that out, because it compiles rules.
+    ScheduleFails {
+        time_ms: i64,
+        why: String,
+    },
     /// An experiment, a ramp, a campaign or a schedule is gone. This was its last standing.
     Ended(Standing),
     /// A reason that the standing did not have before.
@@ -183,6 +189,19 @@ impl State {
         !Reach::of(self, std::slice::from_ref(command)).is_empty()
     }
 
+    /// The environment and key of each flag within the commands' reach that has pending schedules.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scheduled_flags_within_reach(&self, commands: &[Command]) -> Vec<(String, String)> {
+        if self.schedules.pending() == 0 {
+            return Vec::new();
+        }
+        let flags = Reach::of(self, commands).flags.into_keys();
+        flags
+            .filter(|id| self.schedules.pending_of(id) > 0)
+            .collect()
+    }
+
     /// Call it before the commands apply.
     #[doc(hidden)]
     #[must_use]
@@ -213,6 +232,9 @@ impl State {
                 old.into_iter()
                     .flat_map(|old| experiments::compare(old, new, named)),
             );
+            if named.later {
+                items.extend(later::compare(self, before, id, new));
+            }
         }
         items.extend(experiments::lost_history(self, before, &after));
         items.extend(standings::compare(reach, before, &after));

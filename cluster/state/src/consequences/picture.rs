@@ -77,7 +77,7 @@ impl Picture {
         let flags = reach
             .flags
             .keys()
-            .filter_map(|id| Some((id.clone(), state.flag_picture(id)?)))
+            .filter_map(|id| Some((id.clone(), state.flag_picture(id, state.flags.get(id)?))))
             .collect();
         let history_days = (reach.history && state.records_history()).then(|| {
             match state.history_settings().retention_days {
@@ -104,8 +104,7 @@ impl State {
                 || rules.any(|rule| shares::is_growing(rule, self.log_time_ms())))
     }
 
-    fn flag_picture(&self, id: &Key) -> Option<FlagPicture> {
-        let record = self.flags.get(id)?;
+    pub(super) fn flag_picture(&self, id: &Key, record: &Arc<FlagRecord>) -> FlagPicture {
         let experiment = self.experiments.get(&record.experiment);
         let experiment_picture = |experiment: &Arc<ExperimentRecord>| ExperimentPicture {
             record: Arc::clone(experiment),
@@ -117,14 +116,14 @@ impl State {
             audience: Audience::of(self, record),
         };
 
-        Some(FlagPicture {
+        FlagPicture {
             record: Arc::clone(record),
             guardrails: self
                 .is_releasing(record)
                 .then(|| self.acting_guardrails(id, experiment.map(AsRef::as_ref))),
             is_held: record.guard.is_some() && self.guard_hold_ms(id) != 0,
             experiment: experiment.map(experiment_picture),
-        })
+        }
     }
 
     fn acting_guardrails(&self, id: &Key, experiment: Option<&ExperimentRecord>) -> Guardrails {

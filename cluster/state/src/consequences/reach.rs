@@ -14,6 +14,7 @@ use crate::State;
 use crate::access::changes::part;
 use crate::apply::described;
 use crate::flags::above;
+use crate::flags::schedules::flag_of;
 use crate::state::{Key, key};
 use crate::store::Resource as _;
 
@@ -30,6 +31,8 @@ pub(super) struct Named {
     pub campaign: bool,
     /// To cancel schedules.
     pub schedules: bool,
+    /// To create a schedule.
+    pub later: bool,
     /// To approve or revert an automatic decision.
     pub decision: bool,
     /// To turn its kill switch on or off.
@@ -56,6 +59,7 @@ impl Reach {
             reach.add(state, command);
         }
         reach.add_dependents(state);
+        reach.add_flags_scheduled_together(state);
         reach.add_busy_flags(state);
         reach
     }
@@ -85,6 +89,7 @@ impl Reach {
             }
             C::ChangeCampaign(_) => self.add_flags(state, command, |named| named.campaign = true),
             C::CancelSchedule(_) => self.add_flags(state, command, |named| named.schedules = true),
+            C::CreateSchedule(_) => self.add_flags(state, command, |named| named.later = true),
             C::ResolveDecision(_) => self.add_flags(state, command, |named| named.decision = true),
             C::ResumeFlag(_) => self.add_flags(state, command, |named| named.kill_switch = true),
 
@@ -97,7 +102,6 @@ impl Reach {
             | C::RevertFlag(_)
             | C::SetFlagAutonomy(_)
             | C::StartRollout(_)
-            | C::CreateSchedule(_)
             | C::CreateExperiment(_)
             | C::StartExperiment(_)
             | C::SetLayerShare(_)
@@ -256,6 +260,27 @@ impl Reach {
 
         for id in busy {
             self.flags.entry(id).or_default();
+        }
+    }
+
+    /// The schedules of one change request end together. They were created at the same time.
+    fn add_flags_scheduled_together(&mut self, state: &State) {
+        let creations: BTreeSet<(String, i64)> = self
+            .flags
+            .keys()
+            .flat_map(|id| state.schedules.queue_of(id))
+            .map(|schedule| (schedule.environment.clone(), schedule.create_ms))
+            .collect();
+        if creations.is_empty() {
+            return;
+        }
+
+        let together = state.schedules.all().filter(|schedule| {
+            schedule.finish_position == 0
+                && creations.contains(&(schedule.environment.clone(), schedule.create_ms))
+        });
+        for schedule in together {
+            self.flags.entry(flag_of(schedule)).or_default();
         }
     }
 

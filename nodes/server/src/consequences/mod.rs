@@ -81,6 +81,7 @@ fn consequence(finding: &Finding) -> Consequence {
             message.names = Vec::from_iter(id.cloned());
             message.enrolled_users = *users;
         }
+        Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
         | Kind::GuardrailsDisarmed
@@ -123,6 +124,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::HoldoutReleased { .. } => Code::HoldoutReleased,
         Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
+        Kind::ScheduleFails { .. } => Code::CannotFinish,
         Kind::Ended(standing) => match standing.subject {
             Subject::Experiment => Code::ExperimentEnded,
             Subject::Campaign => Code::CampaignEnded,

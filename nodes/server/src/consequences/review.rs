@@ -1,6 +1,6 @@
 //! The consequences in the review of a change request.
 
-use featureops_core::consequences::visible;
+use featureops_core::consequences::{ViableSchedules, visible};
 use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry};
@@ -25,8 +25,10 @@ pub fn add(
     record: &ChangeRecord,
     change: &mut ChangeRequest,
 ) {
-    let watch = before.watch(&commands(record));
+    let commands = commands(record);
+    let watch = before.watch(&commands);
     let mut findings = after.findings(&watch);
+    ViableSchedules::of(before, &commands).add_failures(after, &mut findings);
     findings
         .items
         .retain(|finding| finding.subject != change.name);
@@ -65,6 +67,7 @@ fn commands(record: &ChangeRecord) -> Vec<Command> {
 const fn subject(finding: &Finding) -> Option<Subject> {
     match &finding.kind {
         Kind::Ended(standing) | Kind::Worse(standing, _) => Some(standing.subject),
+        Kind::ScheduleFails { .. } => Some(Subject::Schedule),
         _ => None,
     }
 }

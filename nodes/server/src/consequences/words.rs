@@ -92,6 +92,11 @@ pub fn sentence(finding: &Finding) -> String {
         Kind::PrerequisitesIdle { on, off } => format!(
             "Users who fail a prerequisite of {flag} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule."
         ),
+        Kind::ScheduleFails { time_ms, why } => format!(
+            "The scheduled change of {flag} on {} will fail: {}.",
+            moment_text(Some(&timestamp(*time_ms))),
+            why.trim_end_matches('.')
+        ),
         Kind::Ended(standing) => ended(standing),
         Kind::Worse(standing, reason) => worse(standing, reason),
     }

@@ -267,6 +267,8 @@ fn kill_switch(cx: &Context, flag: &v1::Flag) -> Markup {
         } @else {
             p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }
         }
+        @if flag.rollout_basis_points.is_some() { p { "Its rollout waits until then, and starts again from the first stage." } }
+        @if flag.allocation.is_some() { p { "Its experiment waits until then, and its result starts over." } }
         (cx.field("reason", "Reason").required())
     })
 }
