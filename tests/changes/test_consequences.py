@@ -9,7 +9,7 @@ import unittest
 from contextlib import ExitStack
 
 from changes.session import HERE, Forms, NodeTest, add_people, console_page, get_flag, new_change, review_form
-from harness import BINARY, Cluster
+from harness import BINARY, Cluster, wait_for
 
 HEADER = "featureops-consequences"
 BETA = "--for 'in-segment(beta)'"
@@ -83,6 +83,11 @@ class Rollouts(ConsequenceTest):
         self.assert_quiet("flag set prompt --update --put-variant new=d")
         self.assert_warns("resume prompt --reason Fixed", "starts again from the first stage")
 
+    def test_a_kill_switch_names_a_paused_one_too(self):
+        self.start_rollout()
+        self.node.run("rollout pause cart")
+        self.assertIn("The rollout of cart waits", self.warnings("trip cart --reason Errors"))
+
     def test_disarming_its_guardrails_is_named(self):
         self.guard()
         self.assert_warns("flag set cart --update --safe on", "makes it the safe variant of cart")
@@ -139,6 +144,14 @@ class Experiments(ConsequenceTest):
 
         self.node.run("trip label --reason Errors")
         self.assert_warns("resume label --reason Fixed", "starts a new phase of experiment label-test")
+
+    def test_a_new_default_names_the_round_of_a_paused_campaign(self):
+        self.node.run("metric set purchase --kind proportion")
+        self.node.run("flag create cart")
+        self.node.run("campaign create cart --primary-metric purchase --idea on --no-generation")
+        wait_for("the first round", lambda: get_flag(self.node, "cart").get("allocation"))
+        self.node.run("campaign pause cart")
+        self.assert_warns("flag set cart --update --default on", "This ends experiment")
 
     def test_only_a_rule_that_can_take_enrolled_users_is_named(self):
         self.start_experiment()

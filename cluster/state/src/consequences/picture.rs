@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_proto::log::{ExperimentRecord, FlagRecord, MetricRecord};
-use featureops_proto::v1::{AutonomyLevel, HoldoutShare};
+use featureops_proto::v1::campaign_round::Outcome;
+use featureops_proto::v1::{AutonomyLevel, Campaign, HoldoutShare};
+use featureops_proto::{Collection, Name};
 
 use super::audience::Audience;
 use super::reach::Reach;
 use crate::State;
+use crate::access::changes::part;
 use crate::access::oversight::ActionClass;
+use crate::experiments::campaigns::open_round;
 use crate::guards::{rollouts, shares};
 use crate::standing::{Standing, Subject};
 use crate::state::{Key, key};
@@ -69,11 +73,19 @@ impl Picture {
             .filter(|environment| is_partial(environment))
             .flat_map(|environment| state.request_standings(environment));
 
-        let standings = of_environments
+        let mut standings: BTreeMap<_, _> = of_environments
             .chain(of_flags)
             .chain(of_requests)
             .map(|standing| ((standing.subject, standing.name.clone()), standing))
             .collect();
+        let cancelled: Vec<String> = standings
+            .values()
+            .filter_map(|standing| state.cancelled_round(standing))
+            .collect();
+        for experiment in cancelled {
+            standings.remove(&(Subject::Experiment, experiment));
+        }
+
         let flags = reach
             .flags
             .keys()
@@ -102,6 +114,19 @@ impl State {
             && (record.experiment != 0
                 || rollouts::active(record).is_some()
                 || rules.any(|rule| shares::is_growing(rule, self.log_time_ms())))
+    }
+
+    /// The experiment of a campaign's round that is as good as ended, because the campaign is about to stop it.
+    fn cancelled_round(&self, standing: &Standing) -> Option<String> {
+        if standing.subject != Subject::Campaign {
+            return None;
+        }
+        let environment = part(&standing.name, 1);
+        let stored = self.stored::<Campaign>(environment, part(&standing.name, 3))?;
+        let round = open_round(&stored.value)?;
+
+        (self.campaign_round_outcome(environment, &stored.value)? == Outcome::Canceled)
+            .then(|| Name::format(environment, Collection::Experiments, &round.experiment))
     }
 
     pub(super) fn flag_picture(&self, id: &Key, record: &Arc<FlagRecord>) -> FlagPicture {

@@ -64,12 +64,13 @@ fn new_reason<'a>(old: &Standing, new: &'a Standing, named: Named) -> Option<&'a
         return None;
     }
 
-    // A reason can hide milder ones, which show once the write has removed it.
+    // A rollback hides milder reasons, which show again once the write has ended it.
     let has_improved = old.reasons.iter().any(|reason| !has(new, reason));
     let is_worse = |reason: &Reason| {
-        let is_new = !has(old, reason)
-            && reason.progress() > Progress::Progresses
-            && (!has_improved || reason.progress() > old.progress());
+        let is_unhidden = has_improved
+            && reason.progress() <= old.progress()
+            && !matches!(reason, Reason::Tripped | Reason::Undone);
+        let is_new = !has(old, reason) && reason.progress() > Progress::Progresses && !is_unhidden;
         is_new || lasts_longer(old, reason)
     };
 
