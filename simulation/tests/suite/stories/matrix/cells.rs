@@ -201,11 +201,12 @@ pub fn sample(cells: &[Cell], seed: u64, size: usize) -> Vec<Cell> {
 
 /// A check passes if its operation is refused, so each operation must get through every door in one situation.
 fn refusal_at_home(cell: &Cell, record: &Record) -> Option<(&'static str, Finding)> {
-    let may_conflict = record.has_colleague_edited
-        && matches!(
-            cell.step.door,
-            Door::Apply | Door::FirstApply | Door::Console
-        );
+    // These write a flag's whole targeting, so the colleague's edit is a true conflict.
+    let is_whole = matches!(
+        cell.step.door,
+        Door::Apply | Door::FirstApply | Door::Console
+    ) || cell.step.operation.name == "import";
+    let may_conflict = record.has_colleague_edited && is_whole;
     let is_expected = cell.is_at_home() && cell.actor == Actor::Author && !may_conflict;
     let finding = Finding {
         cause: format!("it was refused at the door '{}'", cell.step.door.name()),

@@ -42,7 +42,9 @@ pub fn groups() -> impl Iterator<Item = Group> {
 
 fn user(group: &Group, number: usize) -> User {
     let key = format!("user-{number}");
+    let account = format!("account-{number}");
     let attributes = [
+        ("accountId", account.as_str()),
         ("targetingKey", key.as_str()),
         ("country", group.country),
         ("plan", group.plan),

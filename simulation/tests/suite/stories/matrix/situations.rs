@@ -150,6 +150,30 @@ pub static SITUATIONS: &[Situation] = &[
         ],
     ),
     defined(
+        "overlapping-shares",
+        BOOLEAN,
+        &[
+            r#"flag on cart --for 'plan = "pro"' --share 60%"#,
+            r#"flag on cart --for 'country = "DE"' --share 10%"#,
+            r#"flag on cart --for 'country = "DE"' --share 40%"#,
+            "flag on cart --share 10%",
+            "flag on cart --share 30%",
+        ],
+    ),
+    defined(
+        "share-of-accounts",
+        BOOLEAN,
+        &[
+            "flag on cart --share 10% --by accountId",
+            "flag on cart --share 50%",
+        ],
+    ),
+    defined(
+        "other-default",
+        THREE_TEXTS,
+        &["flag set cart --update --default alt", NOT_IN_GERMANY],
+    ),
+    defined(
         "three-variants",
         THREE_TEXTS,
         &[

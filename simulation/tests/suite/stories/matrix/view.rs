@@ -424,6 +424,11 @@ fn flag_fields(collection: &str, flags: &[v1::Flag]) -> Fields {
             if let Some(Serve::Split(split)) = &mut rule.serve {
                 split.variants.sort_by_key(|part| part.variant.clone());
             }
+            if let Some(Serve::Ramp(ramp)) = &mut rule.serve
+                && ramp.otherwise.is_empty()
+            {
+                flag.default_variant().clone_into(&mut ramp.otherwise);
+            }
             rules
                 .entry(format!("{path}/{audience}"))
                 .or_insert_with(|| describe_rule_in_percent(&rule));

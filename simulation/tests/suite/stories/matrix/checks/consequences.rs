@@ -253,8 +253,9 @@ pub fn no_false_warning(record: &Record) -> Vec<Finding> {
     let is_relabelling = !changed.is_empty() && changed.keys().all(is_label);
     let operation = record.step.operation;
     let cart = before.cart();
-    let is_plain =
-        cart.prerequisites.is_empty() && cart.targeting.is_empty() && before.holdouts.is_empty();
+    let has_simple_rules =
+        cart.targeting.is_empty() && cart.rules.iter().all(|rule| rule.conditions.len() <= 1);
+    let is_plain = has_simple_rules && cart.prerequisites.is_empty() && before.holdouts.is_empty();
     let is_idle = !before.has_automation() && before.requests.is_empty() && before.is_serving();
     let is_first_release = cart.flag_version == 1
         && matches!(operation.users, Users::Country(_) | Users::EveryoneElse);

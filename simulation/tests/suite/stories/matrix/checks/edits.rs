@@ -69,12 +69,13 @@ fn is_kept(record: &Record, user: &User) -> bool {
     let is_ruled = old.reason == Reason::TargetingMatch
         && !has_rule_for_all
         && before.cart().targeting.is_empty();
-    let has_german_share = user.country == "DE" && before.share(r#"country = "DE""#).is_some();
+    let audiences = [Users::Country(user.country), Users::Plan(user.plan)];
+    let has_share = audiences
+        .iter()
+        .any(|audience| before.share(&audience.conditions().unwrap()).is_some());
     match operation.users.conditions() {
         Some(conditions) => is_ruled && old.variant == "off" && !before.excludes(&conditions),
-        None => {
-            is_ruled || (before.is_serving() && has_german_share && operation.share != Some(100))
-        }
+        None => is_ruled || (before.is_serving() && has_share && operation.share != Some(100)),
     }
 }
 
@@ -294,10 +295,9 @@ pub fn preview(record: &Record) -> Vec<Finding> {
             .update_time
             .map_or(0, |time| time.seconds * 1_000),
     );
-    if let Some(shown) = review
-        .statuses
-        .get(CART)
-        .filter(|shown| shown.kind != status.kind)
+    if let Some(shown) = review.statuses.get(CART).filter(|shown| shown.kind != status.kind)
+        // A campaign answers the write by ending its round.
+        && before.campaign().is_none()
     {
         findings.push(finding(
             "the status differs",

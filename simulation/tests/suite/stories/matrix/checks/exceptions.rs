@@ -19,6 +19,33 @@ const EXCEPTIONS: &[Exception] = &[
             record.before.cart().disabled && !record.after.cart().disabled && is_targeting
         },
     },
+    // Any approver may reject a team's change request, which leaves its flag as it is.
+    Exception {
+        checks: &["outsiders change nothing"],
+        applies: |record, _| record.step.operation.name == "reject-request",
+    },
+    // `metric set` replaces a metric's definition, and names each field that it resets.
+    Exception {
+        checks: &["other fields keep their value"],
+        applies: |record, _| {
+            let warns_of = |field| record.answer.stderr.contains(field);
+            record.step.operation.name == "redefine-metric"
+                && ["kind", "direction", "window"].into_iter().all(warns_of)
+        },
+    },
+    // A freeze holds a timed ramp at its share, and moves its dates by the freeze's length.
+    Exception {
+        checks: &[
+            "other fields keep their value",
+            "undoing restores",
+            "every change is told",
+        ],
+        applies: |record, finding| {
+            let is_about_ramp =
+                finding.evidence.contains("ramp on") || finding.evidence.contains("freeze");
+            record.step.operation.command.starts_with("freeze") && is_about_ramp
+        },
+    },
     // Resuming a flag after its kill switch starts its rollout or experiment afresh.
     Exception {
         checks: &["undoing restores"],

@@ -42,7 +42,10 @@ pub fn guardrails_act(record: &Record) -> Vec<Finding> {
 fn under_way(view: &View) -> Vec<(&'static str, Vec<&str>)> {
     let mut things = Vec::new();
     things.extend(view.rollout().map(|_| ("a rollout", vec![CART])));
-    things.extend(view.experiment().map(|_| ("an experiment", vec![CART])));
+    things.extend(
+        view.experiment()
+            .map(|experiment| ("an experiment", vec![CART, key_of(&experiment.name)])),
+    );
     things.extend(view.campaign().map(|_| ("a campaign", vec![CART])));
     things.extend(
         view.pending_schedules()
@@ -71,8 +74,14 @@ fn waiting(view: &View, now_ms: i64) -> Vec<(&'static str, &str)> {
     let is_open = view
         .experiment()
         .is_some_and(|experiment| experiment.enrollment_close_time.is_none());
+    // The segment behind `wallet` has members, although none of the crowd's may be able to enter.
+    let needs_wallet = view
+        .cart()
+        .prerequisites
+        .iter()
+        .any(|required| required.flag == "wallet");
     add_if(
-        is_open && !has_users,
+        is_open && !has_users && !needs_wallet,
         "an experiment that no user can enter",
         CART,
     );
@@ -95,11 +104,6 @@ fn waiting(view: &View, now_ms: i64) -> Vec<(&'static str, &str)> {
     );
     for request in &view.requests {
         add_if(true, "a request", key_of(&request.name));
-        add_if(
-            !request.conflict.is_empty(),
-            "an outdated request",
-            "refresh",
-        );
     }
     for schedule in &view.schedules {
         let is_overdue = schedule.state() == v1::schedule::State::Pending
@@ -124,6 +128,18 @@ fn missing(view: &View, overview: &Overview) -> Vec<Finding> {
                 findings.push(finding(format!("{place} lacks {what}"), text));
             }
         }
+    }
+
+    if view
+        .requests
+        .iter()
+        .any(|request| !request.conflict.is_empty())
+        && !overview.status.contains("refresh")
+    {
+        findings.push(finding(
+            "status does not ask to refresh an outdated request",
+            &overview.status,
+        ));
     }
 
     let items = overview

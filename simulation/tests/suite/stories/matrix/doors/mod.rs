@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 pub use self::browser::{Browser, Form};
 use super::operations::{Operation, REASON, fill};
-use super::view::{PRODUCTION, View};
+use super::view::{CART, PRODUCTION, View};
 use super::world::{Actor, World};
 
 const CONFLICT: u8 = 5;
@@ -286,7 +286,7 @@ fn apply(
 ) -> Answer {
     let story = world.story;
     let mut file = world.colleague.json("export --drift keep");
-    file["name"] = format!("repository-{}", world.new_id()).into();
+
     let beta = file["segments"]["beta"].as_object_mut().unwrap();
     let has_list = operation.name == "member";
     if has_list {
@@ -310,6 +310,8 @@ fn apply(
     let line = format!("apply {path} --prune --fail-on-held --reason '{REASON}'");
     let output = world.attempt(&line);
     let mut answer = Answer::of(&output, &line);
+    // A flag that `--prune` leaves is named.
+    answer.is_done &= !(answer.text.contains("nothing to apply") && answer.text.contains(CART));
     // Two additions to a list never contradict each other.
     if has_list && output.exit_code == CONFLICT && !is_first {
         answer.is_done = true;

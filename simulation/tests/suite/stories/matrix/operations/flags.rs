@@ -134,6 +134,30 @@ pub static ALL: &[Operation] = &[
         .fields(SHARE_OF_EVERYONE)
         .undo_if(is_on, "flag on cart --share {share}")
         .file(|file| set_share(file, 70)),
+    operation("share-100", "flag on cart --variant on --share 100% {reason}")
+        .home("raised-share")
+        .when(|view| view.share("").is_some() && view.cart().rules.len() == 1)
+        .share(EveryoneElse, 100)
+        .fields(FOR_EVERYONE)
+        .undo_if(is_on, "flag on cart --share {share}"),
+    operation("german-share-100", r#"flag on cart --variant on --for 'country = "DE"' --share 100% {reason}"#)
+        .home("german-share")
+        .when(|view| view.share(GERMANY).is_some())
+        .share(GERMANS, 100)
+        .fields(FOR_GERMANY)
+        .undo_if(is_on, r#"flag on cart --for 'country = "DE"' --share {german-share}"#),
+    operation("exclude-german-share", r#"flag off cart --for 'country = "DE"' {reason}"#)
+        .home("german-share")
+        .when(|view| view.share(GERMANY).is_some())
+        .share(GERMANS, 0)
+        .fields(FOR_GERMANY)
+        .undo_if(is_on, r#"flag on cart --for 'country = "DE"' --share {german-share}"#),
+    operation("three-way-split-to-one", "flag on cart --variant on --share 100% {reason}")
+        .home("three-variants")
+        .when(|view| view.cart().rules.len() == 1 && view.cart().rules[0].id == "rest" && view.cart().default_variant() == "off")
+        .share(EveryoneElse, 100)
+        .fields(FOR_EVERYONE)
+        .undo_if(is_on, "flag set cart --update --default off {rules}"),
     operation("share-0", "flag on cart --variant on --share 0% {reason}")
         .home("raised-share")
         .when(|view| view.share("").is_some())

@@ -258,13 +258,24 @@ fn repeated(option: &str, values: impl Iterator<Item = String>) -> String {
     options.collect::<Vec<_>>().join(" ")
 }
 
+/// What follows `--share` to give an audience its present share.
+fn share_options(view: &View, conditions: &str) -> Option<String> {
+    let percent = f64::from(view.share(conditions)?) / 100.0;
+    Some(match &view.rule(conditions)?.serve {
+        Some(v1::rule::Serve::Split(split)) if !split.attribute.is_empty() => {
+            format!("{percent}% --by {}", split.attribute)
+        }
+        _ => format!("{percent}%"),
+    })
+}
+
 fn value_of(placeholder: &str, view: &View) -> Option<String> {
     use v1::decision::Status;
     use v1::experiment::State;
 
     let cart = view.cart();
     let key = |name: &String| key_of(name).to_owned();
-    let percent = |basis_points: u32| format!("{}%", f64::from(basis_points) / 100.0);
+
     let experiment_in = |state| {
         view.experiments
             .iter()
@@ -274,9 +285,12 @@ fn value_of(placeholder: &str, view: &View) -> Option<String> {
     Some(match placeholder {
         "reason" => format!("--reason '{REASON}'"),
         "why" => format!("'{REASON}'"),
-        "version" => cart.flag_version.to_string(),
-        "share" => percent(view.share("")?),
-        "german-share" => percent(view.share(GERMANY)?),
+        // A version that a decision made holds no definition to return to.
+        "version" => decision_in(Status::Applied)
+            .is_none()
+            .then(|| cart.flag_version.to_string())?,
+        "share" => share_options(view, "")?,
+        "german-share" => share_options(view, GERMANY)?,
         "rules" => {
             let typed =
                 |rule: &v1::Rule| format!("{}: {}", rule.id, describe_rule_in_percent(rule));

@@ -78,7 +78,10 @@ pub static ALL: &[Operation] = &[
         .home("draft")
         .when(|view| view.segments.len() > 1)
         .fields(&["segments/country-de", "segments/spare"]),
-    operation("metric-event", "metric set cost --event call")
+    operation("redefine-metric", "metric set cost --event call")
+        .reach(Home)
+        .fields(&["metrics/cost/event"]),
+    operation("metric-event", "metric set cost --update --event call")
         .reach(Home)
         .fields(&["metrics/cost/event"])
         .form("metrics/cost", &[("event", "call")], &["save"])
@@ -97,6 +100,7 @@ pub static ALL: &[Operation] = &[
         "holdout set quarter --share 20% --everywhere true",
     )
     .reach(UnderWay)
+    .users(EveryoneElse)
     .fields(&["holdouts/quarter"])
     .undo_if(|view| view.experiment().is_none(), "holdout delete quarter"),
     operation("raise-holdout", "holdout set {holdout} --share 40%")
