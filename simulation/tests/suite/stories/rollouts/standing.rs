@@ -146,7 +146,10 @@ fn harm_that_a_guardrail_may_only_record_is_in_the_inbox() {
         assert_all_clear(&operator);
 
         visit(story, "refund", [2, 50]);
-        story.wait_until(5 * MINUTE, || !inbox_of(&operator).items.is_empty());
+        story.wait_until(5 * MINUTE, || inbox_of(&operator).items.len() == 2);
+
+        // The variant is still served after its incident was closed.
+        operator.run("incident resolve 1");
         follow(&operator, &only_item(&operator, "harm_recorded"));
         assert_eq!(users_with(&operator, "cart", 20), 0);
     });
@@ -387,7 +390,8 @@ fn a_request_that_cannot_be_approved_asks_its_author() {
         assert!(!reviewer.run("status").contains("needs approval"));
         follow(&author, &only_item(&author, "outdated"));
         only_item(&reviewer, "needs_approval");
-        reviewer.run("change approve trial");
+        let etag = reviewer.json("change show trial")["etag"].clone();
+        reviewer.run(&format!("change approve trial --etag {etag}"));
 
         author.run("flag on cart --until +2h --reason Demo");
         story.skip(3 * HOUR);
