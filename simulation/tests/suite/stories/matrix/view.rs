@@ -222,6 +222,13 @@ impl View {
         rules.iter().find(|rule| audience_of(rule) == conditions)
     }
 
+    pub fn has_ramp(&self) -> bool {
+        self.cart()
+            .rules
+            .iter()
+            .any(|rule| matches!(rule.serve, Some(Serve::Ramp(_))))
+    }
+
     pub fn excludes(&self, conditions: &str) -> bool {
         let serve = self.rule(conditions).and_then(|rule| rule.serve.as_ref());
         serve == Some(&Serve::Variant("off".to_owned()))
@@ -423,6 +430,7 @@ fn flag_fields(collection: &str, flags: &[v1::Flag]) -> Fields {
             let mut rule = rule.clone();
             if let Some(Serve::Split(split)) = &mut rule.serve {
                 split.variants.sort_by_key(|part| part.variant.clone());
+                split.sticky = true;
             }
             if let Some(Serve::Ramp(ramp)) = &mut rule.serve
                 && ramp.otherwise.is_empty()

@@ -253,8 +253,9 @@ pub fn no_false_warning(record: &Record) -> Vec<Finding> {
     let is_relabelling = !changed.is_empty() && changed.keys().all(is_label);
     let operation = record.step.operation;
     let cart = before.cart();
-    let has_simple_rules =
-        cart.targeting.is_empty() && cart.rules.iter().all(|rule| rule.conditions.len() <= 1);
+    let has_simple_rules = cart.targeting.is_empty()
+        && cart.rules.iter().all(|rule| rule.conditions.len() <= 1)
+        && !before.has_ramp();
     let is_plain = has_simple_rules && cart.prerequisites.is_empty() && before.holdouts.is_empty();
     let is_idle = !before.has_automation() && before.requests.is_empty() && before.is_serving();
     let is_first_release = cart.flag_version == 1

@@ -308,14 +308,10 @@ pub fn preview(record: &Record) -> Vec<Finding> {
     // A review says that its shares leave these out, and shows the last share of what grows.
     let is_told = |view: &View| {
         let cart = view.cart();
-        let has_ramp = cart
-            .rules
-            .iter()
-            .any(|rule| matches!(rule.serve, Some(Serve::Ramp(_))));
         cart.prerequisites.is_empty()
             && cart.targeting.is_empty()
             && cart.trip.is_none()
-            && !has_ramp
+            && !view.has_ramp()
             && view.holdouts.is_empty()
             && view.rollout().is_none()
     };

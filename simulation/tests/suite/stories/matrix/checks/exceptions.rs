@@ -46,6 +46,14 @@ const EXCEPTIONS: &[Exception] = &[
             record.step.operation.command.starts_with("freeze") && is_about_ramp
         },
     },
+    // Setting an archived flag's rules or default brings the flag back, with a warning.
+    Exception {
+        checks: &["other fields keep their value", "undoing restores"],
+        applies: |record, _| {
+            let is_back = record.before.cart().archived && !record.after.cart().archived;
+            is_back && record.answer.text.contains("was archived")
+        },
+    },
     // Resuming a flag after its kill switch starts its rollout or experiment afresh.
     Exception {
         checks: &["undoing restores"],
