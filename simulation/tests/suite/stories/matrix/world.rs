@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::crowd::{CROWD, User};
 use super::situations::Situation;
-use super::view::{CART, Served, View, evaluate_cart};
+use super::view::{CART, PRODUCTION, Served, View, evaluate_cart};
 
 /// What every situation starts from.
 const COMMON: [&str; 7] = [
@@ -27,6 +27,9 @@ const COMMON: [&str; 7] = [
     "metric set fault --kind proportion --direction lower",
     "metric set cost --kind mean --direction lower --window 1d",
 ];
+
+/// Long enough for a campaign to propose a round and start it.
+const CAMPAIGN_SECONDS: u32 = 4;
 
 /// The flags that have a webhook of their own.
 pub const WATCHED_FLAGS: [&str; 2] = [CART, "wallet"];
@@ -233,9 +236,23 @@ impl<'a> World<'a> {
         assert_eq!(output.exit_code, 0, "{}{output:?}", self.transcript());
     }
 
+    /// A campaign takes one step at a time, and a step that came late would look like the next operation's doing.
+    fn await_campaign(&self) {
+        let request = v1::ListCampaignsRequest {
+            parent: PRODUCTION.to_owned(),
+            ..Default::default()
+        };
+        if !self.colleague.call(request).unwrap().campaigns.is_empty() {
+            for _ in 0..CAMPAIGN_SECONDS {
+                self.story.jump(SECOND);
+            }
+        }
+    }
+
     /// Lets the node's own tasks react to a write, and the active users join a new experiment.
     pub fn settle(&self) {
         self.story.jump(SECOND);
+        self.await_campaign();
         let published = self.story.host().publisher.load().clone();
         let assignment = CROWD.iter().step_by(7).find_map(|user| {
             let context = featureops_evaluation::Context::new(&user.context);

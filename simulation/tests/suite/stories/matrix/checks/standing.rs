@@ -183,13 +183,13 @@ pub fn told(record: &Record) -> Vec<Finding> {
             .into_iter()
             .filter_map(|(place, text)| Some((place, text?)))
         {
-            // An approved request applies in the name of the colleague who wrote it.
-            let is_approval = record.step.operation.name == "approve-request";
-            if !text.contains(if is_approval {
-                "colleague"
-            } else {
-                record.actor.name()
-            }) {
+            // What is approved applies in the name of whoever proposed it.
+            let author = match record.step.operation.name {
+                "approve-request" => "colleague",
+                "approve-campaign" => "campaign",
+                _ => record.actor.name(),
+            };
+            if !text.contains(author) {
                 findings.push(finding(
                     format!("the {place} of {flag} lacks the author"),
                     text,

@@ -281,7 +281,7 @@ pub static ALL: &[Operation] = &[
     operation("other-prerequisite", "flag set cart --update {prerequisites} --prerequisite gate=on")
         .reach(Home)
         .users(All)
-        .fields(&["flags/cart/prerequisites/*gate"]),
+        .fields(&["flags/cart/prerequisites/*gate", "flags/cart/defaultVariant", "flags/cart/rules/always"]),
     operation("no-prerequisites", "flag set cart --update --no-prerequisites")
         .home("prerequisite")
         .when(|view| !view.cart().prerequisites.is_empty())
