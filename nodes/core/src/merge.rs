@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::{FIELDS, clear_maps, copy, definition, differing};
+use featureops_proto::internal::flag::{
+    FIELDS, clear_maps, copy, definition, differing, off_variant,
+};
 use featureops_proto::v1::{Environment, Flag, Rule};
 use featureops_text::three_way::{self, Merged, Sides};
 use prost::Message as _;
@@ -68,8 +70,31 @@ pub fn copy_part(into: &mut Flag, from: &Flag, part: &str) {
     }
 }
 
+/// Whether the users whom no rule names get what one side meant them to. Both the default and a rule for everyone decide that,
+/// so two edits of different fields can hide each other. The default also serves whoever fails a prerequisite.
+fn serves_rest_as_meant(sides: Sides<&Flag>, merged: &Flag) -> bool {
+    let rest = |flag: &Flag| {
+        let by_rules = Flag {
+            disabled: false,
+            ..definition(flag)
+        };
+        lint::shares(&by_rules, &[])
+    };
+    let ignores_prerequisites = |flag: &Flag| {
+        !flag.prerequisites.is_empty()
+            && flag.default_variant.is_some()
+            && flag.default_variant.as_ref() != off_variant(flag)
+    };
+
+    let meant = sides.map(rest).agreed();
+    let is_new_gap = ignores_prerequisites(merged)
+        && !ignores_prerequisites(sides.edited)
+        && !ignores_prerequisites(sides.current);
+    meant == Some(rest(merged)) && !is_new_gap
+}
+
 /// The live flag with the file's edit of one part. `None` if the result would not compile, as when the file removes a variant
-/// that a new rule serves.
+/// that a new rule serves, or if the two edits disagree about the users whom no rule names.
 #[must_use]
 pub fn merged_part(sides: Sides<&Flag>, part: &str) -> Option<Merged<Flag>> {
     let mut paths = differing(sides.base, sides.edited);
@@ -82,7 +107,8 @@ pub fn merged_part(sides: Sides<&Flag>, part: &str) -> Option<Merged<Flag>> {
     };
     copy_part(&mut targeting, &merged.value, TARGETING);
     let compiles = featureops_evaluation::check(&targeting, &Environment::default()).is_ok();
-    (compiles || part != TARGETING).then_some(merged)
+    let is_sound = !merged.conflicts.is_empty() || serves_rest_as_meant(sides, &merged.value);
+    (compiles && is_sound || part != TARGETING).then_some(merged)
 }
 
 #[must_use]

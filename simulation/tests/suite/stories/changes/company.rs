@@ -271,13 +271,10 @@ impl<'a> Company<'a> {
         };
 
         let is_changed = file != team.file;
-        let differs = |table: &Table| {
-            AUDIENCES
-                .iter()
-                .any(|audience| table.percent(*audience) != live.percent(*audience))
-        };
-
-        let must_conflict = is_changed && differs(&file) && differs(&team.file);
+        let serves_alike = AUDIENCES
+            .iter()
+            .all(|audience| file.percent(*audience) == live.percent(*audience));
+        let merged = team.production.table.with_edit(&team.file, &file);
         let has_overlap = live.named.contains_key(&Audience::Staff);
         let may_conflict =
             is_changed && team.file_version != self.version(index) && (live != file || has_overlap);
@@ -290,13 +287,16 @@ impl<'a> Company<'a> {
         match output.exit_code {
             CONFLICT if may_conflict => {}
             0 if !is_changed => {}
-            0 if !must_conflict => {
+            0 if merged.is_some() || serves_alike => {
                 let version = self.version(index);
                 let team = &mut self.teams[index];
-                team.production.write(Table {
+                let whole = Table {
                     is_off: team.production.table.is_off,
                     ..file.clone()
-                });
+                };
+                let is_merged = output.stderr.contains("gets the file's edit");
+                let table = merged.filter(|_| is_merged || !serves_alike);
+                team.production.write(table.unwrap_or(whole));
 
                 team.file = file;
                 team.file_version = version;

@@ -50,6 +50,21 @@ fn an_edit_that_waits_for_a_trip_is_named_until_it_is_applied() {
 }
 
 #[test]
+fn a_files_new_default_conflicts_with_a_share_that_would_hide_it() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run(&format!("apply {}", flags_file(story, "off", &[])));
+        operator.run("flag on maps --share 0%");
+        let released = operator.attempt(&format!("apply {}", flags_file(story, "on", &[])));
+        assert_eq!(released.exit_code, 5, "{}", released.stderr);
+
+        operator.run("flag on maps --share 40%");
+        let released = operator.attempt(&format!("apply {}", flags_file(story, "on", &[])));
+        assert_eq!(released.exit_code, 5, "{}", released.stderr);
+    });
+}
+
+#[test]
 fn a_file_agrees_with_a_finished_rollout_and_a_plan_fails_only_if_it_is_refused() {
     Story::play(1, |story| {
         let operator = story.operator();

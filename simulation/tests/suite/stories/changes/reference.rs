@@ -98,6 +98,22 @@ impl Table {
         }
     }
 
+    /// The table with a file's edit from `base` to `edited`. `None` if people have given an edited audience another share.
+    pub fn with_edit(&self, base: &Self, edited: &Self) -> Option<Self> {
+        let mut table = self.clone();
+        for audience in AUDIENCES {
+            let [before, wanted, present] = [base, edited, self].map(|side| side.entry(audience));
+            if wanted == before {
+                continue;
+            }
+            if present != before && present != wanted {
+                return None;
+            }
+            table.set(audience, wanted);
+        }
+        Some(table)
+    }
+
     /// A rollout or a ship leaves the other audiences as they are.
     pub fn released_to(&self, audience: Audience) -> Self {
         let mut table = self.clone();
