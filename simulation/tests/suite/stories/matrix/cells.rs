@@ -79,11 +79,13 @@ fn is_tried_by(actor: Actor, operation: &Operation, situation: &Situation, door:
                 || (is_in_reach && ["experiment", "campaign-waiting", "rollout"].contains(&name))
         }
         (Actor::Agent, Door::Command) => PAUSED.contains(&name) && (is_home || is_in_reach),
-        (Actor::Alone | Actor::Outsider, _) => is_home && door != Door::FirstApply,
+        (Actor::Alone | Actor::Outsider, _) => {
+            is_home && !matches!(door, Door::FirstApply | Door::OpenEditor)
+        }
         (Actor::Agent, _) => {
             name == "rollout-reduced"
                 && operation.users != Users::Nobody
-                && !matches!(door, Door::Console | Door::FirstApply)
+                && !matches!(door, Door::Console | Door::OpenEditor | Door::FirstApply)
         }
     }
 }
@@ -202,10 +204,8 @@ pub fn sample(cells: &[Cell], seed: u64, size: usize) -> Vec<Cell> {
 /// A check passes if its operation is refused, so each operation must get through every door in one situation.
 fn refusal_at_home(cell: &Cell, record: &Record) -> Option<(&'static str, Finding)> {
     // These write a flag's whole targeting, so the colleague's edit is a true conflict.
-    let is_whole = matches!(
-        cell.step.door,
-        Door::Apply | Door::FirstApply | Door::Console
-    ) || cell.step.operation.name == "import";
+    let is_whole = matches!(cell.step.door, Door::Apply | Door::OpenEditor)
+        || cell.step.operation.name == "import";
     let may_conflict = record.has_colleague_edited && is_whole;
     let is_expected = cell.is_at_home() && cell.actor == Actor::Author && !may_conflict;
     let finding = Finding {

@@ -213,6 +213,7 @@ pub static SITUATIONS: &[Situation] = &[
             "experiment stop cart-test --ship on",
         ],
     ),
+    defined("experiment-beside-ramp", BOOLEAN, &[RAMP, EXPERIMENT]),
     defined(
         "guarded",
         BOOLEAN,

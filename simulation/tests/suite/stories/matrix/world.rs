@@ -41,7 +41,7 @@ pub enum Actor {
     Author,
     /// Someone who may edit, operate and approve, where changes need a second person.
     Alone,
-    /// A member of another team than the one that owns the flags, with every role for their own team.
+    /// A member of another team than the one that owns the flags, who edits and operates for their own team and approves for any.
     Outsider,
     /// A program with the role `agent`.
     Agent,
@@ -63,7 +63,7 @@ impl Actor {
         match self {
             Self::Author => "--role admin",
             Self::Alone => "--role edit --role operate --role approve",
-            Self::Outsider => "--role member --role edit --role operate --role approve/all",
+            Self::Outsider => "--role edit/teams --role operate/teams --role approve",
             Self::Agent => "--role agent",
         }
     }

@@ -231,10 +231,7 @@ pub fn submit(world: &World<'_>, form: &Form, view: &View, meanwhile: &mut dyn F
         "{actor}: opens /console/{address} and types {:?}",
         form.fields
     ));
-    // A dialog holds no copy of what a colleague could edit.
-    if form.buttons.len() > 1 {
-        meanwhile();
-    }
+    meanwhile();
 
     let mut typed = form.fields.to_vec();
     for button in form.buttons.iter().chain([&ACCEPT]) {

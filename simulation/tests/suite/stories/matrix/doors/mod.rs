@@ -49,11 +49,13 @@ pub enum Door {
     LaterChange,
     /// `schedule create`.
     Schedule,
-    /// A commit to a flags file that has been applied before.
+    /// A commit to a flags file that has been applied before, merged after a colleague's edit.
     Apply,
-    /// A commit to a flags file that has only been exported.
+    /// A commit to a flags file that has only been exported. Nobody else edits, so no conflict can hide its effect.
     FirstApply,
     Console,
+    /// An editor of the console that stays open during a colleague's edit.
+    OpenEditor,
     Ask,
     Mcp,
 }
@@ -130,7 +132,7 @@ pub fn submission(operation: &Operation, line: &str, options: &str) -> String {
 }
 
 impl Door {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Command,
         Self::Request,
         Self::LaterChange,
@@ -138,6 +140,7 @@ impl Door {
         Self::Apply,
         Self::FirstApply,
         Self::Console,
+        Self::OpenEditor,
         Self::Ask,
         Self::Mcp,
     ];
@@ -151,6 +154,7 @@ impl Door {
             Self::Apply => "apply",
             Self::FirstApply => "first-apply",
             Self::Console => "console",
+            Self::OpenEditor => "open-editor",
             Self::Ask => "ask",
             Self::Mcp => "mcp",
         }
@@ -166,8 +170,15 @@ impl Door {
             Self::Request => is_one_of(&REQUESTED),
             Self::LaterChange => is_one_of(&REQUESTED[..SCHEDULED]),
             Self::Schedule => command.starts_with(UPDATE) && !command.contains("--put-variant"),
-            Self::Apply | Self::FirstApply => operation.file.is_some(),
+            Self::Apply => operation.file.is_some(),
+            // An export cannot tell whether a list or a metric has changed since, so the first `apply` stops at those.
+            Self::FirstApply => {
+                operation.file.is_some() && !is_one_of(&["segment add", "metric set"])
+            }
             Self::Console => operation.form.is_some(),
+            Self::OpenEditor => operation
+                .form
+                .is_some_and(|form| form.buttons.contains(&"review")),
             Self::Ask => operation.sentence.is_some(),
             // The tool leaves the kill switch to people.
             Self::Mcp => operation.sentence.is_some() && !is_one_of(&["trip", "resume"]),
@@ -200,7 +211,8 @@ impl Door {
             Self::Apply | Self::FirstApply => {
                 apply(world, operation, self == Self::FirstApply, meanwhile)
             }
-            Self::Console => browser::submit(world, &operation.form.unwrap(), view, meanwhile),
+            Self::Console => browser::submit(world, &operation.form.unwrap(), view, &mut || {}),
+            Self::OpenEditor => browser::submit(world, &operation.form.unwrap(), view, meanwhile),
             Self::Ask => {
                 let answer = run(world, &format!("ask --yes '{sentence} because {REASON}'"));
                 let is_done = answer.is_done && answer.text.contains("Applied.");
@@ -305,7 +317,9 @@ fn apply(
         "# the file is edited for the operation '{}'",
         operation.name
     ));
-    meanwhile();
+    if !is_first {
+        meanwhile();
+    }
     let path = story.file("flags.json", file.to_string());
     let line = format!("apply {path} --prune --fail-on-held --reason '{REASON}'");
     let output = world.attempt(&line);
@@ -313,7 +327,7 @@ fn apply(
     // A flag that `--prune` leaves is named.
     answer.is_done &= !(answer.text.contains("nothing to apply") && answer.text.contains(CART));
     // Two additions to a list never contradict each other.
-    if has_list && output.exit_code == CONFLICT && !is_first {
+    if has_list && output.exit_code == CONFLICT {
         answer.is_done = true;
     }
     answer
