@@ -121,8 +121,28 @@ impl ViableSchedules {
 fn steps(state: &State, flags: &[(String, String)]) -> impl Iterator<Item = Step> {
     flags
         .iter()
-        .filter_map(|(environment, flag)| Timeline::of(state, environment, flag))
+        .filter_map(|(environment, flag)| timeline(state, environment, flag))
         .flatten()
+}
+
+/// A campaign starts its rounds by itself, so its flag counts as in an experiment before and between them too.
+fn timeline(state: &State, environment: &str, flag: &str) -> Option<Timeline> {
+    use featureops_state::standing::{Reason, Standing, Subject};
+    let is_active_campaign = |standing: &Standing| {
+        let is_stopped =
+            |reason: &Reason| matches!(reason, Reason::Paused | Reason::Interrupted { .. });
+        standing.subject == Subject::Campaign && !standing.reasons.iter().any(is_stopped)
+    };
+
+    let mut timeline = Timeline::of(state, environment, flag)?;
+    if state
+        .flag_standings(environment, flag)
+        .iter()
+        .any(is_active_campaign)
+    {
+        timeline.flag.allocation.get_or_insert_default();
+    }
+    Some(timeline)
 }
 
 /// The findings about which a caller wants to ask a person before the write.

@@ -213,6 +213,7 @@ impl State {
             let wider = present
                 .rules
                 .iter()
+                .chain(earlier)
                 .filter(|old| covers(&old.conditions, &rule.conditions));
             let last_split = of_audience.chain(wider).find_map(split_of);
             if let (Some(Serve::Split(split)), Some(last_split)) = (&mut rule.serve, last_split)

@@ -3,12 +3,16 @@
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule};
 
 use super::share::{ALL, same_conditions, share};
 
 pub(super) fn excludes(flag: &Flag, rule: &Rule) -> bool {
+    // A ramp from 0% excludes nobody for long.
+    let is_ramp = matches!(rule.serve, Some(Serve::Ramp(_)));
     !rule.conditions.is_empty()
+        && !is_ramp
         && off_variant(flag).is_some_and(|off| share(flag, rule, off, 0) == ALL)
 }
 

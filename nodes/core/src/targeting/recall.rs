@@ -36,12 +36,13 @@ fn last_division<'a>(past: &'a [Flag], audience: &[Condition]) -> Option<(&'a [R
     })
 }
 
-/// What the audience was last split by, or else what a wider rule splits it by. Empty: the targeting key.
+/// What the audience was last split by, or else what a wider rule last split it by. Empty: the targeting key.
 pub fn attribute(flag: &Flag, past: &[Flag], audience: &[Condition]) -> String {
     let own_rule = last_division(past, audience).map(|(_, rule)| rule);
     let wider = || {
-        flag.rules
-            .iter()
+        std::iter::once(flag)
+            .chain(past)
+            .flat_map(|version| &version.rules)
             .find(|rule| is_partial(rule) && covers(&rule.conditions, audience))
     };
     match own_rule.or_else(wider).and_then(|rule| rule.serve.as_ref()) {

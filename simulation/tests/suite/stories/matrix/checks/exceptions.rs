@@ -1,6 +1,7 @@
 //! Where a promise does not hold on purpose. `docs/reference/guarantees.md` repeats this list.
 
 use super::Finding;
+use crate::stories::matrix::doors::Door;
 use crate::stories::matrix::step::Record;
 
 struct Exception {
@@ -49,10 +50,30 @@ const EXCEPTIONS: &[Exception] = &[
     // Setting an archived flag's rules or default brings the flag back, with a warning.
     Exception {
         checks: &["other fields keep their value", "undoing restores"],
-        applies: |record, _| {
+        applies: |record, finding| {
             let is_back = record.before.cart().archived && !record.after.cart().archived;
-            is_back && record.answer.text.contains("was archived")
+            let has_its_guardrails = finding.cause.starts_with("guards/");
+            is_back && (has_its_guardrails || record.answer.text.contains("was archived"))
         },
+    },
+    // A sentence that names no audience rolls a flag out to the one audience that has it. The plan names that audience.
+    Exception {
+        checks: &[
+            "other fields keep their value",
+            "other users keep their variant",
+            "the write takes effect",
+        ],
+        applies: |record, _| {
+            let started = record.after.rollout();
+            record.step.operation.name == "rollout"
+                && matches!(record.step.door, Door::Ask | Door::Mcp)
+                && started.is_some_and(|rollout| !rollout.conditions.is_empty())
+        },
+    },
+    // An erasure is told to no flag, because that would record which lists held the erased user.
+    Exception {
+        checks: &["every change is told"],
+        applies: |record, _| record.step.operation.name == "erase",
     },
     // Resuming a flag after its kill switch starts its rollout or experiment afresh.
     Exception {

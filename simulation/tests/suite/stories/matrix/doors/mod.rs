@@ -298,6 +298,8 @@ fn apply(
 ) -> Answer {
     let story = world.story;
     let mut file = world.colleague.json("export --drift keep");
+    // The story's clock stands still, and an export counts an edit of its own instant as seen.
+    story.wait(std::time::Duration::from_secs(2));
 
     let beta = file["segments"]["beta"].as_object_mut().unwrap();
     let has_list = operation.name == "member";
