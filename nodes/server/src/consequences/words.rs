@@ -5,7 +5,7 @@ use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
 use featureops_state::consequences::{Finding, Kind, Mover};
-use featureops_state::standing::{Progress, Reason, Standing, Subject};
+use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::dependents;
 use featureops_text::results::NEW_PHASE;
@@ -225,6 +225,9 @@ fn worse(standing: &Standing, reason: &Reason) -> String {
 
         // A review or a dry run cannot know a new schedule's id, and the answer to a kill switch says how to resume.
         (Subject::Schedule, _) | (_, Reason::Tripped) => String::new(),
+
+        // Whoever turns a flag off knows how to turn it on again.
+        (_, Reason::NoUsers(Barrier::Off)) => String::new(),
         _ => standing_text::next_step(standing, reason),
     };
     format!("{sentence} {next_step}").trim_end().to_owned()
