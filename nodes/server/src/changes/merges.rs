@@ -270,6 +270,26 @@ pub fn add_base(state: &State, environment: &str, author: &Principal, schedule: 
     if let Some(Action::Change(change)) = &mut schedule.action {
         change.base = base;
     }
+
+    // A flag can hold values that are too deep for a schedule. Without a base, the schedule writes its fields whole.
+    if !can_be_stored(schedule)
+        && let Some(Action::Change(change)) = &mut schedule.action
+    {
+        change.base = None;
+    }
+}
+
+fn can_be_stored(schedule: &Schedule) -> bool {
+    use featureops_proto::log::{CreateSchedule, Entry, entry::Command};
+    let create = CreateSchedule {
+        schedule: Some(schedule.clone()),
+    };
+    let entry = Entry {
+        command: Some(Command::CreateSchedule(create)),
+        principal: Some(Principal::default()),
+        ..Entry::default()
+    };
+    State::check_entry(&prost::Message::encode_to_vec(&entry)).is_ok()
 }
 
 /// The current flag with the edit of a stored request. `None` if the request does not say what it was an edit of.
