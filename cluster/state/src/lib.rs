@@ -16,7 +16,6 @@
 
 mod access;
 mod apply;
-mod capacity;
 mod clock;
 mod command;
 #[doc(hidden)]

@@ -11,6 +11,7 @@
 pub(crate) mod aggregates;
 pub(crate) mod blobs;
 pub(crate) mod budget;
+mod capacity;
 pub(crate) mod kinds;
 pub(crate) mod records;
 mod resource;
