@@ -41,6 +41,19 @@ pub fn whole(observed: &Observed) -> Finding {
     finding
 }
 
+/// Whether another change wrote one of a timed change's flags while it waited. Both set the same value, so the timed one must fail.
+fn has_conflict(observed: &Observed, timed: &crate::workload::approvals::Change) -> bool {
+    let Some(due_ms) = timed.due_ms else {
+        return false;
+    };
+    let earliest_submission_ms = due_ms - crate::workload::approvals::MAX_DELAY_MS as i64;
+    let others = observed.approvals.changes.iter();
+    others
+        .filter(|other| other.id != timed.id)
+        .flat_map(|other| &other.writes)
+        .any(|write| timed.flags.contains(&write.flag) && write.time_ms >= earliest_submission_ms)
+}
+
 /// K2: the final state is the one that the acknowledged calls lead to, and at most one approval or rejection succeeded.
 pub fn durable(observed: &Observed) -> Finding {
     let mut finding = Finding::default();
@@ -70,7 +83,10 @@ pub fn durable(observed: &Observed) -> Finding {
             Some(State::Cancelled) => {
                 may_have(Verdict::Cancel) && !rejected && (is_timed || !approved)
             }
-            Some(State::Failed | State::Unspecified) | None => false,
+            Some(State::Failed) => {
+                may_have(Verdict::Approve) && !rejected && has_conflict(observed, change)
+            }
+            Some(State::Unspecified) | None => false,
         };
 
         finding.case(holds, || {

@@ -15,6 +15,8 @@ use super::{RunContext, Stage, text};
 use crate::workload::caller::Answer;
 use crate::workload::features::{Recorder, counter};
 
+/// How far ahead a timed change can be.
+pub(crate) const MAX_DELAY_MS: u64 = 4_000;
 const ENVIRONMENT: &str = "approvals";
 const FLAGS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 /// Fewer than the versions that a flag keeps.
@@ -284,7 +286,7 @@ impl Workload {
         let flags: Vec<_> = FLAGS.into_iter().cycle().skip(start).take(count).collect();
         let mut due_ms = None;
         if client.rng.percent(40) && !client.reached(Stage::Healed) {
-            let delay_ms = client.rng.between(800, 4_000) as i64;
+            let delay_ms = client.rng.between(800, MAX_DELAY_MS) as i64;
             due_ms = client.log_time_ms().await.map(|now_ms| now_ms + delay_ms);
         }
 
