@@ -285,7 +285,9 @@ impl State {
         }
 
         // While a round ends, the flag and the campaign disagree about the champion for a moment.
-        let is_ending_round = self.campaign_round_outcome(environment, campaign).is_some();
+        // A kill switch stops the campaign however the round ends.
+        let is_ending_round =
+            record.trip.is_none() && self.campaign_round_outcome(environment, campaign).is_some();
         if !is_ending_round && let Some(cause) = self.campaign_interruption(environment, campaign) {
             reasons.push(Reason::Interrupted { cause });
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded

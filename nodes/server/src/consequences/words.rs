@@ -226,6 +226,9 @@ fn worse(standing: &Standing, reason: &Reason) -> String {
         // A review or a dry run cannot know a new schedule's id, and the answer to a kill switch says how to resume.
         (Subject::Schedule, _) | (_, Reason::Tripped | Reason::CutShort { .. }) => String::new(),
 
+        // A campaign can be resumed only after it has paused itself, which the inbox then shows.
+        (_, Reason::Interrupted { .. }) => String::new(),
+
         // Whoever turns a flag off knows how to turn it on again.
         (_, Reason::NoUsers(Barrier::Off)) => String::new(),
         _ => standing_text::next_step(standing, reason),

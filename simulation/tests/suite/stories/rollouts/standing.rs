@@ -149,7 +149,7 @@ fn harm_that_a_guardrail_may_only_record_is_in_the_inbox() {
         story.wait_until(5 * MINUTE, || inbox_of(&operator).items.len() == 2);
 
         // The variant is still served after its incident was closed.
-        operator.run("incident resolve 1");
+        operator.run("incident resolve 1 --resolution Seen");
         follow(&operator, &only_item(&operator, "harm_recorded"));
         assert_eq!(users_with(&operator, "cart", 20), 0);
     });
