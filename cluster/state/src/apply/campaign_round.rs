@@ -491,14 +491,7 @@ impl State {
             Outcome::Shipped => format!("round {number} shipped {}", campaign.champion),
             Outcome::NoWinner => format!("round {number} found no winner"),
             _ => {
-                let reason = self.campaign_interruption(environment, campaign);
-                let cause = if outcome == Outcome::Harm {
-                    "a variant harmed a guardrail"
-                } else {
-                    "a person stopped the experiment"
-                };
-
-                let reason = reason.unwrap_or_else(|| cause.to_owned());
+                let reason = self.cause_of_pause(environment, campaign, outcome);
                 self.pause_campaign(ctx, environment, campaign, &reason, effects);
                 format!("round {number} ended and the campaign is paused: {reason}")
             }

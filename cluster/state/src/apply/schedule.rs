@@ -246,7 +246,7 @@ impl State {
     }
 
     /// The other pending schedules of the change request that made this one.
-    fn rest_of_change(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+    pub(crate) fn rest_of_change(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
         let change = change_of(&record.schedule).filter(|_| self.feature_level() >= STRICT_LEVEL);
         let Some(change) = change else {
             return Vec::new();

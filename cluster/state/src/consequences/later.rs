@@ -1,4 +1,4 @@
-//! What a schedule that a write has created will disturb, judged as if its time had come.
+//! What a schedule that a write has created or released will disturb, judged as if its time had come.
 
 use std::sync::Arc;
 
@@ -10,37 +10,77 @@ use featureops_proto::{Collection, Name, timestamp};
 
 use super::picture::{FlagPicture, Picture};
 use super::reach::Named;
-use super::{Finding, experiments, flags};
+use super::standings::is_released;
+use super::{Finding, Kind, experiments, flags};
 use crate::State;
+use crate::access::changes::part;
 use crate::flags::schedules::intent_of;
 use crate::guards::rollouts;
-use crate::standing::Subject;
+use crate::standing::{Reason, Subject};
 use crate::state::Key;
+use featureops_proto::v1::{Campaign, campaign};
 
 /// `now` is the flag as the write has left it. The end of a timed change only takes that change back.
 pub(super) fn compare(
     state: &State,
     before: &Picture,
+    after: &Picture,
     id: &Key,
     now: &FlagPicture,
 ) -> Vec<Finding> {
-    let is_new = |schedule: &ScheduleRecord| {
+    let is_set_off = |schedule: &ScheduleRecord| {
         let name = Name::format(&id.0, Collection::Schedules, &schedule.schedule);
-        !before.standings.contains_key(&(Subject::Schedule, name))
-            && intent_of(schedule).is_none_or(|intent| !intent.is_end)
+        let standing_id = (Subject::Schedule, name);
+        match before.standings.get(&standing_id) {
+            None => intent_of(schedule).is_none_or(|intent| !intent.is_end),
+            Some(old) => after
+                .standings
+                .get(&standing_id)
+                .is_some_and(|new| is_released(old, new, after.now_ms)),
+        }
     };
 
     let mut findings = Vec::new();
     for schedule in state.schedules.queue_of(id) {
-        if is_new(&schedule)
+        if is_set_off(&schedule)
             && let Some(record) = applied(state, &now.record, &schedule)
         {
+            findings.extend(interrupted_campaign(state, after, &now.record, &record));
             let then = state.flag_picture(id, &Arc::new(record));
             findings.extend(flags::compare(state, Some(now), &then, Named::default()));
             findings.extend(experiments::compare(now, &then, Named::default()));
         }
     }
     findings
+}
+
+/// The flag's campaign, if it goes on with the record `now` and must pause with the record `then`.
+fn interrupted_campaign(
+    state: &State,
+    after: &Picture,
+    now: &FlagRecord,
+    then: &FlagRecord,
+) -> Option<Finding> {
+    let standing = after.standings.values().find(|standing| {
+        standing.subject == Subject::Campaign
+            && standing.flag() == now.flag
+            && part(&standing.name, 1) == now.environment
+    })?;
+    let campaign = state
+        .stored::<Campaign>(&now.environment, part(&standing.name, 3))?
+        .value;
+    if campaign.state() == campaign::State::Paused
+        || state.interruption_by(Some(now), &campaign).is_some()
+    {
+        return None;
+    }
+
+    let cause = state.interruption_by(Some(then), &campaign)?;
+    Some(Finding {
+        subject: standing.name.clone(),
+        flag: now.flag.clone(),
+        kind: Kind::Worse(standing.clone(), Reason::Interrupted { cause }),
+    })
 }
 
 /// A copy of the flag's record with the schedule's fields.

@@ -105,6 +105,10 @@ pub enum Kind {
         time_ms: i64,
         why: String,
     },
+    /// A freeze or a guardrail no longer holds a schedule that was due at this time, so it runs at once.
+    ScheduleReleased {
+        time_ms: i64,
+    },
     /// An experiment, a ramp, a campaign or a schedule is gone. This was its last standing.
     Ended(Standing),
     /// A reason that the standing did not have before.
@@ -118,6 +122,7 @@ impl Kind {
         match self {
             Self::RolloutRestarted { .. }
             | Self::HoldoutReleased { .. }
+            | Self::ScheduleReleased { .. }
             | Self::TargetingRemoved { .. }
             | Self::PrerequisitesIdle { .. } => false,
             Self::Worse(standing, reason) => {
@@ -232,9 +237,7 @@ impl State {
                 old.into_iter()
                     .flat_map(|old| experiments::compare(old, new, named)),
             );
-            if named.later {
-                items.extend(later::compare(self, before, id, new));
-            }
+            items.extend(later::compare(self, before, &after, id, new));
         }
         items.extend(experiments::lost_history(self, before, &after));
         items.extend(standings::compare(reach, before, &after));

@@ -27,6 +27,7 @@ pub(super) struct Picture {
     pub standings: BTreeMap<(Subject, String), Standing>,
     /// For how many days the event history keeps events. `None` if it is off, or out of reach.
     pub history_days: Option<u32>,
+    pub now_ms: i64,
 }
 
 #[derive(Debug)]
@@ -102,6 +103,7 @@ impl Picture {
             flags,
             standings,
             history_days,
+            now_ms: state.log_time_ms(),
         }
     }
 }

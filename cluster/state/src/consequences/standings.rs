@@ -29,7 +29,31 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
         Some(finding(new, Kind::Worse(new.clone(), reason.clone())))
     });
 
-    ended.chain(worse).collect()
+    let released = after.standings.iter().filter_map(|(id, new)| {
+        let kind = Kind::ScheduleReleased {
+            time_ms: new.time_ms,
+        };
+        is_released(before.standings.get(id)?, new, after.now_ms).then(|| finding(new, kind))
+    });
+
+    ended.chain(worse).chain(released).collect()
+}
+
+/// Whether a schedule that a freeze or a guardrail has held past its time now runs at once.
+pub(super) fn is_released(old: &Standing, new: &Standing, now_ms: i64) -> bool {
+    let holds = |reason: &Reason| {
+        matches!(
+            reason,
+            Reason::Overdue { .. } | Reason::HeldByGuardrail | Reason::Reduced
+        )
+    };
+    let stops_it =
+        |reason: &Reason| reason.progress() > Progress::Progresses && *reason != Reason::Tripped;
+
+    new.subject == Subject::Schedule
+        && new.time_ms <= now_ms
+        && old.reasons.iter().any(holds)
+        && !new.reasons.iter().any(stops_it)
 }
 
 /// The end of a rollout and of a guardrail's reduction have findings of their own.
@@ -69,7 +93,10 @@ fn new_reason<'a>(old: &Standing, new: &'a Standing, named: Named) -> Option<&'a
     let is_worse = |reason: &Reason| {
         let is_unhidden = has_improved
             && reason.progress() <= old.progress()
-            && !matches!(reason, Reason::Tripped | Reason::Undone);
+            && !matches!(
+                reason,
+                Reason::Tripped | Reason::Undone | Reason::Interrupted { .. }
+            );
         let is_new = !has(old, reason) && reason.progress() > Progress::Progresses && !is_unhidden;
         is_new || lasts_longer(old, reason)
     };

@@ -1,6 +1,7 @@
 //! Campaign records, their limits, and the conditions that both the state machine and the campaign actor check.
 
 use featureops_proto::internal::levels;
+use featureops_proto::log::FlagRecord;
 use featureops_proto::log::{Refusal, StoredRecord};
 use featureops_proto::v1::campaign::State as Status;
 use featureops_proto::v1::campaign_round::Outcome;
@@ -211,8 +212,19 @@ impl State {
     /// Why the campaign must pause until a person resumes it.
     #[must_use]
     pub fn campaign_interruption(&self, environment: &str, campaign: &Campaign) -> Option<String> {
-        let record = self.flag_record(environment, &campaign.flag);
-        let Some((record, flag)) = record.zip(self.campaign_flag(environment, campaign)) else {
+        self.interruption_by(self.flag_record(environment, &campaign.flag), campaign)
+    }
+
+    /// Why the campaign must pause if its flag has this record.
+    pub(crate) fn interruption_by(
+        &self,
+        record: Option<&FlagRecord>,
+        campaign: &Campaign,
+    ) -> Option<String> {
+        let live = record.filter(|record| !record.archived);
+        let Some((record, flag)) =
+            live.and_then(|record| Some((record, record.definition.as_ref()?)))
+        else {
             return Some("the flag was archived".to_owned());
         };
         if let Some(trip) = &record.trip {
@@ -230,6 +242,22 @@ impl State {
         } else {
             None
         }
+    }
+
+    /// Why a campaign pauses after a round that was cancelled or found harm.
+    pub(crate) fn cause_of_pause(
+        &self,
+        environment: &str,
+        campaign: &Campaign,
+        outcome: Outcome,
+    ) -> String {
+        let cause = if outcome == Outcome::Harm {
+            "a variant harmed a guardrail"
+        } else {
+            "a person stopped the experiment"
+        };
+        self.campaign_interruption(environment, campaign)
+            .unwrap_or_else(|| cause.to_owned())
     }
 
     /// Why the campaign must not start or abandon a round now. It continues by itself afterwards.

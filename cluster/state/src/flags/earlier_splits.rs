@@ -22,7 +22,7 @@ const MAX_SPLITS: usize = 32;
 const MAX_BYTES: usize = 64 << 10;
 
 /// Whether whoever meets `narrow` is known to meet `wide`: it is the same condition, or lists fewer values.
-fn implies(narrow: &Condition, wide: &Condition) -> bool {
+pub(crate) fn implies(narrow: &Condition, wide: &Condition) -> bool {
     let is_list = |condition: &Condition| {
         matches!(condition.operator(), Operator::Equals | Operator::In)
             && condition.options.is_none()

@@ -38,6 +38,7 @@ struct Cancellation<'a> {
     others: Flag,
     /// Where that rule was.
     place: usize,
+    now_ms: i64,
 }
 
 impl Cancellation<'_> {
@@ -81,6 +82,16 @@ impl Cancellation<'_> {
             && fixed_variant(&off).is_none_or(|variant| variant == control)
     }
 
+    /// A ramp grows while it is set aside. It must not overtake the rollout, or raise a variant that a guardrail doubts.
+    fn can_resume_ramp(&self, ramp: &Rule) -> bool {
+        let weights = shares::weights(self.before, ramp, &self.rollout.control, self.now_ms);
+        let course = self.rollout.course.as_ref();
+        let is_doubted =
+            self.rollout.undone.is_some() || course.is_some_and(|course| course.breaches > 0);
+
+        !is_doubted && shares::share(&weights, &self.rollout.variant) <= self.rollout.basis_points
+    }
+
     /// Whether the audience gets no more than it had at the start, once the rollout's rule is gone.
     fn can_remove_rule(&self) -> bool {
         let own_rule = self
@@ -96,10 +107,9 @@ impl Cancellation<'_> {
             return false;
         }
 
-        // A ramp has grown since the start.
         let is_ramp = |rule: &Rule| matches!(rule.serve, Some(Serve::Ramp(_)));
         if let Some(rule) = own_rule {
-            return !is_ramp(rule);
+            return !is_ramp(rule) || self.can_resume_ramp(rule);
         }
 
         let mut behind = self.others.rules.iter().skip(self.place);
@@ -206,6 +216,7 @@ impl State {
                 before,
                 others,
                 place,
+                now_ms: self.log_time_ms(),
             };
 
             let can_return = |rule: &Rule| self.can_evaluate_rule(&key.0, flag, rule);

@@ -11,24 +11,8 @@ use prost_types::value::Kind;
 use super::Barrier;
 use crate::State;
 use crate::flags::dependency_graph::MAX_LEVELS;
+use crate::flags::earlier_splits::implies;
 use crate::state::key;
-
-/// Whether everyone who meets the first condition also meets the second.
-fn implies(given: &Condition, wanted: &Condition) -> bool {
-    let lists_values = |condition: &Condition| {
-        matches!(condition.operator(), Operator::Equals | Operator::In)
-            && condition.options.is_none()
-    };
-    let is_subset = lists_values(given)
-        && lists_values(wanted)
-        && given.attribute == wanted.attribute
-        && given
-            .values
-            .iter()
-            .all(|value| wanted.values.contains(value));
-
-    given == wanted || is_subset
-}
 
 impl State {
     /// What keeps all users from a rule, or without one, from the experiment that comes after the rules.
@@ -78,10 +62,12 @@ impl State {
             let [outside] = rule.conditions.as_slice() else {
                 return None;
             };
-            let (Operator::NotInSegment, [value]) = (outside.operator(), outside.values.as_slice())
-            else {
+            let [value] = outside.values.as_slice() else {
                 return None;
             };
+            if outside.operator() != Operator::NotInSegment {
+                return None;
+            }
 
             let inside = Condition {
                 operator: Operator::InSegment.into(),

@@ -3,6 +3,7 @@
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::{ExperimentRecord, FlagRecord};
 use featureops_proto::v1::campaign::State as CampaignState;
+use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::{Policy, State as ExperimentState};
 use featureops_proto::v1::rollout::State as RolloutState;
@@ -284,11 +285,15 @@ impl State {
             return reasons;
         }
 
-        // While a round ends, the flag and the campaign disagree about the champion for a moment.
-        // A kill switch stops the campaign however the round ends.
-        let is_ending_round =
-            record.trip.is_none() && self.campaign_round_outcome(environment, campaign).is_some();
-        if !is_ending_round && let Some(cause) = self.campaign_interruption(environment, campaign) {
+        let outcome = self.campaign_round_outcome(environment, campaign);
+        let is_ending_round = outcome.is_some();
+        let interruption = match outcome {
+            // While a round ships, the flag and the campaign disagree about the champion for a moment.
+            Some(Outcome::Shipped | Outcome::NoWinner) if record.trip.is_none() => None,
+            Some(outcome) => Some(self.cause_of_pause(environment, campaign, outcome)),
+            None => self.campaign_interruption(environment, campaign),
+        };
+        if let Some(cause) = interruption {
             reasons.push(Reason::Interrupted { cause });
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
             && !is_ending_round

@@ -10,7 +10,7 @@ use featureops_proto::{Collection, Name};
 
 use super::{Barrier, Reason, Standing, Subject};
 use crate::State;
-use crate::flags::schedules::{intent_of, time_ms};
+use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages::is_launch;
 use crate::state::key;
 
@@ -49,7 +49,10 @@ impl State {
             let name = Name::format(&record.environment, Collection::Schedules, &record.schedule);
             let mut reasons = Vec::from_iter(self.schedule_failure(flag, record, &name, earlier));
             reasons.extend(self.schedule_freeze(record, rest));
-            reasons.extend(self.schedule_hold(flag, record));
+            reasons.extend(
+                self.schedule_hold(flag, record)
+                    .or_else(|| self.hold_of_companion(record)),
+            );
 
             all.push(Standing::new(
                 Subject::Schedule,
@@ -121,6 +124,24 @@ impl State {
             _ if due_ms <= now_ms => Reason::Overdue { until_ms },
             _ => Reason::Frozen { until_ms },
         })
+    }
+
+    /// The schedules of one change apply together, so a guardrail that holds one flag's schedule holds the others too.
+    fn hold_of_companion(&self, record: &ScheduleRecord) -> Option<Reason> {
+        if time_ms(record) > self.log_time_ms() {
+            return None;
+        }
+
+        let is_held = |other: &Arc<ScheduleRecord>| {
+            time_ms(other) == time_ms(record)
+                && self.guard_hold_ms(&flag_of(other)) != 0
+                && !self.may_run(other, true)
+        };
+        let companions = self.rest_of_change(record);
+        companions
+            .iter()
+            .any(is_held)
+            .then_some(Reason::HeldByGuardrail)
     }
 
     /// What a kill switch or a guardrail does to a schedule that gives users a variant.

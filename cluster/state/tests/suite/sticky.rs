@@ -226,6 +226,31 @@ fn shares_from_before_the_upgrade_find_their_users_again() {
     }
 }
 
+#[test]
+fn a_flag_forgets_its_oldest_splits_first() {
+    let written = |step: u32| {
+        let weights = [
+            ("a", 8_000 - 150 * step),
+            ("b", 1_000 + 50 * step),
+            ("c", 1_000 + 100 * step),
+        ];
+        set("r", split(&weights, true))
+    };
+    let mut d = at_level(levels::NESTED_SHARES);
+    let mut maps = Vec::new();
+    for step in 0..40 {
+        d.done(written(step));
+        maps.push(map(&d));
+    }
+
+    let record = d.state.flag_record("production", "banner").unwrap();
+    assert_eq!(record.earlier_splits.len(), 32);
+    for step in (20..39).rev() {
+        d.done(written(step));
+        assert!(map(&d) == maps[step as usize], "step {step}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 

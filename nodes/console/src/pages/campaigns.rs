@@ -6,7 +6,7 @@ use super::{create_button, experiments, metrics, variations};
 use crate::pages::prelude::*;
 
 /// The form for a new campaign compares it with this many.
-const CAMPAIGNS_MAX: i32 = 1_000;
+pub(super) const CAMPAIGNS_MAX: i32 = 1_000;
 
 pub async fn list(cx: &Context) -> Result<Page> {
     let page = cx

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use featureops_evaluation::lint::{contradiction, covers};
+use featureops_evaluation::lint::{self, contradiction, covers};
 use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, new_rule_id, serve_rest};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -154,6 +154,12 @@ impl Target {
                 && !serves(rule, &self.variant)
         };
 
+        let untripped = Flag {
+            trip: None,
+            ..flag.clone()
+        };
+        let raises_share = lint::shares(&untripped, &[]).get(&self.variant) > Some(&0.0);
+
         // Rules behind one for everyone serve nobody, and must not come to life.
         flag.rules.truncate(
             flag.rules
@@ -162,8 +168,11 @@ impl Target {
                 .unwrap_or(usize::MAX),
         );
 
-        let kept = flag.rules.iter().rposition(excludes).map_or(0, |at| at + 1);
-        flag.rules.truncate(kept);
+        // Raising a share leaves the rules that give audiences the variant, so that they keep it when the share is lowered again.
+        let last_exclusion = flag.rules.iter().rposition(excludes);
+        let mut behind = flag.rules.split_off(last_exclusion.map_or(0, |at| at + 1));
+        behind.retain(|rule| raises_share && serves(rule, &self.variant));
+        flag.rules.append(&mut behind);
         for rule in flag.rules.iter_mut().filter(|rule| !excludes(rule)) {
             rule.serve = Some(Serve::Variant(self.variant.clone()));
         }
@@ -219,8 +228,15 @@ impl Target {
         // A full share stays the audience's own, whether everyone else has theirs from the default or from a rule.
         let is_own =
             self.basis_points == ALL && donor.is_some_and(|rule| rule.conditions.is_empty());
+        // Without a rule of its own, the audience would also meet the rules that its exclusion has kept from it.
+        let meets_other_rules = flag
+            .rules
+            .iter()
+            .take(wider.unwrap_or(0))
+            .any(|other| self.reaches_audience(other) && !names_users(&other.conditions));
         if lifts
             && is_enough
+            && !meets_other_rules
             && !is_own
             && !self.is_one_rule
             && self.attribute.is_empty()

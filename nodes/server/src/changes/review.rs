@@ -269,7 +269,7 @@ fn add_segments(
         );
 
         if !users.is_empty() {
-            review.warnings.push(format!(
+            review.notes.push(format!(
                 "The segment {key} is used by {}.",
                 users.join(", ")
             ));
@@ -391,8 +391,12 @@ fn rollout_warnings(environment: &str, before: &State, state: &State, flag: &Fla
 fn lost_audiences(environment: &str, before: &State, old: &Flag, new: &Flag) -> Option<String> {
     let key = key_of(&old.name);
     let history = before.flag_history(environment, key)?;
+    // A revert or a promotion names the whole definition, so the rules that it replaced are not missed.
+    let mut is_edit = true;
     let versions = history
         .newest_first()
+        .filter(|version| version.definition.is_some())
+        .take_while(|version| std::mem::replace(&mut is_edit, version.change == "set"))
         .filter_map(|version| Some((version.flag_version, version.definition?)));
     let (version, lost) =
         featureops_core::targeting::recall::replaced_by_release(old, new, versions)?;
@@ -604,7 +608,19 @@ fn add_list_change(review: &mut ChangeReview, key: &str, lists: [Option<(Shards,
 }
 
 fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
-    let audiences = lint::partition(old, new);
+    let is_closed = |flag: &Flag| {
+        flag.allocation
+            .as_ref()
+            .is_some_and(|allocation| allocation.enrollment_closed)
+    };
+    let [for_old, for_new] = [old, new].map(|flag| {
+        let mut for_new_users = flag.clone();
+        for_new_users
+            .allocation
+            .take_if(|allocation| allocation.enrollment_closed);
+        for_new_users
+    });
+    let audiences = lint::partition(&for_old, &for_new);
     if audiences.iter().all(|part| part.before == part.after) && old.targeting == new.targeting {
         return;
     }
@@ -624,6 +640,11 @@ fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
             after: part.after,
         }));
 
+    if is_closed(old) || is_closed(new) {
+        review.notes.push(format!(
+            "{key}: the shares leave out the users who enrolled before its experiment was closed. They keep their variant until it ends."
+        ));
+    }
     if !new.prerequisites.is_empty() || !new.forced.is_empty() {
         review.notes.push(format!(
             "{key}: the shares leave out its overrides and prerequisites, which come first."

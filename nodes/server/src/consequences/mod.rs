@@ -16,8 +16,6 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 /// Encoded bytes in a response's metadata. Also as JSON, they then fit the 4 KiB that nginx allows for headers by default.
 const MAX_METADATA_BYTES: usize = 2_000;
-/// Metrics that one finding names.
-const MAX_NAMES: usize = 5;
 
 /// The middleware of the administrative services.
 pub async fn add_to_response(request: Request, next: Next) -> Response {
@@ -65,11 +63,11 @@ fn consequence(finding: &Finding) -> Consequence {
         | Kind::PrerequisitesIdle { on: variant, .. } => message.names = vec![variant.clone()],
         Kind::SafeVariantLost { variant } => message.names = Vec::from_iter(variant.clone()),
         Kind::GuardrailsRemoved { metrics } | Kind::ExperimentHistoryLost { metrics, .. } => {
-            message.names = metrics.iter().take(MAX_NAMES).cloned().collect();
+            message.names.clone_from(metrics);
         }
         Kind::GuardrailMetricsChanged { metrics } => {
             "redefined".clone_into(&mut message.cause);
-            message.names = metrics.iter().take(MAX_NAMES).cloned().collect();
+            message.names.clone_from(metrics);
         }
         Kind::HoldoutReleased {
             holdout, variant, ..
@@ -88,6 +86,7 @@ fn consequence(finding: &Finding) -> Consequence {
         | Kind::GuardrailPauseEnded
         | Kind::ExperimentSwitchedOff
         | Kind::TargetingRemoved { .. }
+        | Kind::ScheduleReleased { .. }
         | Kind::Ended(_) => {}
     }
     message
@@ -125,6 +124,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
         Kind::ScheduleFails { .. } => Code::CannotFinish,
+        Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
         Kind::Ended(standing) => match standing.subject {
             Subject::Experiment => Code::ExperimentEnded,
             Subject::Campaign => Code::CampaignEnded,

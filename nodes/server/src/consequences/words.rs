@@ -12,7 +12,8 @@ use featureops_text::results::NEW_PHASE;
 use featureops_text::span::moment_text;
 use featureops_text::words;
 
-use super::MAX_NAMES;
+/// The metrics that one sentence names. It counts the others.
+const MAX_NAMES: usize = 5;
 
 pub fn sentence(finding: &Finding) -> String {
     let flag = finding.flag.as_str();
@@ -96,6 +97,10 @@ pub fn sentence(finding: &Finding) -> String {
             "The scheduled change of {flag} on {} will fail: {}.",
             moment_text(Some(&timestamp(*time_ms))),
             why.trim_end_matches('.')
+        ),
+        Kind::ScheduleReleased { time_ms } => format!(
+            "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {id}).",
+            moment_text(Some(&timestamp(*time_ms)))
         ),
         Kind::Ended(standing) => ended(standing),
         Kind::Worse(standing, reason) => worse(standing, reason),

@@ -175,6 +175,7 @@ fn named_flags(standing: &Standing) -> Vec<String> {
 
 fn under_way_message(entry: Entry) -> UnderWay {
     let progress = progress_of(entry.progress()).into();
+    let left_out = entry.standing.flags.len().saturating_sub(MAX_NAMED_FLAGS);
     let (reason, cause) = entry
         .concern
         .map(|concern| (concern.code.to_owned(), concern.cause))
@@ -183,6 +184,7 @@ fn under_way_message(entry: Entry) -> UnderWay {
     UnderWay {
         kind: kinds_of(entry.standing.subject).0.into(),
         flags: named_flags(&entry.standing),
+        flags_left_out: u32::try_from(left_out).unwrap_or(u32::MAX),
         name: entry.standing.name,
         progress,
         reason,

@@ -295,9 +295,21 @@ fn a_share_of_accounts_stays_one_for_an_audience_and_a_rollout() {
 }
 
 #[test]
-fn lowering_a_full_release_names_the_rules_that_it_replaced() {
+fn an_audience_keeps_its_rule_through_a_share_of_everyone() {
     with_flag(|_, operator| {
         operator.run(&format!("flag on f --for {TEAM}"));
+        operator.run("flag on f --share 20%");
+        let before = crowd(operator);
+        operator.run("flag on f");
+        assert_eq!(operator.attempt("flag on f --share 20%").stderr, "");
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn lowering_a_full_release_names_the_shares_that_it_replaced() {
+    with_flag(|_, operator| {
+        operator.run(&format!("flag on f --for {TEAM} --share 60%"));
         operator.run("flag on f --share 20%");
         let before = crowd(operator);
         operator.run("flag on f");

@@ -205,7 +205,7 @@ async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         html! { @if flag.archived { (archive::restore_button(cx, flag).await?) } @else {
             a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
             @if flag.trip.is_some() { (resume_dialog(cx, flag, "primary", resume_warnings(cx, flag).await)) } @else {
-                @if cx.may(Role::Operate) || cx.may(Role::Member) { (kill_switch(cx, flag)) }
+                @if cx.may(Role::Operate) || cx.may(Role::Member) { (kill_switch(cx, flag, has_campaign(cx).await?)) }
                 (switch::button(cx, flag))
                 @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
             }
@@ -258,7 +258,16 @@ fn resume_dialog(
     })) } }
 }
 
-fn kill_switch(cx: &Context, flag: &v1::Flag) -> Markup {
+async fn has_campaign(cx: &Context) -> Result<bool> {
+    let request = cx.first_page::<v1::ListCampaignsRequest>(super::campaigns::CAMPAIGNS_MAX);
+    let campaigns = cx.read_or_empty(request).await?.campaigns;
+    Ok(campaigns.iter().any(|campaign| {
+        campaign.flag == cx.key() && campaign.state() == v1::campaign::State::Active
+    }))
+}
+
+/// The dialog is part of every flag's page, so it does not rehearse the write.
+fn kill_switch(cx: &Context, flag: &v1::Flag, has_campaign: bool) -> Markup {
     cx.confirm("trip", "Kill switch", "danger", html! {
         @if let Some(safe) = &flag.safe_variant {
             p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " at once, until a person resumes the flag. It needs no approval." }
@@ -269,6 +278,7 @@ fn kill_switch(cx: &Context, flag: &v1::Flag) -> Markup {
         }
         @if flag.rollout_basis_points.is_some() { p { "Its rollout waits until then, and starts again from the first stage." } }
         @if flag.allocation.is_some() { p { "Its experiment waits until then, and its result starts over." } }
+        @if has_campaign { p { "Its campaign pauses, until a person resumes that too." } }
         (cx.field("reason", "Reason").required())
     })
 }

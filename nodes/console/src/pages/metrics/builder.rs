@@ -69,7 +69,8 @@ const DIRECTIONS: [(&str, &str); 3] = [
     ("LOWER_IS_BETTER", "Lower is better"),
 ];
 /// The goal of a metric whose direction nobody has chosen.
-const ASSUMED: (&str, &str) = ("ASSUMED", "Not chosen: higher counts as better");
+const ASSUMED: &str = "ASSUMED";
+const ASSUMED_LABEL: &str = "Not chosen: higher counts as better";
 const WHOLE_EXPERIMENT: &str = "experiment";
 /// In seconds.
 const WINDOWS: [(&str, &str); 11] = [
@@ -154,7 +155,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let goal = match metric.direction() {
         _ if is_new => "",
-        _ if metric.direction_assumed => ASSUMED.0,
+        _ if metric.direction_assumed => ASSUMED,
         direction => direction.as_str_name(),
     };
     let metrics = super::all(cx).await?;
@@ -173,7 +174,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 (cx.field("description", "Description").initial(&metric.description))
                 div.fields {
                     (cx.field("type", "Type").initial(type_of(&metric).id).select(TYPES.iter().map(|metric_type| (metric_type.id, metric_type.label))))
-                    (cx.field("direction", "Goal").initial(goal).required().select(DIRECTIONS.into_iter().chain(metric.direction_assumed.then_some(ASSUMED))))
+                    (cx.field("direction", "Goal").initial(goal).required().select(DIRECTIONS.into_iter().chain(metric.direction_assumed.then_some((ASSUMED, ASSUMED_LABEL)))))
                 }
                 (cx.field("window", "Window").initial(window_of(&metric)).hint("How long after a user first sees a variant their events count. The result waits for it.").select(WINDOWS))
             }))
@@ -274,7 +275,7 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
     };
 
     let reads_events = !is(&["funnel", "ratio"]);
-    let direction_assumed = stored.direction_assumed && cx.form.raw("direction") == ASSUMED.0;
+    let direction_assumed = stored.direction_assumed && cx.form.raw("direction") == ASSUMED;
     let direction = Direction::from_str_name(cx.form.raw("direction"))
         .or(direction_assumed.then(|| stored.direction()))
         .ok_or_else(|| invalid("direction", "Choose whether higher or lower is better."))?;

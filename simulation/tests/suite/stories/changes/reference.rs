@@ -136,9 +136,18 @@ impl Table {
         };
 
         if wish == FULL_RELEASE {
-            table.keep_only_exclusions();
+            let raises_share = table.rest > 0;
+            table
+                .named
+                .retain(|_, percent| *percent == 0 || (raises_share && *percent == 100));
+            table.held_down.clear();
         }
+        let is_staff = |audience: Audience| audience == Audience::Staff;
+        let mut others = table.named.iter().chain(&table.held_down);
+        let overlaps = others
+            .any(|(other, percent)| *percent > 0 && is_staff(*other) != is_staff(wish.audience));
         let rejoins_the_rest = table.excludes(wish.audience)
+            && !overlaps
             && wish.percent == table.rest
             && (1..100).contains(&wish.percent);
         table.set(wish.audience, (!rejoins_the_rest).then_some(wish.percent));
@@ -219,7 +228,8 @@ impl Timed {
         let absorbed_by_start = before
             .named
             .iter()
-            .filter(|(_, percent)| self.wish == FULL_RELEASE && **percent > 0);
+            .filter(|(_, percent)| self.wish == FULL_RELEASE && **percent > 0)
+            .filter(|(_, percent)| before.rest == 0 || **percent < 100);
 
         for (other, percent) in self.absorbed.iter().chain(absorbed_by_start) {
             after.named.entry(*other).or_insert(*percent);

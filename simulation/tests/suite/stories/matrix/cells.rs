@@ -20,7 +20,7 @@ use super::world::{Actor, World};
 /// Every cell has the same keys and salts, so that it plays alike in any sample and shard.
 pub const SEED: u64 = 1;
 /// Besides an operation's home, the other doors are tried in these situations, where writes have consequences.
-const BUSY: [&str; 2] = ["rollout", "experiment"];
+const BUSY: [&str; 3] = ["rollout", "experiment", "campaign"];
 /// Where an agent must not reach more users.
 const PAUSED: [&str; 5] = [
     "rollout-reduced",
@@ -209,7 +209,7 @@ fn refusal_at_home(cell: &Cell, record: &Record) -> Option<(&'static str, Findin
     let may_conflict = record.has_colleague_edited && is_whole;
     let is_expected = cell.is_at_home() && cell.actor == Actor::Author && !may_conflict;
     let finding = Finding {
-        cause: format!("it was refused at the door '{}'", cell.step.door.name()),
+        cause: format!("the door '{}' refused it", cell.step.door.name()),
         evidence: record.answer.text.clone(),
     };
     (is_expected && !record.answer.is_done)

@@ -312,6 +312,8 @@ pub static SITUATIONS: &[Situation] = &[
     )
     .then(Then::Restart),
     under_way("freeze", BOOLEAN, &[TIMED_ROLLOUT, FREEZE]).then(Then::Wait),
+    under_way("overdue-schedule", BOOLEAN, &[LAUNCH, FREEZE])
+        .finish(|world| world.pass(11 * MINUTE)),
 ];
 
 fn import_a_share(world: &World<'_>) {

@@ -144,8 +144,15 @@ impl Marks {
             let has_new_version = after.flag(flag).flag_version > old_version;
             let variants =
                 |view: &View| Vec::from_iter(view.served[flag].iter().map(|served| served.variant));
-            let has_segment_edit =
-                before.segments != after.segments && variants(before) != variants(after);
+            let uses_segments = after.segments.iter().any(|segment| {
+                segment
+                    .used_by_flags
+                    .iter()
+                    .any(|user| key_of(user) == flag)
+            });
+            let has_segment_edit = uses_segments
+                && before.segments != after.segments
+                && variants(before) != variants(after);
             let is_changed = has_new_version || has_segment_edit;
             let is_cancelled = |schedule: &v1::Schedule| {
                 schedule.flag == flag
@@ -275,7 +282,15 @@ pub fn is_under_test(view: &View) -> bool {
         key_of(&metric.name) == "fault"
             && metric.direction() == v1::metric::Direction::LowerIsBetter
     });
-    has_guardrails && may_act && is_fault_bad && drawn("on") >= 50 && drawn("off") >= 50
+    let is_control = view
+        .experiment()
+        .is_some_and(|experiment| experiment.arms[0].variant == "on");
+    has_guardrails
+        && !is_control
+        && may_act
+        && is_fault_bad
+        && drawn("on") >= 50
+        && drawn("off") >= 50
 }
 
 fn follow(world: &World<'_>, record: &Record) -> Option<Later> {

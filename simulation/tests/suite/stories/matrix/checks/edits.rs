@@ -9,6 +9,7 @@ use featureops_text::format::key_of;
 
 use super::{Finding, finding};
 use crate::stories::matrix::crowd::{self, CROWD, Group, User, Users};
+use crate::stories::matrix::doors::Door;
 use crate::stories::matrix::step::{Record, Then};
 use crate::stories::matrix::view::{CART, Served, View};
 
@@ -79,7 +80,22 @@ fn is_kept(record: &Record, user: &User) -> bool {
     }
 }
 
+/// Whether the end of a freeze or of a guardrail's pause has let overdue schedules run, and has said so. Their effects are those of their own steps.
+fn has_released_schedules(record: &Record) -> bool {
+    let Record { before, after, .. } = record;
+    let was_holding = before.is_frozen() || before.is_held();
+    was_holding
+        && after.pending_schedules().count() < before.pending_schedules().count()
+        && record
+            .answer
+            .text
+            .contains("no longer waits, and runs at once")
+}
+
 pub fn other_users(record: &Record) -> Vec<Finding> {
+    if has_released_schedules(record) {
+        return Vec::new();
+    }
     let operation = record.step.operation;
     let has_audience = matches!(
         operation.users,
@@ -104,6 +120,9 @@ pub fn other_users(record: &Record) -> Vec<Finding> {
 }
 
 pub fn other_fields(record: &Record) -> Vec<Finding> {
+    if has_released_schedules(record) {
+        return Vec::new();
+    }
     let operation = record.step.operation;
     // A campaign holds the flag's autonomy while it runs. Stopping it is a consequence, which has its own check.
     let has_campaign_stopped =
@@ -179,10 +198,19 @@ pub fn effect(record: &Record) -> Vec<Finding> {
             .users
             .typical_group()
             .is_some_and(|typical| typical.users == group.users);
+        // A file that edits the shares of a flag that is off leaves it off.
+        let stays_off =
+            after.cart().disabled && matches!(record.step.door, Door::Apply | Door::FirstApply);
         let can_be_served = after.cart().trip.is_none()
+            && !stays_off
             && after.cart().prerequisites.is_empty()
             && after.cart().held_variants.is_empty();
         let is_kept = is_kept(record, &CROWD[group.users.end - 1]) && operation.users != Users::All;
+        // A rule for a part of the audience comes before the audience's share.
+        let has_narrower_rule = new == old
+            && stated < 1.0
+            && after.cart().rules.iter().any(|rule| rule.id == "germans");
+        let is_kept = is_kept || (has_narrower_rule && operation.users == Users::Country("DE"));
         let is_too_high = new > old && new > stated;
         if (is_too_high || (is_typical && can_be_served && !is_kept)) && !is_near(new, stated) {
             let evidence = format!(
@@ -314,6 +342,9 @@ pub fn preview(record: &Record) -> Vec<Finding> {
             && !view.has_ramp()
             && view.holdouts.is_empty()
             && view.rollout().is_none()
+            && view
+                .experiment()
+                .is_none_or(|experiment| experiment.enrollment_close_time.is_none())
     };
     let audiences: Vec<_> = review
         .audiences

@@ -20,6 +20,15 @@ const EXCEPTIONS: &[Exception] = &[
             record.before.cart().disabled && !record.after.cart().disabled && is_targeting
         },
     },
+    // Turning a flag on for everyone replaces rules of single audiences. Lowering the share again names those rules.
+    Exception {
+        checks: &["healthy use shows no warning"],
+        applies: |_, finding| {
+            finding
+                .evidence
+                .contains("turning it on for everyone replaced")
+        },
+    },
     // Any approver may reject a team's change request, which leaves its flag as it is.
     Exception {
         checks: &["outsiders change nothing"],

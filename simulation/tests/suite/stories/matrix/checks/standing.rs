@@ -51,11 +51,11 @@ fn under_way(view: &View) -> Vec<(&'static str, Vec<&str>)> {
         view.pending_schedules()
             .map(|schedule| ("a schedule", vec![schedule.flag.as_str()])),
     );
-    things.extend(
-        view.requests
-            .iter()
-            .map(|request| ("a request", vec![CART, key_of(&request.name)])),
-    );
+    for request in &view.requests {
+        let mut words = vec![CART, key_of(&request.name)];
+        words.extend(request.review.iter().map(|review| review.summary.as_str()));
+        things.push(("a request", words));
+    }
     things.extend(
         view.cart()
             .trip
@@ -124,7 +124,10 @@ fn missing(view: &View, overview: &Overview) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (what, words) in under_way(view) {
         for (place, text) in [("status", &overview.status), ("Home", &overview.home)] {
-            if !words.iter().any(|word| text.to_lowercase().contains(word)) {
+            if !words
+                .iter()
+                .any(|word| text.to_lowercase().contains(&word.to_lowercase()))
+            {
                 findings.push(finding(format!("{place} lacks {what}"), text));
             }
         }
