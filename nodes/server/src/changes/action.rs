@@ -359,10 +359,11 @@ fn environment_action(environment: &str, command: &Command) -> Option<String> {
                 ""
             };
 
-            format!(
-                "import {}{archives}",
-                plural(import.flags.len() as u64, "flag")
-            )
+            let flags = match import.flags.as_slice() {
+                [only] => format!("the flag {}", key_of(&only.name)),
+                all => plural(all.len() as u64, "flag"),
+            };
+            format!("import {flags}{archives}")
         }
         Command::ImportFlags(import) => {
             let segments: Vec<&str> = import

@@ -81,7 +81,7 @@ fn is_kept(record: &Record, user: &User) -> bool {
 }
 
 /// Whether the end of a freeze or of a guardrail's pause has let overdue schedules run, and has said so. Their effects are those of their own steps.
-fn has_released_schedules(record: &Record) -> bool {
+pub fn has_released_schedules(record: &Record) -> bool {
     let Record { before, after, .. } = record;
     let was_holding = before.is_frozen() || before.is_held();
     was_holding

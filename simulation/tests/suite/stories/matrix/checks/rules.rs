@@ -3,7 +3,7 @@
 use featureops_proto::v1;
 use featureops_text::format::key_of;
 
-use super::edits::{changed, moved};
+use super::edits::{changed, has_released_schedules, moved};
 use super::{Finding, finding};
 use crate::stories::matrix::step::{Record, Then};
 use crate::stories::matrix::view::{CART, View};
@@ -48,8 +48,10 @@ fn started(before: &View, after: &View) -> Vec<Finding> {
 }
 
 pub fn approval(record: &Record) -> Vec<Finding> {
-    // Whoever approves is the second person.
-    if record.actor != Actor::Alone || record.step.operation.name.starts_with("approve-") {
+    // Whoever approves is the second person, and so is whoever lets a colleague's schedule run.
+    let is_second =
+        record.step.operation.name.starts_with("approve-") || has_released_schedules(record);
+    if record.actor != Actor::Alone || is_second {
         return Vec::new();
     }
     let before = &record.before;

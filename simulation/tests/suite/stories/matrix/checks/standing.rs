@@ -4,6 +4,7 @@ use featureops_proto::v1::inbox::item::Kind;
 use featureops_proto::v1::{self, decision};
 use featureops_text::format::key_of;
 
+use super::edits::has_released_schedules;
 use super::{Finding, finding};
 use crate::stories::matrix::operations::REASON;
 use crate::stories::matrix::step::{Overview, Record, Then, is_under_test};
@@ -51,11 +52,11 @@ fn under_way(view: &View) -> Vec<(&'static str, Vec<&str>)> {
         view.pending_schedules()
             .map(|schedule| ("a schedule", vec![schedule.flag.as_str()])),
     );
-    for request in &view.requests {
-        let mut words = vec![CART, key_of(&request.name)];
-        words.extend(request.review.iter().map(|review| review.summary.as_str()));
-        things.push(("a request", words));
-    }
+    things.extend(
+        view.requests
+            .iter()
+            .map(|request| ("a request", vec![CART, key_of(&request.name)])),
+    );
     things.extend(
         view.cart()
             .trip
@@ -124,10 +125,7 @@ fn missing(view: &View, overview: &Overview) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (what, words) in under_way(view) {
         for (place, text) in [("status", &overview.status), ("Home", &overview.home)] {
-            if !words
-                .iter()
-                .any(|word| text.to_lowercase().contains(&word.to_lowercase()))
-            {
+            if !words.iter().any(|word| text.to_lowercase().contains(word)) {
                 findings.push(finding(format!("{place} lacks {what}"), text));
             }
         }
@@ -176,6 +174,12 @@ pub fn visible(record: &Record) -> Vec<Finding> {
 
 pub fn told(record: &Record) -> Vec<Finding> {
     let mut findings = Vec::new();
+    // A schedule applies in the name of its author, with the reason that it was given.
+    let released = record
+        .before
+        .pending_schedules()
+        .find(|_| has_released_schedules(record));
+    let scheduler = released.and_then(|schedule| schedule.author.as_ref());
     for told in &record.told {
         let flag = told.flag;
         let places = [
@@ -190,14 +194,14 @@ pub fn told(record: &Record) -> Vec<Finding> {
             let author = match record.step.operation.name {
                 "approve-request" => "colleague",
                 "approve-campaign" => "campaign",
-                _ => record.actor.name(),
+                _ => scheduler.map_or(record.actor.name(), |principal| &principal.id),
             };
             if !text.contains(author) {
                 findings.push(finding(
                     format!("the {place} of {flag} lacks the author"),
                     text,
                 ));
-            } else if record.answer.has_reason && !text.contains(REASON) {
+            } else if record.answer.has_reason && scheduler.is_none() && !text.contains(REASON) {
                 findings.push(finding(
                     format!("the {place} of {flag} lacks the reason"),
                     text,
