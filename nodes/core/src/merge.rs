@@ -13,6 +13,7 @@ use featureops_text::three_way::{self, Merged, Sides};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::targeting::exclusion::excludes;
 use crate::targeting::share::is_partial;
 
 pub const TARGETING: &str = "targeting";
@@ -155,6 +156,16 @@ pub fn keep_safe_value(flag: &mut Flag, live: &Flag) -> bool {
     }
 
     true
+}
+
+/// Whether `live` excludes an audience that the file does not. That matters once more users get the flag, even if it does not yet.
+#[must_use]
+pub fn lacks_exclusion(file: &Flag, live: &Flag) -> bool {
+    let mut exclusions = live.rules.iter().filter(|rule| excludes(live, rule));
+    exclusions.any(|exclusion| {
+        let mut rules = file.rules.iter();
+        !rules.any(|rule| lint::covers(&rule.conditions, &exclusion.conditions))
+    })
 }
 
 /// Whether two definitions give every user the same variant, however their rules are written.

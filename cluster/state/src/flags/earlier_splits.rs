@@ -183,6 +183,16 @@ pub fn nest_shares(definition: &mut Flag, present: &Flag, earlier: &[Rule], now_
     }
 }
 
+fn keep_newest(remembered: &mut Vec<Rule>) {
+    let mut bytes = 0;
+    remembered.retain(|rule| {
+        let fits = bytes + rule.encoded_len() <= MAX_BYTES;
+        bytes += if fits { rule.encoded_len() } else { 0 };
+        fits
+    });
+    remembered.truncate(MAX_SPLITS);
+}
+
 impl State {
     /// The flag's definition and its remembered splits, from the level at which it has those.
     fn split_memory(&self, flag: &Key) -> Option<(&Flag, &[Rule])> {
@@ -247,15 +257,28 @@ impl State {
             }
         }
 
-        let mut bytes = 0;
-        remembered.retain(|rule| {
-            let fits = bytes + rule.encoded_len() <= MAX_BYTES;
-            bytes += if fits { rule.encoded_len() } else { 0 };
-            fits
-        });
-        remembered.truncate(MAX_SPLITS);
+        keep_newest(&mut remembered);
         if let Some(record) = self.flag_mut(flag) {
             record.earlier_splits = remembered;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_memory_is_bounded_in_splits_and_in_bytes() {
+        for (name_bytes, expected) in [(10, MAX_SPLITS), (10_000, 6)] {
+            let rule = |number: usize| Rule {
+                id: number.to_string(),
+                name: "x".repeat(name_bytes),
+                ..Rule::default()
+            };
+            let mut remembered: Vec<Rule> = (0..40).map(rule).collect();
+            keep_newest(&mut remembered);
+            assert_eq!(remembered, Vec::from_iter((0..expected).map(rule)));
         }
     }
 }

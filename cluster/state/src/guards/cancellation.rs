@@ -148,9 +148,16 @@ impl Cancellation<'_> {
     /// `can_return` says whether a rule's variants and segments still exist.
     fn restored(&self, can_return: impl Fn(&Rule) -> bool) -> Flag {
         let mut flag = self.others.clone();
+        let hid_default = flag.prerequisites.is_empty()
+            && self
+                .before
+                .rules
+                .iter()
+                .any(|rule| rule.conditions.is_empty());
         let is_start_default = flag.default_variant() == self.rollout.control
             && (self.before.disabled
-                || self.before.default_variant.is_none() && self.rollout.conditions.is_empty());
+                || self.rollout.conditions.is_empty()
+                    && (self.before.default_variant.is_none() || hid_default));
         let default_exists = self
             .before
             .default_variant

@@ -227,7 +227,7 @@ fn shares_from_before_the_upgrade_find_their_users_again() {
 }
 
 #[test]
-fn a_flag_forgets_its_oldest_splits_first() {
+fn the_latest_splits_return_when_older_ones_are_forgotten() {
     let written = |step: u32| {
         let weights = [
             ("a", 8_000 - 150 * step),
@@ -243,8 +243,6 @@ fn a_flag_forgets_its_oldest_splits_first() {
         maps.push(map(&d));
     }
 
-    let record = d.state.flag_record("production", "banner").unwrap();
-    assert_eq!(record.earlier_splits.len(), 32);
     for step in (20..39).rev() {
         d.done(written(step));
         assert!(map(&d) == maps[step as usize], "step {step}");

@@ -407,7 +407,11 @@ impl<'a> Drift<'a> {
                 Changed::Both if part == STATE && live.disabled && was_off && before != UNKNOWN => {
                     Changed::File
                 }
-                Changed::Both if part == TARGETING && merge::serve_alike(flag, live) => {
+                Changed::Both
+                    if part == TARGETING
+                        && merge::serve_alike(flag, live)
+                        && !merge::lacks_exclusion(flag, live) =>
+                {
                     Changed::File
                 }
                 changed => changed,

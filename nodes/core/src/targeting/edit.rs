@@ -6,6 +6,7 @@ use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use tonic::Status;
@@ -443,7 +444,12 @@ fn turn_on(
         });
     }
 
-    if was_off || share.only || share.conditions.is_empty() && basis_points < ALL {
+    // Behind a split of everyone, the default only serves users whom the split cannot place.
+    let splits_everyone =
+        |rule: &Rule| rule.conditions.is_empty() && matches!(rule.serve, Some(Serve::Split(_)));
+    let keeps_default = !is_one_rule && flag.rules.iter().any(splits_everyone);
+    if was_off || share.only || share.conditions.is_empty() && basis_points < ALL && !keeps_default
+    {
         flag.default_variant = Some(other);
     }
     checked(&target, flag)

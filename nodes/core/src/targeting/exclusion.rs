@@ -8,7 +8,7 @@ use featureops_proto::v1::{Condition, Flag, Rule};
 
 use super::share::{ALL, same_conditions, share};
 
-pub(super) fn excludes(flag: &Flag, rule: &Rule) -> bool {
+pub(crate) fn excludes(flag: &Flag, rule: &Rule) -> bool {
     // A ramp from 0% excludes nobody for long.
     let is_ramp = matches!(rule.serve, Some(Serve::Ramp(_)));
     !rule.conditions.is_empty()

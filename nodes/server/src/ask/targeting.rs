@@ -1,5 +1,7 @@
 //! Finds the audience and the variant that a sentence means, and says them as edits of the catalogue.
 
+use std::sync::Arc;
+
 pub use featureops_core::targeting::share::{ALL, share};
 use featureops_core::targeting::share::{is_partial, same_conditions, serves};
 use featureops_core::targeting::{edit, exclusion};
@@ -17,7 +19,12 @@ use featureops_text::rule::{describe_clause, describe_rule_in_percent};
 use super::catalog::{Values, plain_text};
 
 pub fn edited(flag: &Flag, edit: &Edit) -> Result<Flag, String> {
-    edit::apply(&flag.name, Some(flag), edit)
+    edited_after(flag, &[], edit)
+}
+
+/// `past` has the flag's definitions, newest first.
+fn edited_after(flag: &Flag, past: &[Flag], edit: &Edit) -> Result<Flag, String> {
+    edit::apply_with_past(flag, edit, past.iter().cloned())
         .map_err(|status| format!("That change is not possible: {}", status.message()))
 }
 
@@ -33,6 +40,8 @@ pub struct Target {
     pub attribute: String,
     pub turns_off: bool,
     pub everyone: bool,
+    /// The flag's definitions, newest first. A share that returns finds its users by them.
+    pub past: Arc<[Flag]>,
 }
 
 /// The audience of a share that names none: that of the one percentage rule, or else everyone.
@@ -195,6 +204,7 @@ impl Target {
             },
             is_exclusive: intent.only || (is_exception && !turns_off && !can_turn_off),
             turns_off,
+            past: past.into(),
             everyone: intent.everyone,
         })
     }
@@ -303,7 +313,9 @@ impl Target {
         let served = self
             .edits(flag, basis_points)
             .iter()
-            .try_fold(flag.clone(), |flag, edit| edited(&flag, edit))?;
+            .try_fold(flag.clone(), |flag, edit| {
+                edited_after(&flag, &self.past, edit)
+            })?;
         self.exceptions.iter().try_fold(served, |flag, conditions| {
             let off = edited(
                 &flag,

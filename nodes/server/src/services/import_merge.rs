@@ -273,8 +273,9 @@ impl Merge {
         let empty = digests(&Flag::default());
         let is_made_here =
             base.is_none() && !live.archived && self.conflicts != Conflicts::Overwrite;
-        let is_alike =
-            ours.get(TARGETING) != theirs.get(TARGETING) && merge::serve_alike(flag, live);
+        let is_alike = ours.get(TARGETING) != theirs.get(TARGETING)
+            && merge::serve_alike(flag, live)
+            && !merge::lacks_exclusion(flag, live);
         let mut kept = Vec::new();
         let mut replaced = Vec::new();
         for (field, kind) in FIELDS {

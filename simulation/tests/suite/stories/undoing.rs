@@ -295,6 +295,42 @@ fn a_share_of_accounts_stays_one_for_an_audience_and_a_rollout() {
 }
 
 #[test]
+fn a_share_that_is_asked_for_in_words_stays_one_of_accounts() {
+    with_flag(|_, operator| {
+        operator.run(&format!("flag on f --for {SPAIN} --share 30% --by account"));
+        let before = crowd(operator);
+        operator.run(&format!("flag on f --for {SPAIN}"));
+        operator.run("ask --yes 'turn on f for 30% of users in Spain'");
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn a_file_keeps_an_exclusion_that_makes_no_difference_yet() {
+    with_flag(|story, operator| {
+        operator.run(&format!("flag on f --for {TEAM}"));
+        let mut file = operator.json("export --drift keep");
+        story.wait(std::time::Duration::from_secs(2));
+        operator.run(&format!(
+            "apply {}",
+            story.file("flags.json", file.to_string())
+        ));
+
+        operator.run(r#"flag off f --for 'country = "FR"'"#);
+        let rules = file["flags"]["f"]["rules"].as_array_mut().unwrap();
+        rules.push(r#"large: plan = "team" and seats > 9 -> on"#.into());
+        operator.run(&format!(
+            "apply {}",
+            story.file("flags.json", file.to_string())
+        ));
+
+        let flag = operator.run("flag get f");
+        assert_says(&flag, "seats > 9");
+        assert_says(&flag, r#"country = "FR" -> off"#);
+    });
+}
+
+#[test]
 fn an_audience_keeps_its_rule_through_a_share_of_everyone() {
     with_flag(|_, operator| {
         operator.run(&format!("flag on f --for {TEAM}"));

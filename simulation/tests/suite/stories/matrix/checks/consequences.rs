@@ -163,8 +163,12 @@ impl Disturbances {
                 .filter(|step| !step.failure.is_empty())
                 .count()
         };
+        // A round that a campaign starts afterwards is an automatic decision.
+        let has_new_round = after.campaign().is_some()
+            && before.experiment().is_none()
+            && after.experiment().is_some();
         self.add_if(
-            failures(after) > failures(before),
+            failures(after) > failures(before) && !has_new_round,
             Subject::Schedule,
             "a schedule will fail",
         );

@@ -210,7 +210,18 @@ pub fn effect(record: &Record) -> Vec<Finding> {
         let has_narrower_rule = new == old
             && stated < 1.0
             && after.cart().rules.iter().any(|rule| rule.id == "germans");
-        let is_kept = is_kept || (has_narrower_rule && operation.users == Users::Country("DE"));
+        // A flag that was off keeps its exclusions.
+        let last = after.users()[group.users.end - 1];
+        let is_excluded = !before.is_serving()
+            && last.reason == Reason::TargetingMatch
+            && last.variant == "off"
+            && !operation
+                .users
+                .conditions()
+                .is_some_and(|conditions| after.excludes(&conditions));
+        let is_kept = is_kept
+            || is_excluded
+            || (has_narrower_rule && operation.users == Users::Country("DE"));
         let is_too_high = new > old && new > stated;
         if (is_too_high || (is_typical && can_be_served && !is_kept)) && !is_near(new, stated) {
             let evidence = format!(

@@ -191,17 +191,21 @@ pub fn told(record: &Record) -> Vec<Finding> {
             .filter_map(|(place, text)| Some((place, text?)))
         {
             // What is approved applies in the name of whoever proposed it.
+            let is_scheduled = scheduler.is_some_and(|principal| text.contains(&principal.id));
             let author = match record.step.operation.name {
                 "approve-request" => "colleague",
                 "approve-campaign" => "campaign",
-                _ => scheduler.map_or(record.actor.name(), |principal| &principal.id),
+                _ => record.actor.name(),
             };
+            if is_scheduled {
+                continue;
+            }
             if !text.contains(author) {
                 findings.push(finding(
                     format!("the {place} of {flag} lacks the author"),
                     text,
                 ));
-            } else if record.answer.has_reason && scheduler.is_none() && !text.contains(REASON) {
+            } else if record.answer.has_reason && !text.contains(REASON) {
                 findings.push(finding(
                     format!("the {place} of {flag} lacks the reason"),
                     text,

@@ -303,6 +303,8 @@ fn apply(
 
     let beta = file["segments"]["beta"].as_object_mut().unwrap();
     let has_list = operation.name == "member";
+    let wallet = &world.view().served["wallet"];
+    let knows_members = (0..10).all(|user| (wallet[user].variant == "on") == (user == 1));
     if has_list {
         beta.remove("hasList");
         beta.insert("list".to_owned(), "members.txt".into());
@@ -329,7 +331,7 @@ fn apply(
     // A flag that `--prune` leaves is named.
     answer.is_done &= !(answer.text.contains("nothing to apply") && answer.text.contains(CART));
     // Two additions to a list never contradict each other.
-    if has_list && output.exit_code == CONFLICT {
+    if has_list && knows_members && output.exit_code == CONFLICT {
         answer.is_done = true;
     }
     answer

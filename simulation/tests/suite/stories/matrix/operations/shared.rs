@@ -102,7 +102,16 @@ pub static ALL: &[Operation] = &[
     .reach(UnderWay)
     .users(EveryoneElse)
     .fields(&["holdouts/quarter"])
-    .undo_if(|view| view.experiment().is_none(), "holdout delete quarter"),
+    .undo_if(
+        |view| {
+            view.experiment().is_none()
+                && view
+                    .holdouts
+                    .iter()
+                    .all(|holdout| !holdout.name.ends_with("quarter"))
+        },
+        "holdout delete quarter",
+    ),
     operation("raise-holdout", "holdout set {holdout} --share 40%")
         .home("shipped")
         .users(EveryoneElse)

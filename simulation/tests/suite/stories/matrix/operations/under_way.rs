@@ -31,6 +31,11 @@ fn is_idle(view: &View) -> bool {
     view.rollout().is_none() && view.experiment().is_none()
 }
 
+/// A test turns on a flag that is off, and stopping it leaves the flag on.
+fn is_untested(view: &View) -> bool {
+    view.experiments.is_empty() && !view.cart().disabled
+}
+
 fn is_rollout_paused(view: &View) -> bool {
     view.rollout()
         .is_some_and(|rollout| rollout.state() == v1::rollout::State::Paused)
@@ -94,11 +99,12 @@ pub static ALL: &[Operation] = &[
     operation("default-guardrails", "guardrail defaults --on-harm undo").reach(UnderWay),
     operation("experiment", "experiment run cart --metric buy --guardrail fault --hypothesis {why}")
         .users(EveryoneElse)
-        .undo_if(|view| view.experiments.is_empty(), "experiment stop cart-test"),
+        .fields(&["flags/cart/disabled"])
+        .undo_if(is_untested, "experiment stop cart-test"),
     operation("experiment-in-germany", r#"experiment run cart --metric buy --for 'country = "DE"'"#)
         .users(GERMANS)
-        .fields(&["flags/cart/rules/*not in-segment", "segments/country-de"])
-        .undo_if(|view| view.experiments.is_empty(), "experiment stop cart-test"),
+        .fields(&["flags/cart/rules/*not in-segment", "segments/country-de", "flags/cart/disabled"])
+        .undo_if(is_untested, "experiment stop cart-test"),
     operation("draft", "experiment create later --flag cart --arm off --arm on --primary-metric buy").reach(Home),
     operation("edit-draft", "experiment edit {draft} --hypothesis Shorter").home("draft"),
     operation("discard-draft", "experiment discard {draft}")
@@ -149,7 +155,7 @@ pub static ALL: &[Operation] = &[
     operation("ship", "experiment stop {experiment} --ship on --reason {why}")
         .home("experiment")
         .users(EveryoneElse)
-        .fields(&["flags/cart/defaultVariant", "flags/cart/rules/always", "flags/cart/autonomy/growth"])
+        .fields(&["flags/cart/defaultVariant", "flags/cart/rules/always", "flags/cart/rules/*not in-segment", "flags/cart/autonomy/growth"])
         .steers(&[Experiment, Guardrail])
         .form(EXPERIMENT_PAGE, &[("winner", "on")], &["ship"]),
     operation("conclude", "experiment conclude {ended} --learned Shorter").home("shipped"),
