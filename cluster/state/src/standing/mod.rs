@@ -149,6 +149,8 @@ pub enum Reason {
     },
     /// A guardrail pauses traffic increases, and ends that pause by itself.
     GuardrailPause,
+    /// The schedule's time has come, but an earlier one ran late, and it keeps its distance from that.
+    Spaced,
     /// The campaign waits for the end of an experiment that is not its own.
     FlagInUse {
         experiment: String,
@@ -191,6 +193,7 @@ impl Reason {
             Self::Overdue { .. } => ("overdue", Waits),
             Self::Frozen { .. } => ("frozen", Delayed),
             Self::GuardrailPause => ("guardrail_pause", Delayed),
+            Self::Spaced => ("spaced", Delayed),
             Self::FlagInUse { .. } => ("flag_in_use", Delayed),
             Self::GuardrailsOnlyRecord => ("guardrails_only_record", Progresses),
         }

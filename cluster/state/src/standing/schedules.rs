@@ -51,7 +51,7 @@ impl State {
             reasons.extend(self.schedule_freeze(record, rest));
             reasons.extend(
                 self.schedule_hold(flag, record)
-                    .or_else(|| self.hold_of_companion(record)),
+                    .or_else(|| self.cause_of_delay(record)),
             );
 
             all.push(Standing::new(
@@ -126,22 +126,21 @@ impl State {
         })
     }
 
-    /// The schedules of one change apply together, so a guardrail that holds one flag's schedule holds the others too.
-    fn hold_of_companion(&self, record: &ScheduleRecord) -> Option<Reason> {
+    /// Why a schedule whose time has come has not run. The schedules of one change apply together, so each waits for the others.
+    fn cause_of_delay(&self, record: &Arc<ScheduleRecord>) -> Option<Reason> {
         if time_ms(record) > self.log_time_ms() {
             return None;
         }
 
-        let is_held = |other: &Arc<ScheduleRecord>| {
-            time_ms(other) == time_ms(record)
-                && self.guard_hold_ms(&flag_of(other)) != 0
-                && !self.may_run(other, true)
-        };
-        let companions = self.rest_of_change(record);
-        companions
-            .iter()
-            .any(is_held)
-            .then_some(Reason::HeldByGuardrail)
+        let mut together = self.rest_of_change(record);
+        together.retain(|other| time_ms(other) == time_ms(record));
+        together.push(Arc::clone(record));
+        let waiting = together.iter().find(|part| !self.may_run(part, true))?;
+
+        Some(match self.guard_hold_ms(&flag_of(waiting)) {
+            0 => Reason::Spaced,
+            _ => Reason::HeldByGuardrail,
+        })
     }
 
     /// What a kill switch or a guardrail does to a schedule that gives users a variant.

@@ -97,6 +97,10 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
             "it was due at {}, and a guardrail pauses traffic increases",
             time_text(standing.time_ms)
         ),
+        Reason::Spaced => format!(
+            "it was due at {}, but an earlier change ran late, and it keeps its distance from that one",
+            time_text(standing.time_ms)
+        ),
         Reason::AuthorLacksRights => "its author no longer has the right to make it".to_owned(),
         Reason::CannotArchive => format!(
             "{flag} cannot be archived while it is tripped, in an experiment or required by another flag"
@@ -256,6 +260,9 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
         Reason::GuardrailsOnlyRecord => {
             format!("{} shows the level.", run(format!("autonomy get {flag}")))
         }
-        Reason::Frozen { .. } | Reason::GuardrailPause | Reason::FlagInUse { .. } => String::new(),
+        Reason::Frozen { .. }
+        | Reason::GuardrailPause
+        | Reason::Spaced
+        | Reason::FlagInUse { .. } => String::new(),
     }
 }

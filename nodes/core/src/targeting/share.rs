@@ -220,31 +220,6 @@ impl Target {
         let wider =
             wider.filter(|at| existing.is_none_or(|existing_position| *at < existing_position));
         let donor = wider.and_then(|at| flag.rules.get(at));
-        let is_enough = donor.is_some_and(|donor_rule| {
-            !matches!(donor_rule.serve, Some(Serve::Ramp(_)))
-                && share(flag, donor_rule, &self.variant, 0) == self.basis_points
-        });
-
-        // A full share stays the audience's own, whether everyone else has theirs from the default or from a rule.
-        let is_own =
-            self.basis_points == ALL && donor.is_some_and(|rule| rule.conditions.is_empty());
-        // Without a rule of its own, the audience would also meet the rules that its exclusion has kept from it.
-        let meets_other_rules = flag
-            .rules
-            .iter()
-            .take(wider.unwrap_or(0))
-            .any(|other| self.reaches_audience(other) && !names_users(&other.conditions));
-        if lifts
-            && is_enough
-            && !meets_other_rules
-            && !is_own
-            && !self.is_one_rule
-            && self.attribute.is_empty()
-            && self.split.is_empty()
-        {
-            return;
-        }
-
         rule.serve = Some(self.serve(donor.unwrap_or(&rule).serve.as_ref()));
         let off = featureops_proto::internal::flag::off_variant(flag).cloned();
         let rules = &mut flag.rules;

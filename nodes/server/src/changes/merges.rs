@@ -148,12 +148,31 @@ pub fn with_base(state: &State, change: &ChangeRequest, mut start: Schedule) -> 
         time: change.apply_time,
         ..start.clone()
     };
-    if let Some(base) = base_of(state, environment_of(&change.name), &timed, None)
-        && let Some(Action::Change(edit)) = &mut start.action
+    let environment = environment_of(&change.name);
+    let base = base_of(state, environment, &timed, None);
+    if let Some(Action::Change(edit)) = &mut start.action
+        && let Some(base) =
+            base.or_else(|| base_of_repeated_item(state, environment, &start.flag, edit))
     {
         edit.base = Some(base);
     }
     start
+}
+
+/// A change that repeats an item, such as an override that is set already, must leave the items that others add meanwhile.
+/// Rules are always written as a whole list, so repeating them means to return to them.
+fn base_of_repeated_item(
+    state: &State,
+    environment: &str,
+    key: &str,
+    edit: &ScheduledChange,
+) -> Option<Flag> {
+    let paths = rebase::named_paths(edit.update_mask.as_ref())?;
+    if state.feature_level() < levels::MERGED_LISTS || paths.iter().any(|path| path == "rules") {
+        return None;
+    }
+    let flag = state.flag(environment, key)?;
+    as_base(&flag, edit, flag.flag_version)
 }
 
 /// Makes each end take back only the items that its start wrote, such as one override.

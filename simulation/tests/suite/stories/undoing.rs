@@ -331,6 +331,20 @@ fn a_file_keeps_an_exclusion_that_makes_no_difference_yet() {
 }
 
 #[test]
+fn a_scheduled_override_that_is_set_already_leaves_later_ones() {
+    with_flag(|story, operator| {
+        operator.run("flag force f --unit user-7 --variant on");
+        operator.run(
+            "change submit --reason Again --at +1h -- flag force f --unit user-7 --variant on",
+        );
+        operator.run("flag force f --unit user-8 --variant on");
+        let before = crowd(operator);
+        story.skip(2 * HOUR);
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
 fn an_audience_keeps_its_rule_through_a_share_of_everyone() {
     with_flag(|_, operator| {
         operator.run(&format!("flag on f --for {TEAM}"));

@@ -142,15 +142,7 @@ impl Table {
                 .retain(|_, percent| *percent == 0 || (raises_share && *percent == 100));
             table.held_down.clear();
         }
-        let is_staff = |audience: Audience| audience == Audience::Staff;
-        let mut others = table.named.iter().chain(&table.held_down);
-        let overlaps = others
-            .any(|(other, percent)| *percent > 0 && is_staff(*other) != is_staff(wish.audience));
-        let rejoins_the_rest = table.excludes(wish.audience)
-            && !overlaps
-            && wish.percent == table.rest
-            && (1..100).contains(&wish.percent);
-        table.set(wish.audience, (!rejoins_the_rest).then_some(wish.percent));
+        table.set(wish.audience, Some(wish.percent));
         table
     }
 }

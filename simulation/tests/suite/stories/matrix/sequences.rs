@@ -48,7 +48,9 @@ fn draw(rng: &mut StdRng, view: &View) -> Step {
         .into_iter()
         .filter(|door| door.takes(operation))
         .collect();
-    let door = if rng.gen_bool(0.5) {
+    // For a flag that is off, the console's button and the sentence are those of the operation `restore`.
+    let has_only_command = operation.name == "on" && view.cart().disabled;
+    let door = if rng.gen_bool(0.5) || has_only_command {
         Door::Command
     } else {
         *doors.choose(rng).unwrap()

@@ -222,6 +222,16 @@ impl View {
         rules.iter().find(|rule| audience_of(rule) == conditions)
     }
 
+    /// Whether users outside the crowd may get past rules and prerequisites that stop all of the crowd. The segment behind
+    /// `wallet` has other members, and Germans have other plans.
+    pub fn may_admit_strangers(&self) -> bool {
+        let cart = self.cart();
+        cart.prerequisites
+            .iter()
+            .any(|required| required.flag == "wallet")
+            || cart.rules.iter().any(|rule| rule.id == "germans")
+    }
+
     pub fn has_ramp(&self) -> bool {
         self.cart()
             .rules

@@ -66,7 +66,9 @@ impl Disturbances {
                 .any(|served| served.reason == v1::Reason::Split)
         };
         self.add_if(
-            is_split(before) && !is_split(after),
+            is_split(before)
+                && !is_split(after)
+                && (!after.may_admit_strangers() || !after.is_serving()),
             Subject::Rollout,
             "the rollout reaches nobody",
         );

@@ -156,7 +156,7 @@ pub fn effect(record: &Record) -> Vec<Finding> {
     let Record { before, after, .. } = record;
     let operation = record.step.operation;
     let mut findings = Vec::new();
-    if !record.answer.is_done {
+    if !record.answer.is_done || has_released_schedules(record) {
         return findings;
     }
     if let Some((path, wanted)) = operation.sets
@@ -207,7 +207,7 @@ pub fn effect(record: &Record) -> Vec<Finding> {
             && after.cart().held_variants.is_empty();
         let is_kept = is_kept(record, &CROWD[group.users.end - 1]) && operation.users != Users::All;
         // A rule for a part of the audience comes before the audience's share.
-        let has_narrower_rule = new == old
+        let has_narrower_rule = is_near(new, 1.0)
             && stated < 1.0
             && after.cart().rules.iter().any(|rule| rule.id == "germans");
         // A flag that was off keeps its exclusions.
@@ -222,7 +222,9 @@ pub fn effect(record: &Record) -> Vec<Finding> {
         let is_kept = is_kept
             || is_excluded
             || (has_narrower_rule && operation.users == Users::Country("DE"));
-        let is_too_high = new > old && new > stated;
+        let is_named_safe = stays_off && after.cart().safe_variant() == "on";
+        let is_too_high =
+            new > old && new > stated && !is_named_safe && !(has_narrower_rule && is_kept);
         if (is_too_high || (is_typical && can_be_served && !is_kept)) && !is_near(new, stated) {
             let evidence = format!(
                 "{new:.2} of ({}, {}) get 'on', and not {stated}",

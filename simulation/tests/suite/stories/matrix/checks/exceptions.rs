@@ -58,7 +58,11 @@ const EXCEPTIONS: &[Exception] = &[
     },
     // Setting an archived flag's rules or default brings the flag back, with a warning.
     Exception {
-        checks: &["other fields keep their value", "undoing restores"],
+        checks: &[
+            "other fields keep their value",
+            "other users keep their variant",
+            "undoing restores",
+        ],
         applies: |record, finding| {
             let is_back = record.before.cart().archived && !record.after.cart().archived;
             let has_its_guardrails = finding.cause.starts_with("guards/");

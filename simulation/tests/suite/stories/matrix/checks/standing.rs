@@ -75,14 +75,8 @@ fn waiting(view: &View, now_ms: i64) -> Vec<(&'static str, &str)> {
     let is_open = view
         .experiment()
         .is_some_and(|experiment| experiment.enrollment_close_time.is_none());
-    // The segment behind `wallet` has members, although none of the crowd's may be able to enter.
-    let needs_wallet = view
-        .cart()
-        .prerequisites
-        .iter()
-        .any(|required| required.flag == "wallet");
     add_if(
-        is_open && !has_users && !needs_wallet,
+        is_open && !has_users && !view.may_admit_strangers(),
         "an experiment that no user can enter",
         CART,
     );
@@ -151,8 +145,16 @@ fn missing(view: &View, overview: &Overview) -> Vec<Finding> {
         .map(|item| format!("{} {} {}\n", item.name, item.summary, item.detail))
         .collect();
     for (what, word) in waiting(view, overview.now_ms) {
+        // What goes on by itself is in `status` only.
+        let is_delayed = |line: &str| line.contains(word) && line.contains("keeps its distance");
+        if what == "an overdue schedule" && overview.status.lines().any(is_delayed) {
+            continue;
+        }
         if !inbox.to_lowercase().contains(word) {
-            findings.push(finding(format!("the inbox lacks {what}"), &inbox));
+            findings.push(finding(
+                format!("the inbox lacks {what}"),
+                format!("{inbox}\n{}", overview.status),
+            ));
         }
     }
     findings
@@ -175,11 +177,12 @@ pub fn visible(record: &Record) -> Vec<Finding> {
 pub fn told(record: &Record) -> Vec<Finding> {
     let mut findings = Vec::new();
     // A schedule applies in the name of its author, with the reason that it was given.
-    let released = record
+    let has_released = has_released_schedules(record);
+    let schedulers: Vec<_> = record
         .before
         .pending_schedules()
-        .find(|_| has_released_schedules(record));
-    let scheduler = released.and_then(|schedule| schedule.author.as_ref());
+        .filter_map(|schedule| schedule.author.as_ref())
+        .collect();
     for told in &record.told {
         let flag = told.flag;
         let places = [
@@ -191,7 +194,10 @@ pub fn told(record: &Record) -> Vec<Finding> {
             .filter_map(|(place, text)| Some((place, text?)))
         {
             // What is approved applies in the name of whoever proposed it.
-            let is_scheduled = scheduler.is_some_and(|principal| text.contains(&principal.id));
+            let is_scheduled = has_released
+                && schedulers
+                    .iter()
+                    .any(|principal| text.contains(&principal.id));
             let author = match record.step.operation.name {
                 "approve-request" => "colleague",
                 "approve-campaign" => "campaign",

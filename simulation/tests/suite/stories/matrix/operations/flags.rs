@@ -112,7 +112,7 @@ pub static ALL: &[Operation] = &[
     operation("on-in-germany", r#"flag on cart --variant on --for 'country = "DE"' {reason}"#)
         .share(GERMANS, 100)
         .fields(FOR_GERMANY)
-        .undo_if(|view| view.excludes(GERMANY), r#"flag off cart --for 'country = "DE"'"#)
+        .undo_if(|view| is_on(view) && view.excludes(GERMANY), r#"flag off cart --for 'country = "DE"'"#)
         .say("turn on cart in Germany"),
     operation("on-for-pros", r#"flag on cart --variant on --for 'plan = "pro"' {reason}"#)
         .home("new")
@@ -123,7 +123,7 @@ pub static ALL: &[Operation] = &[
         .when(has_two_variants)
         .share(EveryoneElse, 25)
         .fields(SHARE_OF_EVERYONE)
-        .undo_if(is_on, "flag on cart --share {share}")
+        .undo_if(is_on, "flag on cart --variant on --share {share}")
         .say("turn on cart for 25% of all users")
         .form("flags/cart/release?to=share&share=25", &[], &["save"])
         .file(|file| set_share(file, 25)),
@@ -132,26 +132,26 @@ pub static ALL: &[Operation] = &[
         .when(has_two_variants)
         .share(EveryoneElse, 70)
         .fields(SHARE_OF_EVERYONE)
-        .undo_if(is_on, "flag on cart --share {share}")
+        .undo_if(is_on, "flag on cart --variant on --share {share}")
         .file(|file| set_share(file, 70)),
     operation("share-100", "flag on cart --variant on --share 100% {reason}")
         .home("raised-share")
         .when(|view| view.share("").is_some() && view.cart().rules.len() == 1)
         .share(EveryoneElse, 100)
         .fields(FOR_EVERYONE)
-        .undo_if(is_on, "flag on cart --share {share}"),
+        .undo_if(is_on, "flag on cart --variant on --share {share}"),
     operation("german-share-100", r#"flag on cart --variant on --for 'country = "DE"' --share 100% {reason}"#)
         .home("german-share")
         .when(|view| view.share(GERMANY).is_some())
         .share(GERMANS, 100)
         .fields(FOR_GERMANY)
-        .undo_if(is_on, r#"flag on cart --for 'country = "DE"' --share {german-share}"#),
+        .undo_if(is_on, r#"flag on cart --variant on --for 'country = "DE"' --share {german-share}"#),
     operation("exclude-german-share", r#"flag off cart --for 'country = "DE"' {reason}"#)
         .home("german-share")
         .when(|view| view.share(GERMANY).is_some())
         .share(GERMANS, 0)
         .fields(FOR_GERMANY)
-        .undo_if(is_on, r#"flag on cart --for 'country = "DE"' --share {german-share}"#),
+        .undo_if(is_on, r#"flag on cart --variant on --for 'country = "DE"' --share {german-share}"#),
     operation("three-way-split-to-one", "flag on cart --variant on --share 100% {reason}")
         .home("three-variants")
         .when(|view| view.cart().rules.len() == 1 && view.cart().rules[0].id == "rest" && view.cart().default_variant() == "off")
@@ -163,13 +163,13 @@ pub static ALL: &[Operation] = &[
         .when(|view| view.share("").is_some())
         .share(EveryoneElse, 0)
         .fields(SHARE_OF_EVERYONE)
-        .undo_if(is_on, "flag on cart --share {share}"),
+        .undo_if(is_on, "flag on cart --variant on --share {share}"),
     operation("german-share-25", r#"flag on cart --variant on --for 'country = "DE"' --share 25% {reason}"#)
         .home("german-share")
         .when(has_two_variants)
         .share(GERMANS, 25)
         .fields(FOR_GERMANY)
-        .undo_if(is_on, r#"flag on cart --for 'country = "DE"' --share {german-share}"#)
+        .undo_if(is_on, r#"flag on cart --variant on --for 'country = "DE"' --share {german-share}"#)
         .say("turn on cart for 25% of users in Germany"),
     operation("three-way-split", "flag set cart --update --rule 'rest: always -> sticky on=15%,alt=45%,off=40%'")
         .home("three-variants")
@@ -190,7 +190,7 @@ pub static ALL: &[Operation] = &[
         }),
     operation("restore", "flag on cart --restore {reason}")
         .home("off")
-        .when(|view| !is_on(view))
+        .when(|view| !is_on(view) && view.cart().trip.is_none())
         .users(All)
         .keeping_order()
         .fields(&["flags/cart/disabled"])

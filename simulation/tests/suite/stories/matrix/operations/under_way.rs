@@ -62,7 +62,7 @@ pub static ALL: &[Operation] = &[
     operation("pause-rollout", "rollout pause {rollout} {reason}")
         .home("rollout")
         .steers(&[Rollout])
-        .undo_if(|view| !is_rollout_paused(view), "rollout resume cart")
+        .undo_if(|view| !is_rollout_paused(view) && view.cart().trip.is_none() && !view.cart().rollout_undone, "rollout resume cart")
         .say("pause the rollout of cart")
         .form("flags/cart", &[], &["rollout-pause"]),
     operation("resume-rollout", "rollout resume {rollout} {reason}")
