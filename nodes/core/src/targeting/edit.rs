@@ -311,6 +311,14 @@ fn other_variant(
     was_off: bool,
 ) -> Option<String> {
     let mut candidates = Vec::new();
+    if !was_off && !share.only && !share.conditions.is_empty() {
+        candidates.extend(recall::earlier_partner(
+            flag,
+            past,
+            &share.conditions,
+            variant,
+        ));
+    }
     if !was_off {
         candidates.extend(flag.default_variant.as_deref());
         let is_released =

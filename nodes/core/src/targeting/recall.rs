@@ -10,7 +10,7 @@ use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule};
 
 use super::exclusion::excludes;
-use super::share::{is_partial, same_conditions};
+use super::share::{is_partial, same_conditions, serves};
 
 fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
     flag.rules
@@ -49,6 +49,27 @@ pub fn attribute(flag: &Flag, past: &[Flag], audience: &[Condition]) -> String {
         Some(Serve::Split(split)) => split.attribute.clone(),
         _ => String::new(),
     }
+}
+
+/// The other variant of the two between which an audience was last split, if all of it has `variant` now.
+pub(super) fn earlier_partner<'a>(
+    flag: &Flag,
+    past: &'a [Flag],
+    audience: &[Condition],
+    variant: &str,
+) -> Option<&'a str> {
+    let present = flag.rules.get(own_place(flag, audience)?)?;
+    let (_, last) = last_division(past, audience)?;
+    let Some(Serve::Split(split)) = &last.serve else {
+        return None;
+    };
+
+    let partner = match split.variants.as_slice() {
+        [first, second] if first.variant == variant => &second.variant,
+        [first, second] if second.variant == variant => &first.variant,
+        _ => return None,
+    };
+    (serves(present, variant) && flag.variants.contains_key(partner)).then_some(partner)
 }
 
 /// The default that everyone had before `variant` became the default.

@@ -186,6 +186,12 @@ pub fn effect(record: &Record) -> Vec<Finding> {
     }
 
     let started = after.rollout().filter(|_| before.rollout().is_none());
+    // The console's dialog rolls out another variant if everyone has `on`.
+    if started.is_some_and(|rollout| rollout.variant != "on")
+        && before.cart().default_variant() == "on"
+    {
+        return findings;
+    }
     let stated = started
         .map(|rollout| rollout.basis_points)
         .or(operation.share.map(|percent| percent * 100));
@@ -359,6 +365,10 @@ pub fn preview(record: &Record) -> Vec<Finding> {
                 .experiment()
                 .is_none_or(|experiment| experiment.enrollment_close_time.is_none())
     };
+    // The end of a campaign's round follows the write, and is among its consequences.
+    if before.has_active_campaign() && !after.has_active_campaign() {
+        return findings;
+    }
     let audiences: Vec<_> = review
         .audiences
         .iter()

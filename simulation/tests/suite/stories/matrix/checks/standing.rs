@@ -201,6 +201,10 @@ pub fn told(record: &Record) -> Vec<Finding> {
             let author = match record.step.operation.name {
                 "approve-request" => "colleague",
                 "approve-campaign" => "campaign",
+                // A campaign starts its first round in its own name.
+                "campaign" | "resume-campaign" if place == "history" && !text.contains("HUMAN") => {
+                    "campaign"
+                }
                 _ => record.actor.name(),
             };
             if is_scheduled {
