@@ -1,6 +1,7 @@
 //! Stories: a real node and the command line, in this process on a controlled clock.
 
 mod advice;
+mod automation;
 mod changes;
 mod generated;
 mod grants;
