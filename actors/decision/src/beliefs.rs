@@ -11,7 +11,9 @@ use crate::best::{Posterior, largest, probability_best};
 use crate::cells::Table;
 use crate::confidence::{one_sided_evidence, planned_for_pair, ratio};
 use crate::error::InputError;
-use crate::inputs::{contenders, follow_up, has_current_rules, is_balanced};
+use crate::inputs::{
+    contenders, follow_up, has_current_rules, is_balanced, is_excluded, is_retired,
+};
 use crate::means::{Cohorts, Estimator};
 use crate::moments::{Scope, metric_of};
 use crate::posteriors::posteriors;
@@ -125,11 +127,15 @@ fn is_other_audience(table: &Table, from: usize) -> bool {
     earlier.abs().max(later.abs()) > AUDIENCE_FACTOR * earlier.abs().min(later.abs())
 }
 
-fn probability_best_among(
-    arms: &[usize],
+/// Each arm's probability of being best. It is 0 for an arm that cannot win any more.
+pub(crate) fn chances_of_contenders(
+    inputs: &v1::DecisionInputs,
     all: &[Posterior],
     lower_is_better: bool,
 ) -> Option<Vec<f64>> {
+    let Some(arms) = contenders(inputs) else {
+        return probability_best(all, lower_is_better);
+    };
     let posteriors: Vec<Posterior> = arms
         .iter()
         .filter_map(|arm| all.get(*arm).copied())
@@ -275,13 +281,8 @@ fn beliefs_since(
         }
     }
 
-    let p_best = match contenders(inputs) {
-        Some(contenders) => {
-            probability_best_among(&contenders, &posteriors, metric.lower_is_better)
-        }
-        None => probability_best(&posteriors, metric.lower_is_better),
-    }
-    .ok_or(InputError::Degenerate)?;
+    let p_best = chances_of_contenders(inputs, &posteriors, metric.lower_is_better)
+        .ok_or(InputError::Degenerate)?;
 
     let leader = largest(p_best.iter().copied());
     let planned = planned_for_pair(inputs.planned_units, arms.len());
@@ -291,10 +292,11 @@ fn beliefs_since(
         one_sided_evidence(ratio(users, planned, 2.0 * LEADER_ALPHA), z) >= -libm::log(LEADER_ALPHA)
     };
 
+    let is_out = |arm: usize| is_excluded(inputs, arm) && !is_retired(inputs, arm);
     let proven = arms.get(leader).is_some_and(|best| {
         arms.iter()
             .enumerate()
-            .all(|(at, other)| at == leader || beats(best, other))
+            .all(|(at, other)| at == leader || is_out(at) || beats(best, other))
     });
 
     let ships = inputs

@@ -113,19 +113,32 @@ pub fn is_retired(inputs: &v1::DecisionInputs, arm: usize) -> bool {
     })
 }
 
+/// Whether a person or a guardrail has excluded the arm, so that it may neither get traffic nor ship.
+pub(crate) fn is_excluded(inputs: &v1::DecisionInputs, arm: usize) -> bool {
+    let optimizer = inputs.optimizer.as_ref();
+    optimizer.is_some_and(|optimizer| optimizer.excluded_arms.contains(&(arm as u32)))
+}
+
 pub(crate) fn competes(settings: &v1::BanditSettings, state: &v1::PolicyState, arm: usize) -> bool {
     let remains = !is_finished(settings, state) || state.finalists.contains(&(arm as u32));
     arm == 0 || (remains && trial(state, arm).is_some_and(|trial| !trial.retired))
 }
 
-/// The arms of a search that can still win; `None` for other experiments.
+/// The arms that can still be best, in a search or beside an excluded arm. `None` if all can.
+///
+/// An arm that the autopilot has removed stays among them: it has data, and its verdict already keeps it from winning.
 pub(crate) fn contenders(inputs: &v1::DecisionInputs) -> Option<Vec<usize>> {
-    let (settings, state) = configuration(inputs).filter(|(settings, _)| settings.is_search())?;
-    Some(
-        (0..inputs.arms.len())
-            .filter(|arm| competes(settings, state, *arm))
-            .collect(),
-    )
+    let search = configuration(inputs).filter(|(settings, _)| settings.is_search());
+    let is_out = |arm: usize| is_excluded(inputs, arm) && !is_retired(inputs, arm);
+    let arms = 0..inputs.arms.len();
+    if search.is_none() && !arms.clone().any(is_out) {
+        return None;
+    }
+
+    let remains = |arm: &usize| {
+        !is_out(*arm) && search.is_none_or(|(settings, state)| competes(settings, state, *arm))
+    };
+    Some(arms.filter(remains).collect())
 }
 
 /// The index of a campaign's holdout arm, if there is one.
@@ -186,6 +199,11 @@ pub(crate) fn is_direct_autopilot(inputs: &v1::DecisionInputs) -> bool {
 /// Whether the arm gets no new users, because it is unlikely to be best.
 pub(crate) fn is_dropped(inputs: &v1::DecisionInputs, arm: usize) -> bool {
     configuration(inputs).is_some_and(|(_, state)| state.dropped_arms.contains(&(arm as u32)))
+}
+
+/// Whether the arm gets no new users, because it is dropped or excluded.
+pub(crate) fn is_left_out(inputs: &v1::DecisionInputs, arm: usize) -> bool {
+    is_dropped(inputs, arm) || is_excluded(inputs, arm)
 }
 
 /// The arms other than control and a campaign's holdout.

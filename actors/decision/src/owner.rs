@@ -28,7 +28,7 @@ use featureops_proto::{ErrorCode, log, timestamp};
 
 use crate::blocks::blocks;
 use crate::chance::Chance;
-use crate::inputs::{configuration, is_balanced, is_fresh, variant};
+use crate::inputs::{configuration, is_balanced, is_excluded, is_fresh, variant};
 use crate::policies::evidence::{Evidence, Trainer};
 use crate::policies::{balanced, ending, promotion, ramp};
 use crate::result::Judgement;
@@ -507,6 +507,9 @@ impl Owner {
         }
 
         if view.inputs.policy() == v1::experiment::Policy::Ramp {
+            if is_excluded(&view.inputs, 1) {
+                return Err(Wait::Quiet);
+            }
             if judged.as_ref().is_some_and(Judgement::holds_ramp) {
                 return Err(Wait::Because(format!(
                     "the ramp is held: {} looks worse than control",

@@ -42,7 +42,7 @@ use crate::estimator::interval::{Look, Margin, Test};
 use crate::estimator::{Estimate, estimate};
 use crate::harms::Guardrails;
 use crate::inputs::{
-    is_balanced, is_dropped, is_from_history, last_look, result_inputs, treatments,
+    is_balanced, is_from_history, is_left_out, last_look, result_inputs, treatments,
 };
 use crate::moments::metric_of;
 use crate::sums::{self, followed, users, users_of};
@@ -517,7 +517,7 @@ impl Judgement {
     /// need not be significant, so that traffic does not swing back and forth when it is borderline.
     pub(crate) fn yields_to_others(&self, inputs: &v1::DecisionInputs, arm: usize) -> bool {
         let is_sound = |other: usize| {
-            !(is_dropped(inputs, other)
+            !(is_left_out(inputs, other)
                 || self.assessment.is_held(other)
                 || self.is_doubtful(other))
         };

@@ -30,7 +30,7 @@ pub fn fit(
 ) -> Result<v1::PolicyState, String> {
     let (settings, state) = configuration(inputs).ok_or("the experiment is not a bandit")?;
     if settings.is_contextual() {
-        return fit_contextual(inputs, settings, &with_baselines(logged));
+        return fit_contextual(inputs, settings, with_baselines(logged));
     }
     let (means, variance) = search::adjusted_means(inputs).map_err(|error| error.to_string())?;
     let result = |(arm, mean): (usize, &f64)| {
@@ -62,20 +62,48 @@ fn with_baselines(logged: Vec<(usize, Example)>) -> Vec<Example> {
         .collect()
 }
 
+/// The examples of these arms, with each one's place among them as its action.
+fn among(arms: &[usize], examples: Vec<Example>) -> Vec<Example> {
+    let renumbered = |example: Example| {
+        let action = arms.iter().position(|arm| *arm == example.action)?;
+        Some(Example { action, ..example })
+    };
+    examples.into_iter().filter_map(renumbered).collect()
+}
+
+/// Widens a model of some arms to all of them. The others get no weight, and control's regression, with which they lose every tie.
+fn for_all_arms(mut model: v1::ContextModel, arms: &[usize], all_arms: usize) -> v1::ContextModel {
+    for left_out in (0..all_arms).filter(|arm| !arms.contains(arm)) {
+        for rule in &mut model.rules {
+            rule.weights_basis_points.insert(left_out, 0);
+        }
+        if let Some(control) = model.regressions.first().cloned() {
+            model.regressions.insert(left_out, control);
+        }
+    }
+    model
+}
+
 fn fit_contextual(
     inputs: &v1::DecisionInputs,
     settings: &v1::BanditSettings,
-    examples: &[Example],
+    examples: Vec<Example>,
 ) -> Result<v1::PolicyState, String> {
-    let actions = inputs.arms.len().saturating_sub(1).max(1);
+    // The model is fitted as if the excluded variants did not exist.
+    let all_arms = inputs.arms.len().saturating_sub(1).max(1);
+    let excluded = inputs
+        .optimizer
+        .as_ref()
+        .map_or(&[][..], |optimizer| &optimizer.excluded_arms);
+    let arms: Vec<usize> = (0..all_arms)
+        .filter(|arm| !excluded.contains(&(*arm as u32)))
+        .collect();
+    let examples = &among(&arms, examples);
+    let actions = arms.len().max(1);
     let sign = direction(inputs);
     let variants = || {
-        inputs
-            .arms
-            .iter()
-            .take(actions)
-            .map(|arm| arm.variant.as_str())
-            .enumerate()
+        let allowed = arms.iter().filter_map(|arm| inputs.arms.get(*arm));
+        allowed.map(|arm| arm.variant.as_str()).enumerate()
     };
 
     for (action, name) in variants() {
@@ -147,7 +175,7 @@ fn fit_contextual(
     let estimates = std::iter::once(learned)
         .chain(variants().map(|(action, name)| evaluator.always(action, name)));
     Ok(v1::PolicyState {
-        model: Some(model),
+        model: Some(for_all_arms(model, &arms, all_arms)),
         estimates: estimates.collect(),
         warnings: schema.warnings,
         ..Default::default()

@@ -263,7 +263,7 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
     session.show_write(&written, &request, freezes)
 }
 
-async fn oversight(session: &Session) -> Result<v1::Oversight, Failure> {
+pub async fn oversight(session: &Session) -> Result<v1::Oversight, Failure> {
     let request = v1::GetOversightRequest {
         name: format!("{}/oversight", session.parent()),
     };

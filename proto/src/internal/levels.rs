@@ -159,6 +159,10 @@ table! {
     LASTING_GUARDS = 10, below: "they act only while it runs, and an override ends the pause";
     /// The review of a change request stores what the change disturbs.
     CONSEQUENCES = 10, below: "it is stored without that";
+    /// An experiment stores the variants that a person or a guardrail has excluded, and no policy brings them back.
+    EXCLUSIONS = 10, below: "a policy may give such a variant traffic again";
+    /// Reverting a decision leaves later decisions applied, and unrelated edits do not prevent it.
+    SINGLE_REVERTS = 10, below: "it also reverts later moves, and any edit of the flag prevents the revert of a ship";
 }
 
 table! {

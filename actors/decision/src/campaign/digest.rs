@@ -122,7 +122,7 @@ fn count(digest: &mut DecisionDigest, decision: &Decision) {
 #[must_use]
 pub fn achievement(campaign: &Campaign) -> String {
     let score = campaign.scorecard.clone().unwrap_or_default();
-    let percent = |share: f64| format!("{:+.1}%", 100.0 * share);
+    let percent = |share: f64| format!("{:.1}%", 100.0 * share);
     let counts = format!(
         "Shipped: {}, reverted: {}, stopped for harm: {}.",
         score.shipped, score.reverted, score.harmful
@@ -131,16 +131,25 @@ pub fn achievement(campaign: &Campaign) -> String {
     let Some(lift) = score.holdout_lift else {
         return format!("{counts} No lift has been measured against a holdout.");
     };
-    let predicted = score
-        .predicted_lift
-        .map(|lift| format!("; the promotions predicted {}", percent(lift)));
+    // A campaign's lifts are signed so that more is better, also for a metric that should fall.
+    let (verb, estimate, lower, upper) = if lift.estimate < 0.0 {
+        ("worsens", -lift.estimate, -lift.upper, -lift.lower)
+    } else {
+        ("improves", lift.estimate, lift.lower, lift.upper)
+    };
+    let predicted = score.predicted_lift.map(|lift| {
+        format!(
+            "; the promotions predicted an improvement of {}",
+            percent(lift)
+        )
+    });
     format!(
-        "{counts} Against the holdout, the lift of {} in {} is {} (95% interval {} to {}){}.",
+        "{counts} Against the holdout, {} {verb} {} by {} (95% interval {} to {}){}.",
         score.measured_variant,
         campaign.primary_metric,
-        percent(lift.estimate),
-        percent(lift.lower),
-        percent(lift.upper),
+        percent(estimate),
+        percent(lower),
+        percent(upper),
         predicted.unwrap_or_default()
     )
 }
@@ -150,6 +159,35 @@ mod tests {
     use featureops_proto::v1::{GuardAction, GuardDecision};
 
     use super::*;
+
+    #[test]
+    fn a_gain_in_a_metric_that_should_fall_reads_as_an_improvement() {
+        let text = |estimate: f64| {
+            let lift = featureops_proto::v1::CampaignLift {
+                estimate,
+                standard_error: 0.05,
+                lower: estimate - 0.1,
+                upper: estimate + 0.1,
+            };
+            let scorecard = featureops_proto::v1::CampaignScorecard {
+                holdout_lift: Some(lift),
+                measured_variant: "short".into(),
+                ..Default::default()
+            };
+            achievement(&Campaign {
+                primary_metric: "refund".into(),
+                scorecard: Some(scorecard),
+                ..Campaign::default()
+            })
+        };
+
+        assert!(
+            text(0.4).ends_with("short improves refund by 40.0% (95% interval 30.0% to 50.0%).")
+        );
+        assert!(
+            text(-0.3).ends_with("short worsens refund by 30.0% (95% interval 20.0% to 40.0%).")
+        );
+    }
 
     #[test]
     fn a_step_down_is_listed_and_a_bandits_reallocation_is_only_counted() {

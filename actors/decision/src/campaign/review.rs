@@ -19,7 +19,7 @@ use super::step::Step;
 use super::time::age;
 use super::{results, selection};
 use crate::assessment::{ArmVerdict, USERS_MIN};
-use crate::inputs::{fewest_users, follow_up, is_dropped, is_fresh, variant};
+use crate::inputs::{fewest_users, follow_up, is_fresh, is_left_out, variant};
 use crate::result::Judgement;
 use crate::rules::judge;
 
@@ -135,7 +135,7 @@ impl Review<'_> {
 
     fn is_out(&self, arm_verdict: &ArmVerdict) -> bool {
         arm_verdict.verdict == Verdict::Kill
-            || is_dropped(self.inputs, arm_verdict.arm)
+            || is_left_out(self.inputs, arm_verdict.arm)
             || self.found.reading_of(arm_verdict.arm) == Reading::Mixed
             || self.is_screened_out(arm_verdict.arm)
             || self.is_futile(arm_verdict.arm)

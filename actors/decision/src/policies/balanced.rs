@@ -15,7 +15,9 @@ use super::sampling::warm_posteriors;
 use crate::assessment::{ArmVerdict, is_contradicted};
 use crate::best::probability_best;
 use crate::error::InputError;
-use crate::inputs::{direction, holdout_arm, is_retired, treatments, variant};
+use crate::inputs::{
+    direction, holdout_arm, is_excluded, is_left_out, is_retired, treatments, variant,
+};
 use crate::number::number;
 use crate::records::{reallocation, sentence};
 use crate::result::Judgement;
@@ -66,8 +68,9 @@ fn chances(evidence: &Evidence<'_>, arms: &[usize]) -> Vec<f64> {
 /// less traffic.
 fn shares(evidence: &Evidence<'_>, suspects: &[usize]) -> Vec<f64> {
     let inputs = evidence.inputs;
-    let remaining =
-        treatments(inputs).filter(|arm| !evidence.state.dropped_arms.contains(&(*arm as u32)));
+    let remaining = treatments(inputs).filter(|arm| {
+        !evidence.state.dropped_arms.contains(&(*arm as u32)) && !is_excluded(inputs, *arm)
+    });
     let remaining: Vec<usize> = std::iter::once(0).chain(remaining).collect();
     let drawn: Vec<usize> = remaining
         .iter()
@@ -135,6 +138,7 @@ fn changes(evidence: &Evidence<'_>, found: &Judgement) -> Vec<Change> {
         let is_ripe = found.is_half_complete() && found.events(arm_verdict.arm) >= EVENTS_MIN;
         treatments(inputs).contains(&arm_verdict.arm)
             && !is_retired(inputs, arm_verdict.arm)
+            && !is_excluded(inputs, arm_verdict.arm)
             && arm_verdict.verdict != Verdict::Blocked
             && !found.is_early_for(arm_verdict.arm)
             && (is_ripe || arm_verdict.verdict == Verdict::Kill)
@@ -152,8 +156,9 @@ fn changes(evidence: &Evidence<'_>, found: &Judgement) -> Vec<Change> {
     };
 
     // A treatment that may never ship makes no other one hopeless.
-    let rivals = treatments(inputs)
-        .filter(|arm| !(is_dropped(*arm) || assessment.is_held(*arm) || found.is_doubtful(*arm)));
+    let rivals = treatments(inputs).filter(|arm| {
+        !(is_left_out(inputs, *arm) || assessment.is_held(*arm) || found.is_doubtful(*arm))
+    });
     let rivals: Vec<usize> = rivals.collect();
     let everyone: Row = found.everyone();
     let change = |arm: usize| {

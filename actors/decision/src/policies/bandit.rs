@@ -9,6 +9,7 @@ use featureops_proto::v1;
 use crate::assessment::{Assessment, is_contradicted};
 use crate::beliefs::Beliefs;
 use crate::error::InputError;
+use crate::inputs::is_excluded;
 use crate::number::number;
 use crate::posteriors::SHARPNESS;
 use crate::records::{Allocation, Recorder, sentence, state_drift};
@@ -61,14 +62,33 @@ pub fn allocation(
     }))
 }
 
-/// Weights for the shares that keep the floor and the cap, and give a held arm no more than it has. One that harms
-/// another metric also gets no more than an even share.
+/// The shares without those of the excluded arms. If no other arm has one, control gets everything.
+pub(super) fn without_excluded(inputs: &v1::DecisionInputs, shares: &[f64]) -> Vec<f64> {
+    let allowed = |(arm, share): (usize, &f64)| {
+        if is_excluded(inputs, arm) {
+            0.0
+        } else {
+            *share
+        }
+    };
+    let mut kept: Vec<f64> = shares.iter().enumerate().map(allowed).collect();
+    if kept != shares
+        && kept.iter().all(|share| *share == 0.0)
+        && let Some(control) = kept.first_mut()
+    {
+        *control = 1.0;
+    }
+    kept
+}
+
+/// Weights for the shares that keep the floor and the cap, give an excluded arm nothing, and a held arm no more than it
+/// has. One that harms another metric also gets no more than an even share.
 pub(crate) fn bounded(
     inputs: &v1::DecisionInputs,
     assessment: &Assessment,
     shares: &[f64],
 ) -> Result<Vec<u32>, InputError> {
-    let mut weights = bounds_of(inputs)?.weights(shares)?;
+    let mut weights = bounds_of(inputs)?.weights(&without_excluded(inputs, shares))?;
     let even = WHOLE / (weights.len() as u32).max(1);
     if let Some((control, treatments)) = weights.split_first_mut() {
         for (weight, (arm, before)) in treatments
@@ -86,7 +106,7 @@ pub(crate) fn bounded(
                 *before
             };
 
-            if assessment.is_held(arm) && *weight > most {
+            if (assessment.is_held(arm) || is_excluded(inputs, arm)) && *weight > most {
                 *control += *weight - most;
                 *weight = most;
             }

@@ -11,7 +11,7 @@ use crate::confidence::planned_for_pair;
 use crate::error::InputError;
 use crate::estimator::interval::Test;
 use crate::estimator::{Accumulator, estimate};
-use crate::inputs::{direction, users, variant};
+use crate::inputs::{direction, is_excluded, users, variant};
 use crate::moments::metric_of;
 use crate::sums;
 use crate::weights::WHOLE;
@@ -37,23 +37,23 @@ impl Policy for Contextual {
         }
         let inputs = evidence.inputs;
         let (personalized, variants) = inputs.arms.split_last().ok_or(InputError::Arms(0))?;
-        let each = evidence.exploration(HOLDBACK) / variants.len() as f64;
+        let treatments = || variants.iter().enumerate().skip(1);
+        let allowed = || treatments().filter(|(arm, _)| !is_excluded(inputs, *arm));
+        let each = evidence.exploration(HOLDBACK) / (allowed().count() + 1) as f64;
         let cap = f64::from(inputs.new_arm_cap_basis_points) / f64::from(WHOLE);
 
         // The holdback takes at most half of the cap. Control gets what the cap denies the model.
-        let new = variants
-            .iter()
-            .skip(1)
-            .filter(|arm| !arm.established)
+        let new = allowed()
+            .filter(|(_, input)| !input.established)
             .count()
             .max(1) as f64;
-
         let each_new = each.min(0.5 * cap / new);
-        let mut shares: Vec<f64> = variants
-            .iter()
-            .skip(1)
-            .map(|arm| if arm.established { each } else { each_new })
-            .collect();
+        let share = |(arm, input): (usize, &v1::ArmInput)| match input.established {
+            _ if is_excluded(inputs, arm) => 0.0,
+            true => each,
+            false => each_new,
+        };
+        let mut shares: Vec<f64> = treatments().map(share).collect();
 
         let rest = 1.0 - shares.iter().sum::<f64>();
         let personalized_share = (rest - each).min(if personalized.established {
@@ -74,7 +74,18 @@ impl Policy for Contextual {
 fn check_ready(evidence: &Evidence<'_>) -> Result<(), Hold> {
     let inputs = evidence.inputs;
     evidence.beliefs()?;
-    if let Some(arm) = (0..inputs.arms.len()).find(|arm| users(inputs, *arm) < USERS_MIN) {
+    let allowed = || (0..inputs.arms.len()).filter(|arm| !is_excluded(inputs, *arm));
+    if is_excluded(inputs, inputs.arms.len().saturating_sub(1)) {
+        return Err(Hold(
+            "the model is excluded, so it is not updated".to_owned(),
+        ));
+    }
+    if allowed().count() < inputs.arms.len().min(3) {
+        return Err(Hold(
+            "the model has no choice, because all variants but control are excluded".to_owned(),
+        ));
+    }
+    if let Some(arm) = allowed().find(|arm| users(inputs, *arm) < USERS_MIN) {
         let name = variant(inputs, arm);
         let count = users(inputs, arm);
         return Err(Hold(format!(

@@ -3,7 +3,7 @@
 use featureops_proto::v1;
 use featureops_proto::v1::experiment_result::Reading;
 
-use crate::inputs::{is_dropped, last_look, treatments, variant};
+use crate::inputs::{is_excluded, is_left_out, last_look, treatments, variant};
 use crate::number::number;
 use crate::records::{common, sentence};
 use crate::result::Judgement;
@@ -27,11 +27,15 @@ pub(crate) fn decide(inputs: &v1::DecisionInputs, found: &Judgement) -> Option<v
         )
     };
 
-    let reason = if !treatments(inputs).all(has_lost) {
+    // An experiment whose treatments are all excluded waits for the person who may bring one back.
+    let has_dropped_the_rest = treatments(inputs).all(|arm| is_left_out(inputs, arm))
+        && !treatments(inputs).all(|arm| is_excluded(inputs, arm));
+
+    let reason = if !treatments(inputs).all(|arm| has_lost(arm) || is_excluded(inputs, arm)) {
         return None;
     } else if last_look(inputs).is_some() {
         "the last look found no winner"
-    } else if treatments(inputs).all(|arm| is_dropped(inputs, arm)) {
+    } else if has_dropped_the_rest {
         "every treatment was dropped"
     } else {
         return None;

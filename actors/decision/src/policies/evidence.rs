@@ -4,10 +4,11 @@ use std::fmt::Debug;
 
 use featureops_proto::v1;
 
+use super::bandit::without_excluded;
 use crate::assessment::Assessment;
 use crate::beliefs::Beliefs;
 use crate::error::InputError;
-use crate::inputs::configuration;
+use crate::inputs::{configuration, is_excluded};
 use crate::number::number;
 use crate::records::{Allocation, Recorder, sentence, state_drift};
 use crate::weights::{Bounds, WHOLE, moved};
@@ -141,14 +142,17 @@ impl<'a> Evidence<'a> {
             .as_ref()
             .filter(|beliefs| beliefs.cautious);
         let spread = self.exploration(needed.map_or(default, |beliefs| beliefs.exploration));
+
+        let shares = without_excluded(self.inputs, shares);
+        let allowed = (0..shares.len()).filter(|arm| !is_excluded(self.inputs, *arm));
         let sum = shares.iter().sum::<f64>();
-        let even = spread / shares.len() as f64;
-        let shares = shares
+        let even = spread / allowed.count() as f64;
+        let mixed: Vec<f64> = shares
             .iter()
             .map(|share| (1.0 - spread) * share / sum + even)
             .collect();
         Proposal {
-            shares,
+            shares: without_excluded(self.inputs, &mixed),
             reason: reason.to_owned(),
         }
     }

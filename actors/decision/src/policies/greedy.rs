@@ -5,7 +5,7 @@ use featureops_proto::v1;
 use super::evidence::{Evidence, Hold, Policy, Proposal};
 use super::sampling::{EXPLORATION, steady_posteriors};
 use crate::best::largest;
-use crate::inputs::{direction, users};
+use crate::inputs::{direction, is_excluded, users};
 use crate::moments::metric_of;
 
 const EPSILON: f64 = 0.1;
@@ -24,7 +24,14 @@ impl Policy for EpsilonGreedy {
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
         let posteriors = steady_posteriors(evidence)?;
         let sign = direction(evidence.inputs);
-        let best = largest(posteriors.iter().map(|posterior| sign * posterior.mean()));
+        let means = posteriors.iter().enumerate().map(|(arm, posterior)| {
+            if is_excluded(evidence.inputs, arm) {
+                f64::MIN
+            } else {
+                sign * posterior.mean()
+            }
+        });
+        let best = largest(means);
         let shares: Vec<f64> = (0..posteriors.len())
             .map(|arm| f64::from(arm == best))
             .collect();
@@ -63,6 +70,9 @@ impl Policy for Ucb {
             let (Some(posterior), Some(count)) = (posteriors.get(arm), counts.get(arm)) else {
                 return f64::MIN;
             };
+            if is_excluded(inputs, arm) {
+                return f64::MIN;
+            }
             let mean = sign * posterior.mean();
             let budget = libm::log(total) / (count + added);
             match self {

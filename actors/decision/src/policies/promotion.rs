@@ -17,7 +17,8 @@ use featureops_proto::{timestamp, v1};
 use crate::assessment::{ArmVerdict, Assessment, P_BEST_MIN, USERS_MIN};
 use crate::error::InputError;
 use crate::inputs::{
-    configuration, is_balanced, is_direct_autopilot, is_fresh, is_from_history, variant,
+    configuration, is_balanced, is_direct_autopilot, is_excluded, is_fresh, is_from_history,
+    variant,
 };
 use crate::number::number;
 use crate::records::{common, sentence};
@@ -391,7 +392,7 @@ pub(crate) fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Ste
     }
     let winner = match basis.assessment().winner() {
         None if optimizer.auto_promote && !optimizer.enrollment_closed => {
-            early_winner(optimizer, basis)?
+            early_winner(inputs, optimizer, basis)?
         }
         winner => winner,
     };
@@ -471,6 +472,7 @@ pub fn objection<'a>(
 
 /// The arm that would ship if all users were complete, once its verdict is about a confirmation phase away.
 fn early_winner<'a>(
+    inputs: &v1::DecisionInputs,
     optimizer: &v1::OptimizerInputs,
     basis: &'a dyn Basis,
 ) -> Result<Option<&'a ArmVerdict>, InputError> {
@@ -489,6 +491,7 @@ fn early_winner<'a>(
         .filter(|arm_verdict| arm_verdict.verdict == Verdict::KeepRunning)
     {
         if assessment.is_held(arm_verdict.arm)
+            || is_excluded(inputs, arm_verdict.arm)
             || basis.is_harmful(arm_verdict.arm)
             || basis.must_yield(arm_verdict.arm)
         {

@@ -9,7 +9,7 @@ use super::{bandit, trip};
 use crate::assessment::Assessment;
 use crate::error::InputError;
 use crate::harms::Guardrails;
-use crate::inputs::{is_dropped, treatments, variant};
+use crate::inputs::{is_dropped, is_left_out, treatments, variant};
 use crate::records::{reallocation, sentence};
 
 /// Name and version in the records.
@@ -26,7 +26,7 @@ pub(crate) fn decide(
         return Ok(None);
     };
     let can_go_on = |arm: usize| {
-        !(is_dropped(inputs, arm)
+        !(is_left_out(inputs, arm)
             || assessment
                 .harms
                 .iter()

@@ -3,7 +3,8 @@
 use featureops_proto::v1;
 
 use super::evidence::{Evidence, Hold, Policy, Proposal};
-use crate::best::{Posterior, probability_best};
+use crate::beliefs::chances_of_contenders;
+use crate::best::Posterior;
 use crate::cells::{Cell, Table, arm_totals};
 use crate::drift::{NOTABLE_DRIFT, Views};
 use crate::error::InputError;
@@ -85,10 +86,12 @@ fn warm_p_best(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
         return Ok(evidence.beliefs()?.p_best.clone());
     }
     let lower_is_better = direction(evidence.inputs) < 0.0;
-    Ok(
-        probability_best(&warm_posteriors(evidence)?, lower_is_better)
-            .ok_or(InputError::Degenerate)?,
+    Ok(chances_of_contenders(
+        evidence.inputs,
+        &warm_posteriors(evidence)?,
+        lower_is_better,
     )
+    .ok_or(InputError::Degenerate)?)
 }
 
 /// The posteriors, with each treatment's difference from control shrunk towards its prior. For two arms this is the
@@ -182,7 +185,9 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<(Vec<f64>, f64), Hold> {
 
     let table = &cohorts.table;
     let learner = inputs.learner.as_ref();
-    let p_best_of = |posteriors: Option<Vec<Posterior>>| probability_best(&posteriors?, sign < 0.0);
+    let p_best_of = |posteriors: Option<Vec<Posterior>>| {
+        chances_of_contenders(inputs, &posteriors?, sign < 0.0)
+    };
     let p_best = warm_p_best(evidence)?;
     let is_limited = follow_up(inputs).is_some();
     let Some(first) = decline(table, sign) else {

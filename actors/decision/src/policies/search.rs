@@ -12,7 +12,7 @@ use super::evidence::{Evidence, Hold, Policy, Proposal};
 use super::{bandit, trip};
 use crate::error::InputError;
 use crate::harms::Guardrails;
-use crate::inputs::{competes, is_finished, is_retired, trial, users, variant};
+use crate::inputs::{competes, is_excluded, is_finished, is_retired, trial, users, variant};
 use crate::means::Estimator;
 use crate::moments::{Scope, metric_of};
 use crate::records::{Recorder, sentence};
@@ -112,8 +112,11 @@ pub fn describe(settings: &v1::BanditSettings, values: &[f64]) -> String {
 #[must_use]
 pub fn running_trials(evidence: &Evidence<'_>) -> Vec<usize> {
     let needed = u64::from(evidence.settings.users_per_trial);
-    let is_running =
-        |arm: &usize| users(evidence.inputs, *arm) < needed && !evidence.assessment.is_held(*arm);
+    let is_running = |arm: &usize| {
+        users(evidence.inputs, *arm) < needed
+            && !evidence.assessment.is_held(*arm)
+            && !is_excluded(evidence.inputs, *arm)
+    };
     (1..=evidence.state.trials.len())
         .filter(is_running)
         .collect()

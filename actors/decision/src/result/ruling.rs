@@ -27,6 +27,8 @@ pub(super) enum Ruling<'a> {
     Suspected(&'a Harm),
     /// Better, and a search has more values to try.
     Searching,
+    /// Better, but a person or a guardrail has excluded it.
+    Excluded,
     /// Better, but another treatment may be better still.
     Contested,
     Ship,
@@ -43,7 +45,11 @@ impl Ruling<'_> {
             Self::Unmeasured if !has_estimate => Reading::Early,
             Self::Unmeasured | Self::Inconclusive => Reading::Inconclusive,
             Self::Mixed | Self::NeedsDirection => Reading::Mixed,
-            Self::Suspected(_) | Self::Searching | Self::Contested | Self::Ship => Reading::Better,
+            Self::Suspected(_)
+            | Self::Searching
+            | Self::Excluded
+            | Self::Contested
+            | Self::Ship => Reading::Better,
         }
     }
 

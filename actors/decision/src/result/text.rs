@@ -172,6 +172,7 @@ pub(super) fn variant(
         }
         Ruling::Suspected(_) | Ruling::Ship => better,
         Ruling::Searching => format!("{better} The search has more values to try."),
+        Ruling::Excluded => format!("{better} It is excluded, so only a person can ship it."),
         Ruling::Contested => format!("{better} It is not clearly the best variant."),
     };
 

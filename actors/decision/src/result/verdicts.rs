@@ -19,7 +19,9 @@ use crate::beliefs::Beliefs;
 use crate::best::{Posterior, probability_best};
 use crate::confidence::planned;
 use crate::harms::Harm;
-use crate::inputs::{configuration, contenders, is_dropped, is_finished, is_retired, last_look};
+use crate::inputs::{
+    configuration, contenders, is_dropped, is_excluded, is_finished, is_retired, last_look,
+};
 use crate::means::Contrast;
 use crate::ruling::{Facts, Outcome, rule};
 
@@ -33,7 +35,8 @@ pub(super) struct Oversight {
     shipped: String,
     retired: Vec<usize>,
     dropped: Vec<usize>,
-    /// A finished search's control and finalists.
+    excluded: Vec<usize>,
+    /// The arms that can still win, if not all can.
     contenders: Option<Vec<usize>>,
     is_searching: bool,
     is_contextual: bool,
@@ -67,6 +70,9 @@ impl Oversight {
                 .collect(),
             dropped: (1..inputs.arms.len())
                 .filter(|arm| is_dropped(inputs, *arm))
+                .collect(),
+            excluded: (1..inputs.arms.len())
+                .filter(|arm| is_excluded(inputs, *arm))
                 .collect(),
             contenders: contenders(inputs),
             is_searching: configuration(inputs)
@@ -131,6 +137,7 @@ impl Oversight {
             (Outcome::Better, ..) if board.rows.iter().any(|row| row.needs_direction(arm)) => {
                 Ruling::NeedsDirection
             }
+            (Outcome::Better, ..) if self.excluded.contains(&arm) => Ruling::Excluded,
             (Outcome::Better, ..) if self.is_searching => Ruling::Searching,
             (Outcome::Better, ..) => Ruling::Ship,
             (Outcome::Unmeasured | Outcome::Blocked | Outcome::Uncleared, ..) => Ruling::Unmeasured,

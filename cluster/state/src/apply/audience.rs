@@ -16,6 +16,11 @@ use crate::state::{Key, key};
 /// Starts the id of such a rule.
 const RULE_PREFIX: &str = "outside-";
 
+/// The id of an experiment's rule.
+pub(super) fn rule_id(experiment: u32) -> String {
+    format!("{RULE_PREFIX}{experiment}")
+}
+
 /// Refuses a flag that could not be evaluated with the audience's rule.
 fn check_has_room(flag: &Flag, audience: &str) -> Result<(), Refusal> {
     let message = if !flag.targeting.is_empty() {
@@ -48,7 +53,7 @@ impl State {
             return false;
         }
 
-        let id = format!("{RULE_PREFIX}{number}");
+        let id = rule_id(number);
         let default = definition.default_variant.clone().map(Serve::Variant);
         let is_unneeded =
             |last: &mut Rule| last.id == id && (default.is_none() || last.serve == default);
@@ -67,7 +72,7 @@ impl State {
         let Some(record) = self.flags.get(flag) else {
             return Ok(());
         };
-        let id = format!("{RULE_PREFIX}{}", record.experiment);
+        let id = rule_id(record.experiment);
         let mut present = record.definition.iter().flat_map(|held| &held.rules);
         let Some(mut rule) = present.find(|rule| rule.id == id).cloned() else {
             return Ok(());
@@ -98,7 +103,7 @@ impl State {
             if held.applies_to(definition) {
                 held.shipped_rules
                     .retain(|id| definition.rules.iter().any(|rule| rule.id == *id));
-                held.shipped_rules.push(format!("{RULE_PREFIX}{number}"));
+                held.shipped_rules.push(rule_id(number));
             }
         }
     }

@@ -529,6 +529,12 @@ impl State {
             .rejected_winner(environment, campaign)
             .into_iter()
             .chain(harmful)
+            .chain(
+                experiment
+                    .exclusions
+                    .iter()
+                    .map(|exclusion| exclusion.variant.clone()),
+            )
         {
             self.block_variant(environment, campaign, variant);
         }

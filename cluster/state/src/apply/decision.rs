@@ -27,7 +27,7 @@ use crate::access::oversight::ActionClass;
 use crate::effect::Effect;
 use crate::experiments::allocation::weights_of;
 use crate::experiments::optimizer::{Cause, control_floor};
-use crate::experiments::ramps;
+use crate::experiments::{exclusions, ramps};
 use crate::flags::Change;
 use crate::ledger::strata_digest;
 use crate::state::{Key, key};
@@ -158,6 +158,9 @@ impl State {
             );
         }
 
+        if decision.action() == Action::Promote {
+            exclusions::check_variant(record, &decision.variant)?;
+        }
         let runs = match class {
             ActionClass::Reallocate => self.bounded_move(record, &decision.weights_after)?,
             ActionClass::Trip | ActionClass::Promote => record.runs.clone(),
@@ -369,6 +372,11 @@ impl State {
         let mut applied = Vec::new();
         match action {
             Action::Reallocate => {
+                self.exclude_removed(experiment, number);
+                let runs = match self.experiments.get(&experiment) {
+                    Some(record) => exclusions::runs_without_excluded(record, runs),
+                    None => runs,
+                };
                 applied = weights_of(&runs, arms);
                 let cause = if variant.is_empty() {
                     Cause::Policy

@@ -5,17 +5,17 @@ use featureops_proto::internal::levels;
 use featureops_proto::log::{Refusal, ResolveDecision, resolve_decision};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Principal, principal};
+use featureops_proto::v1::{AutonomyLevel, Decision, Principal, principal};
 use featureops_proto::{Collection, ErrorCode};
 
 use super::{
-    Context, Outcome, flag_changed, flag_name, invalid, not_found, not_permitted, refuse, tripped,
-    wrong_state,
+    Context, Outcome, flag_name, invalid, not_found, not_permitted, refuse, tripped, wrong_state,
 };
 use crate::State;
 use crate::access::oversight::default_levels;
 use crate::effect::Effect;
-use crate::flags::{Change, parse};
+use crate::experiments::exclusions;
+use crate::flags::parse;
 use crate::state::Key;
 
 const MAX_NOTE_BYTES: usize = 4_096;
@@ -163,201 +163,15 @@ impl State {
             );
         }
 
+        if decision.action() == Action::Promote {
+            exclusions::check_variant(&record, &decision.variant)?;
+        }
         let runs = match decision.action() {
             Action::Reallocate => self.bounded_move(&record, &decision.weights_after)?,
             _ => record.runs.clone(),
         };
 
         self.carry_out(ctx, flag, experiment, number, runs, effects);
-        Ok(())
-    }
-
-    fn revert(
-        &mut self,
-        ctx: &Context,
-        flag: &Key,
-        experiment: u32,
-        decision: &Decision,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Refusal> {
-        let inverse = decision.inverse.clone().unwrap_or_default();
-        match decision.action() {
-            Action::Reallocate if decision.guard.is_some() => {
-                self.revert_guard_decision(ctx, flag, decision, effects)
-            }
-            Action::Reallocate => {
-                self.revert_allocation(ctx, flag, experiment, decision, inverse, effects)
-            }
-            Action::Trip => {
-                let trip = self
-                    .flags
-                    .get(flag)
-                    .and_then(|flag_record| flag_record.trip.as_ref());
-
-                if trip.is_some_and(|trip| trip.decision != decision.name) {
-                    let message =
-                        "the flag was tripped again since, by something else; resume that";
-                    return refuse(
-                        ErrorCode::StaleDecision,
-                        "decision",
-                        &decision.name,
-                        message,
-                    );
-                }
-
-                self.resume(ctx, flag, &decision.name, effects)
-            }
-            Action::Promote => {
-                if self.revert_campaign_promotion(ctx, flag, decision, effects) {
-                    return Ok(());
-                }
-                let Some(record) = self.flags.get(flag) else {
-                    return Ok(());
-                };
-                let variants = record
-                    .definition
-                    .as_ref()
-                    .map(|definition| &definition.variants);
-
-                let gone = |variant: &String| {
-                    variants.is_none_or(|variants| !variants.contains_key(variant))
-                };
-                if record.definition_version != decision.flag_version_after
-                    || inverse.default_variant.as_ref().is_some_and(gone)
-                {
-                    let message = "the flag was changed since; set its default variant by hand";
-                    return refuse(
-                        ErrorCode::StaleDecision,
-                        "decision",
-                        &decision.name,
-                        message,
-                    );
-                }
-
-                // A flag with prerequisites got a rule in place of a new default.
-                let may_have_rule = self.feature_level() >= crate::access::changes::INTENT_LEVEL;
-                let earlier = self
-                    .history(flag)
-                    .newest_first()
-                    .filter_map(|version| version.definition)
-                    .nth(1);
-
-                if let Some(definition) = self
-                    .flag_mut(flag)
-                    .and_then(|flag_record| flag_record.definition.as_mut())
-                {
-                    // So did one whose ramp needs it to stay without a default.
-                    let kept_default = !definition.prerequisites.is_empty()
-                        || definition.default_variant.is_none();
-                    if let Some(earlier) = earlier.filter(|_| may_have_rule && kept_default) {
-                        definition.rules = earlier.rules;
-                        definition.targeting = earlier.targeting;
-                    }
-
-                    definition.default_variant = inverse.default_variant;
-                }
-
-                if let Some(definition) = self
-                    .experiment_mut(experiment)
-                    .and_then(|experiment_record| experiment_record.definition.as_mut())
-                {
-                    definition.shipped_variant.clear();
-                }
-
-                self.change_flag(ctx, flag, Change::Set, &decision.name);
-                effects.push(flag_changed(flag));
-                Ok(())
-            }
-            Action::Stop => {
-                let message = "a stopped experiment cannot run again; start a new one, or set the flag's default by hand";
-                wrong_state("decision", &decision.name, message)
-            }
-            Action::Unspecified => Ok(()),
-        }
-    }
-
-    /// Restores the bucket map from before the decision, which also undoes later decisions in its generation.
-    fn revert_allocation(
-        &mut self,
-        ctx: &Context,
-        flag: &Key,
-        experiment: u32,
-        decision: &Decision,
-        inverse: Inverse,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Refusal> {
-        let Some(record) = self.experiments.get(&experiment).cloned() else {
-            return Ok(());
-        };
-        let decided_on = decision
-            .inputs
-            .as_ref()
-            .map_or(0, |inputs| inputs.allocation_version);
-
-        let generation = record.generations.len();
-        if decision.generation as usize != generation || record.end_ms != 0 {
-            let message = "its generation is closed: what it changed is no longer served";
-            return refuse(
-                ErrorCode::StaleDecision,
-                "decision",
-                &decision.name,
-                message,
-            );
-        }
-
-        if decided_on < record.human_allocation_version {
-            let message = "a person set the allocation since; set it by hand";
-            return refuse(
-                ErrorCode::StaleDecision,
-                "decision",
-                &decision.name,
-                message,
-            );
-        }
-
-        self.check_bounds(&record, &inverse.runs)?;
-        let later: Vec<u64> = self
-            .decisions
-            .of_flag(flag)
-            .filter(|(_, later_decision)| {
-                later_decision.action() == Action::Reallocate
-                    && later_decision.status() == Status::Applied
-                    && later_decision.generation as usize == generation
-                    && later_decision.experiment == decision.experiment
-                    && later_decision
-                        .inputs
-                        .as_ref()
-                        .is_some_and(|inputs| inputs.allocation_version > decided_on)
-            })
-            .map(|(number, _)| number)
-            .collect();
-
-        for number in later {
-            self.resolve(
-                ctx,
-                number,
-                Status::Reverted,
-                &format!("with {}", decision.name),
-                effects,
-            );
-        }
-
-        self.reallocate_everyone(ctx, experiment, inverse.runs)?;
-        self.revert_policy_state(experiment, decision);
-        if let Some(record) = self.experiment_mut(experiment) {
-            record.human_allocation_version = record.allocation_version;
-
-            // The record's version rises even when an earlier record is restored.
-            let version = record.learner.map_or(0, |learner| learner.version) + 1;
-            record.learner = inverse
-                .learner
-                .map(|learner| featureops_proto::v1::LearnerRecord { version, ..learner });
-            record.version += 1;
-        }
-
-        self.change_flag(ctx, flag, Change::Other("revert decision"), &decision.name);
-        effects.push(Effect::ExperimentChanged { number: experiment });
-        effects.push(flag_changed(flag));
         Ok(())
     }
 

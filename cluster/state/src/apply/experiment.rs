@@ -523,6 +523,9 @@ impl State {
         };
         record.state = Phase::Stopped as i32;
         record.end_ms = now;
+        record
+            .exclusions
+            .retain(|exclusion| Some(exclusion.variant.as_str()) != serve);
         if let (Some(variant), Some(definition), Some(_)) =
             (serve, &mut record.definition, &record.optimizer)
         {

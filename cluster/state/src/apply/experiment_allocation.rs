@@ -9,8 +9,8 @@ use super::{Context, Outcome, flag_changed, invalid, not_found, refuse, wrong_st
 use crate::State;
 use crate::effect::Effect;
 use crate::experiments::allocation::{BUCKETS, move_buckets};
-use crate::experiments::new_share;
 use crate::experiments::optimizer::Cause;
+use crate::experiments::{exclusions, new_share};
 use crate::flags::Change;
 
 impl State {
@@ -32,10 +32,24 @@ impl State {
         let Some(record) = self.experiments.get(&number) else {
             return not_found("name", &c.name, "no such experiment");
         };
-        let runs = self.bounded_move(record, &c.weights_basis_points)?;
+        let mut wanted = ExperimentRecord::clone(record);
+        if self.stores_exclusions() {
+            exclusions::follow_weights(&mut wanted, &c.weights_basis_points, c.new_users_only);
+        }
+        let runs = self.bounded_move(&wanted, &c.weights_basis_points)?;
         if c.new_users_only {
             check_can_be_sticky(record)?;
+            if self.stores_exclusions() {
+                check_returns_no_removed(record, &c.weights_basis_points)?;
+            }
+        }
+
+        if let Some(record) = self.experiment_mut(number) {
+            record.exclusions = wanted.exclusions;
+        }
+        if c.new_users_only {
             self.reallocate(number, runs, Cause::Policy);
+            self.align_policy_state(number);
             if let Some(optimizer) = self.optimizer_mut(number) {
                 optimizer.sticky = true;
             }
@@ -56,7 +70,7 @@ impl State {
         Ok(outcome)
     }
 
-    /// The map after moving to the weights, if sum, floor, cap and budget hold for what is reached.
+    /// The map after moving to the weights, if sum, exclusions, floor, cap and budget hold for what is reached.
     pub(super) fn bounded_move(
         &self,
         record: &ExperimentRecord,
@@ -77,12 +91,15 @@ impl State {
         if sum != u64::from(BUCKETS) {
             return invalid(field, shown, format!("they sum to {sum}, not 10000"));
         }
-        let runs = move_buckets(&record.runs, weights);
+        exclusions::check_weights(record, weights)?;
+
+        // A map with many runs may only approach its weights, but an excluded variant must lose every bucket.
+        let runs = exclusions::runs_without_excluded(record, move_buckets(&record.runs, weights));
         self.check_bounds(record, &runs)?;
         Ok(runs)
     }
 
-    /// Floor, cap and budget hold for a map.
+    /// Exclusions, floor, cap and budget hold for a map.
     pub(super) fn check_bounds(
         &self,
         record: &ExperimentRecord,
@@ -92,6 +109,8 @@ impl State {
         let field = "weights_basis_points";
         let definition = record.definition.clone().unwrap_or_default();
         let reached = crate::experiments::allocation::weights_of(runs, definition.arms.len());
+        exclusions::check_weights(record, &reached)?;
+
         let control = reached.first().copied().unwrap_or(0);
         let floor = definition.control_floor_basis_points;
         if control < floor {
@@ -143,5 +162,30 @@ fn check_can_be_sticky(record: &ExperimentRecord) -> Result<(), Refusal> {
         _ => return Ok(()),
     };
     let message = format!("{problem}, so its weights apply to everyone; leave this option out");
+    wrong_state("new_users_only", true, message)
+}
+
+/// Refuses to continue a phase with a variant whose users have had control in the meantime. They would count for the variant.
+fn check_returns_no_removed(record: &ExperimentRecord, weights: &[u32]) -> Result<(), Refusal> {
+    let generation = record.generations.len() as u32;
+    let arms = record
+        .definition
+        .iter()
+        .flat_map(|definition| &definition.arms);
+    let mut returning = arms.zip(weights).filter(|(_, weight)| **weight > 0);
+    let was_removed = |variant: &str| {
+        record.exclusions.iter().any(|exclusion| {
+            let is_of_phase = exclusion.generation == generation || exclusion.generation == 0;
+            exclusion.variant == variant && !exclusion.new_users_only && is_of_phase
+        })
+    };
+
+    let Some((arm, _)) = returning.find(|(arm, _)| was_removed(&arm.variant)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the users of '{}' lost it when it was excluded, so it can only return in a new phase; leave this option out",
+        arm.variant
+    );
     wrong_state("new_users_only", true, message)
 }

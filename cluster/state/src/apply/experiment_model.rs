@@ -52,8 +52,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let model = self
-            .policy_state(number)
-            .and_then(|state| state.model.as_ref());
+            .served_policy_state(number)
+            .and_then(|state| state.model);
         let Some(model) = model.filter(|model| !model.rules.is_empty()) else {
             return cannot_ship("no model has been fitted yet; wait for one, or ship a variant");
         };
@@ -74,7 +74,7 @@ impl State {
             .unwrap_or_default();
 
         let own_rules = current.rules.len();
-        let definition = with_rules(current, model, arms)?;
+        let definition = with_rules(current, &model, arms)?;
         let source = if model.regressions.is_empty() {
             "decision tree"
         } else {

@@ -5,7 +5,7 @@
 
 use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
-use featureops_proto::log::{OwnerStamp, Refusal};
+use featureops_proto::log::{ExperimentRecord, OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{
     AutonomyLevel, Decision, Flag, FlagVersionRecord, GuardAction, GuardDecision, GuardProgress,
@@ -18,6 +18,7 @@ use super::{Context, Outcome, fenced, flag_changed, invalid, refuse, tripped};
 use crate::State;
 use crate::effect::Effect;
 use crate::experiments::allocation::{BUCKETS, move_exactly};
+use crate::experiments::exclusions;
 use crate::experiments::optimizer::Cause;
 use crate::flags::Change;
 use crate::guards::{GuardPlan, ramps, shares};
@@ -475,7 +476,16 @@ impl State {
             .map(|record| record.runs.clone())
             .unwrap_or_default();
         if !runs.is_empty() {
-            self.override_allocation(plan.experiment, move_exactly(&runs, &step.weights), effects);
+            // The exclusion takes a removed variant from its users, so those of the other variants can stay where they are.
+            let only_excludes = step.action == GuardAction::RemoveArm && self.stores_exclusions();
+            let cause = if only_excludes {
+                Cause::Policy
+            } else {
+                Cause::Person
+            };
+            self.exclude_removed(plan.experiment, number);
+            self.reallocate(plan.experiment, move_exactly(&runs, &step.weights), cause);
+            self.note_override(plan.experiment, effects);
         }
         let version = self.change_flag(ctx, &flag, change, &name);
         effects.push(flag_changed(&flag));
@@ -502,15 +512,9 @@ impl State {
         }
     }
 
-    /// Sets an experiment's shares of traffic on the guard's behalf.
-    /// Unlike a bandit's change, this also moves the users who are already enrolled.
-    fn override_allocation(
-        &mut self,
-        number: u32,
-        runs: Vec<featureops_proto::v1::Run>,
-        effects: &mut Vec<Effect>,
-    ) {
-        self.reallocate(number, runs, Cause::Person);
+    /// Notes that the guard, or the revert of its decision, has set an experiment's shares over those of its policy.
+    fn note_override(&mut self, number: u32, effects: &mut Vec<Effect>) {
+        self.align_policy_state(number);
         if let Some(record) = self.experiment_mut(number) {
             record.human_allocation_version = record.allocation_version;
             record.version += 1;
@@ -624,8 +628,22 @@ impl State {
             .get(&record.experiment)
             .filter(|_| !runs.is_empty())
         {
-            self.check_bounds(experiment, &runs)?;
-            self.override_allocation(record.experiment, runs, effects);
+            let mut wanted = ExperimentRecord::clone(experiment);
+            exclusions::lift(&mut wanted, &decision.name);
+            let runs = exclusions::runs_without_excluded(&wanted, runs);
+            self.check_bounds(&wanted, &runs)?;
+
+            if let Some(stored) = self.experiment_mut(record.experiment) {
+                stored.exclusions = wanted.exclusions;
+            }
+
+            // The users whom the guard moved still count for their first variant, so no winner may rest on this phase.
+            if self.feature_level() >= levels::SINGLE_REVERTS {
+                self.reallocate_everyone(ctx, record.experiment, runs)?;
+            } else {
+                self.reallocate(record.experiment, runs, Cause::Person);
+            }
+            self.note_override(record.experiment, effects);
         }
 
         let rules = decision

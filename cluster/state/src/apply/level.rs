@@ -1,5 +1,6 @@
 //! The cluster's feature level, and the record of the latest backup.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::{Done, NoteBackup, RaiseLevel, Refusal};
 use featureops_proto::timestamp;
 use featureops_proto::v1::principal;
@@ -59,6 +60,9 @@ impl State {
         }
 
         let detail = format!("from {} to {level}", self.feature_level());
+        if !self.stores_exclusions() && level >= levels::EXCLUSIONS {
+            self.adopt_removed_arms();
+        }
         self.feature_level = level;
         let done = Done {
             version: u64::from(level),

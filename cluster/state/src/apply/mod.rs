@@ -13,6 +13,7 @@ mod clock;
 mod comment;
 mod course;
 mod decision;
+mod decision_revert;
 mod decision_review;
 mod deletion;
 mod described;

@@ -15,6 +15,7 @@ mod later;
 mod picture;
 mod reach;
 mod recent;
+mod reverts;
 mod standings;
 
 use featureops_proto::log::entry::Command;
@@ -22,6 +23,7 @@ use featureops_proto::log::entry::Command;
 use self::picture::Picture;
 use self::reach::Reach;
 pub(crate) use self::recent::Recent;
+pub use self::reverts::Dependent;
 use crate::State;
 use crate::standing::{Progress, Reason, Standing, Subject};
 
@@ -109,6 +111,21 @@ pub enum Kind {
     ScheduleReleased {
         time_ms: i64,
     },
+    /// Something rests on the reverted decision. `variant` is the one that it shipped, if any.
+    BuiltOnDecision {
+        variant: String,
+        dependent: Dependent,
+    },
+    /// A revert does not bring this variant back. `decision` names the one that removed it, and is empty if a person did.
+    ExclusionKept {
+        variant: String,
+        decision: String,
+    },
+    /// A new experiment serves a variant that this earlier one had excluded.
+    ExcludedVariantTested {
+        variant: String,
+        experiment: String,
+    },
     /// An experiment, a ramp, a campaign or a schedule is gone. This was its last standing.
     Ended(Standing),
     /// A reason that the standing did not have before.
@@ -123,8 +140,10 @@ impl Kind {
             Self::RolloutRestarted { .. }
             | Self::HoldoutReleased { .. }
             | Self::ScheduleReleased { .. }
+            | Self::ExclusionKept { .. }
             | Self::TargetingRemoved { .. }
             | Self::PrerequisitesIdle { .. } => false,
+            Self::BuiltOnDecision { dependent, .. } => matches!(dependent, Dependent::Round(_)),
             Self::Worse(standing, reason) => {
                 matches!(reason.progress(), Progress::CannotFinish)
                     && !matches!(standing.subject, Subject::Request)
@@ -237,6 +256,12 @@ impl State {
                 old.into_iter()
                     .flat_map(|old| experiments::compare(old, new, named)),
             );
+            if let Some(old) = old {
+                items.extend(reverts::of_start(self, id, old, new));
+                for number in &reach.reverts {
+                    items.extend(reverts::of_revert(self, *number, id, old, new));
+                }
+            }
             items.extend(later::compare(self, before, &after, id, new));
         }
         items.extend(experiments::lost_history(self, before, &after));

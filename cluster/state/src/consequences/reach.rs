@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::log::entry::Command;
+use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{ChangeRecord, Entry};
 use featureops_proto::v1::{
@@ -50,6 +51,8 @@ pub(super) struct Reach {
     /// It also changes what no flag owns, such as a segment. A request for any flag may rest on that.
     pub is_shared: bool,
     pub history: bool,
+    /// The numbers of the decisions to revert.
+    pub reverts: BTreeSet<u64>,
 }
 
 impl Reach {
@@ -90,7 +93,12 @@ impl Reach {
             C::ChangeCampaign(_) => self.add_flags(state, command, |named| named.campaign = true),
             C::CancelSchedule(_) => self.add_flags(state, command, |named| named.schedules = true),
             C::CreateSchedule(_) => self.add_flags(state, command, |named| named.later = true),
-            C::ResolveDecision(_) => self.add_flags(state, command, |named| named.decision = true),
+            C::ResolveDecision(resolve) => {
+                self.add_flags(state, command, |named| named.decision = true);
+                if resolve.resolution() == Resolution::Revert {
+                    self.reverts.extend(part(&resolve.name, 3).parse::<u64>());
+                }
+            }
             C::ResumeFlag(_) => self.add_flags(state, command, |named| named.kill_switch = true),
 
             // A kill switch does not wait for a search of the stored requests.

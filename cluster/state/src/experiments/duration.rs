@@ -40,12 +40,16 @@ pub(crate) fn may_stop(record: &ExperimentRecord) -> bool {
         .definition
         .as_ref()
         .map_or(0, |definition| definition.arms.len().saturating_sub(1));
+    let excluded = crate::experiments::exclusions::arms(record);
+    let has_dropped_the_rest = |state: &featureops_proto::v1::PolicyState| {
+        let others = excluded
+            .iter()
+            .filter(|arm| !state.dropped_arms.contains(arm));
+        state.dropped_arms.len() + others.count() >= treatments
+    };
+
     record.optimizer.as_ref().is_some_and(|optimizer| {
-        optimizer.last_look.is_some()
-            || optimizer
-                .policy_state
-                .iter()
-                .any(|state| state.dropped_arms.len() >= treatments)
+        optimizer.last_look.is_some() || optimizer.policy_state.iter().any(has_dropped_the_rest)
     })
 }
 

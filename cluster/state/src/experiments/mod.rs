@@ -7,6 +7,7 @@ pub(crate) mod decisions;
 pub(crate) mod dimensions;
 pub(crate) mod duration;
 pub(crate) mod enrollments;
+pub(crate) mod exclusions;
 pub(crate) mod holdout_slots;
 pub(crate) mod layers;
 pub(crate) mod memory;
@@ -180,6 +181,7 @@ impl State {
         experiment.state = record.state;
         experiment.number = record.number;
         experiment.allocation = self.allocation_of(record.number);
+        experiment.exclusions.clone_from(&record.exclusions);
         experiment.create_time = timestamp_if_set(record.create_ms);
         experiment.start_time = timestamp_if_set(record.start_ms);
         experiment.end_time = timestamp_if_set(record.end_ms);

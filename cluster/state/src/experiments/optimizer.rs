@@ -66,15 +66,6 @@ fn has_direct_ships(record: &ExperimentRecord) -> bool {
         .is_some_and(|definition| definition.rules_version >= levels::DIRECT_SHIP_RULES)
 }
 
-/// The arms that harmed a guardrail, and whose users get control's variant.
-pub(crate) fn removed_arms(record: &ExperimentRecord) -> &[u32] {
-    let state = record
-        .optimizer
-        .as_ref()
-        .and_then(|optimizer| optimizer.policy_state.as_ref());
-    state.map_or(&[], |state| &state.removed_arms)
-}
-
 /// Whether enrolled users keep their arm when the weights change.
 pub fn is_sticky(record: &ExperimentRecord) -> bool {
     let bandit =
@@ -209,6 +200,7 @@ impl State {
         let given = Experiment {
             rules_version: 0,
             shipped_variant: String::new(),
+            exclusions: Vec::new(),
             ..given.clone()
         };
 
@@ -407,6 +399,9 @@ impl State {
                 optimizer.last_look = None;
             }
         }
+        if matches!(cause, Cause::Person | Cause::Generation) {
+            self.align_policy_state(number);
+        }
 
         let (Some(record), Some(ledger)) =
             (self.experiments.get(&number), self.ledgers.get_mut(&number))
@@ -514,6 +509,7 @@ impl State {
             closed_early: is_closed_early(record),
             last_look: optimizer.last_look.clone(),
             had_confirmation: optimizer.had_confirmation,
+            excluded_arms: crate::experiments::exclusions::arms(record),
             bandit: record.definition.as_ref()?.bandit.clone(),
             policy_state: optimizer
                 .policy_state

@@ -247,7 +247,7 @@ impl State {
             slots: record.layer_slots.clone(),
             holdouts: self.holdouts_of(record),
             model: crate::experiments::policies::served_model(record),
-            removed_arms: crate::experiments::optimizer::removed_arms(record).to_vec(),
+            removed_arms: crate::experiments::exclusions::removed_arms(record),
             follows_sign_in: record.follows_sign_in,
             layer_by_targeting_key: record.layer_by_targeting_key,
             enrollment_closed: definition.enrollment_close_time.is_some(),

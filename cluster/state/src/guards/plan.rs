@@ -606,7 +606,7 @@ impl State {
         let ledger = self.ledgers.get(&experiment)?;
         let row = ledger.row(unit_hash)?;
         let is_sticky = crate::experiments::optimizer::is_sticky(record);
-        if crate::experiments::optimizer::removed_arms(record).contains(&row.arm.into()) {
+        if crate::experiments::exclusions::removed_arms(record).contains(&row.arm.into()) {
             return None;
         }
         let mut runs = &record.runs;

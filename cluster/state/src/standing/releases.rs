@@ -32,12 +32,12 @@ fn experiment_name(record: &ExperimentRecord) -> String {
     )
 }
 
-/// The variant that has all traffic, if the split never changes by itself.
+/// The variant that has all traffic, if the split never changes by itself or all other variants are excluded.
 fn only_variant(record: &ExperimentRecord) -> Option<Reason> {
-    let definition = record
-        .definition
-        .as_ref()
-        .filter(|definition| definition.policy() == Policy::Fixed)?;
+    let definition = record.definition.as_ref().filter(|definition| {
+        let excluded = crate::experiments::exclusions::arms(record);
+        definition.policy() == Policy::Fixed || excluded.len() + 1 == definition.arms.len()
+    })?;
     let weights = weights_of(&record.runs, definition.arms.len());
     let position = weights.iter().position(|weight| *weight == BUCKETS)?;
 

@@ -7,7 +7,6 @@ use featureops_proto::v1::{Campaign, Experiment, HistorySums, Incident, Incident
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::results::JudgedPhase;
-use featureops_text::format::percent_text;
 
 /// A shipped variant that is still its flag's default, and worse than what it replaced.
 pub(super) struct Reversal {
@@ -194,9 +193,9 @@ fn of_campaign(state: &State, environment: &str, id: &str) -> Option<Reversal> {
                 .or(Some(timestamp(0))),
         },
         evidence: format!(
-            "its lift in {} over the holdout of campaign {id} is {}.",
+            "it worsens {} by {:.1}% against the holdout of campaign {id}.",
             campaign.primary_metric,
-            percent_text(lift.estimate)
+            -100.0 * lift.estimate
         ),
         flag: campaign.flag,
         variant: campaign.champion,

@@ -37,7 +37,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
             })
             .flatten();
 
-        let policy_state = state.policy_state(material.view.experiment.number).cloned();
+        let policy_state = state.served_policy_state(material.view.experiment.number);
         Some((material, safe_variant, policy_state))
     })?;
 

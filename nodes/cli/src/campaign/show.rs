@@ -150,7 +150,11 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
         ]
     });
 
-    page.table(&["VARIANT", "VALUE", "LIFT (95%)"], rows.collect(), "");
+    page.table(
+        &["VARIANT", "VALUE", "IMPROVEMENT (95%)"],
+        rows.collect(),
+        "",
+    );
     if last.results.as_ref().is_some_and(|results| results.early) {
         page.line(
             Tone::Warn,
@@ -199,7 +203,7 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
                     Cell::new(word_of(round.outcome().as_str_name(), "")),
                 ),
                 ("WINNER", Cell::new(&round.winner)),
-                ("LIFT (95%)", lift_in(round, &round.winner)),
+                ("IMPROVEMENT (95%)", lift_in(round, &round.winner)),
             ]
         },
     );
@@ -228,7 +232,10 @@ pub fn list(page: &mut Page, campaigns: &[v1::Campaign]) {
             ("FLAG", Cell::new(&campaign.flag)),
             ("STATE", Cell::new(state(campaign))),
             ("SHIPPED", Cell::number(score.shipped.to_string())),
-            ("LIFT OVER HOLDOUT", lift(score.holdout_lift.as_ref())),
+            (
+                "IMPROVEMENT OVER HOLDOUT",
+                lift(score.holdout_lift.as_ref()),
+            ),
             ("STATUS", Cell::new(&campaign.status)),
         ]
     });

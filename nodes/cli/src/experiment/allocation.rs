@@ -3,9 +3,10 @@
 use featureops_proto::v1;
 use featureops_terminal::calls::experiment as fetch;
 use featureops_terminal::failure::Failure;
-use featureops_terminal::page::Tone;
+use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, verb};
 use featureops_text::format::basis_points_of_percent;
+use featureops_text::internal::automation;
 
 use super::{ChangeArgs, phases, show_written};
 
@@ -41,6 +42,8 @@ pub async fn run(
     )?;
 
     session.say(|page| {
+        exclusions(page, &set);
+        warn_of_returns(page, &set);
         if phases::has_begun(&experiment, &set) {
             let starts = verb(change.write.dry_run, "starts", "would start");
             page.line(Tone::Plain, format!("The new split {starts} a new phase."));
@@ -61,6 +64,48 @@ pub async fn run(
             );
         }
     })
+}
+
+/// Lists the excluded variants, and how to bring one back.
+pub fn exclusions(page: &mut Page, experiment: &v1::Experiment) {
+    for exclusion in &experiment.exclusions {
+        page.line(Tone::Plain, automation::exclusion(exclusion));
+    }
+    if !experiment.exclusions.is_empty() && experiment.state() != v1::experiment::State::Stopped {
+        let hint = "An excluded variant returns only if you give it a share with 'experiment set-allocation'.";
+        page.line(Tone::Faint, hint);
+    }
+}
+
+/// Names the variants that have 0% now, but to which the policy may give traffic again.
+fn warn_of_returns(page: &mut Page, experiment: &v1::Experiment) {
+    let Some(allocation) = &experiment.allocation else {
+        return;
+    };
+    if experiment.policy() == v1::experiment::Policy::Fixed {
+        return;
+    }
+
+    let may_return: Vec<String> = allocation
+        .variants
+        .iter()
+        .zip(&allocation.weights_basis_points)
+        .filter(|(variant, weight)| {
+            **weight == 0
+                && experiment
+                    .exclusions
+                    .iter()
+                    .all(|exclusion| exclusion.variant != **variant)
+        })
+        .map(|(variant, _)| format!("'{variant}'"))
+        .collect();
+    if !may_return.is_empty() {
+        let text = format!(
+            "The policy may still give traffic to {}. A share of 0% cannot exclude control, a search's untried values, or anything below feature level 10.",
+            may_return.join(", ")
+        );
+        page.line(Tone::Warn, text);
+    }
 }
 
 /// `off=7500 on=25%` in the order of the arms.

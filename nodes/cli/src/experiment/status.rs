@@ -124,6 +124,9 @@ fn traffic(page: &mut Page, status: &v1::ExperimentStatus) {
         rows.collect(),
         "no variants",
     );
+    if let Some(experiment) = &status.experiment {
+        super::allocation::exclusions(page, experiment);
+    }
 }
 
 /// Why nothing happens by itself, apart from what the result has said.

@@ -196,7 +196,7 @@ pub(super) fn serve_arm<'s>(
         trace.step(|| {
             step(
                 "allocation",
-                "the user's variant harmed a guardrail, so they get control",
+                "the user's variant was excluded from the experiment, so they get control",
                 false,
             )
         });

@@ -8,7 +8,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use featureops_proto::v1::consequence::Code;
 use featureops_proto::v1::{Consequence, Consequences};
-use featureops_state::consequences::{Finding, Findings, Kind, Mover};
+use featureops_state::consequences::{Dependent, Finding, Findings, Kind, Mover};
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::internal::consequences::METADATA;
 use prost::Message as _;
@@ -60,6 +60,7 @@ fn consequence(finding: &Finding) -> Consequence {
         }
         Kind::RolloutValueChanged { variant, .. }
         | Kind::ExperimentValueChanged { variant }
+        | Kind::ExclusionKept { variant, .. }
         | Kind::PrerequisitesIdle { on: variant, .. } => message.names = vec![variant.clone()],
         Kind::SafeVariantLost { variant } => message.names = Vec::from_iter(variant.clone()),
         Kind::GuardrailsRemoved { metrics } | Kind::ExperimentHistoryLost { metrics, .. } => {
@@ -79,6 +80,15 @@ fn consequence(finding: &Finding) -> Consequence {
             message.names = Vec::from_iter(id.cloned());
             message.enrolled_users = *users;
         }
+        Kind::BuiltOnDecision { dependent, .. } => {
+            let (cause, ids) = dependent_cause(dependent);
+            cause.clone_into(&mut message.cause);
+            message.names = ids;
+        }
+        Kind::ExcludedVariantTested {
+            variant,
+            experiment,
+        } => message.names = vec![variant.clone(), experiment.clone()],
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
@@ -100,6 +110,17 @@ const fn cause(mover: &Mover) -> (&'static str, Option<&String>) {
         Mover::Segment(id) => ("segment", Some(id)),
         Mover::Holdout(id) => ("holdout", Some(id)),
         Mover::Split => ("split", None),
+    }
+}
+
+fn dependent_cause(dependent: &Dependent) -> (&'static str, Vec<String>) {
+    match dependent {
+        Dependent::Moves { numbers, .. } => ("moves", numbers.iter().map(u64::to_string).collect()),
+        Dependent::Experiment(id) => ("experiment", vec![id.clone()]),
+        Dependent::Round(id) => ("round", vec![id.clone()]),
+        Dependent::Rule(id) => ("rule", vec![id.clone()]),
+        Dependent::SafeVariant => ("safe_variant", Vec::new()),
+        Dependent::Prerequisite(id) => ("prerequisite", vec![id.clone()]),
     }
 }
 
@@ -125,6 +146,9 @@ const fn code(kind: &Kind) -> Code {
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
         Kind::ScheduleFails { .. } => Code::CannotFinish,
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
+        Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,
+        Kind::ExclusionKept { .. } => Code::ExclusionKept,
+        Kind::ExcludedVariantTested { .. } => Code::ExcludedVariantTested,
         Kind::Ended(standing) => match standing.subject {
             Subject::Experiment => Code::ExperimentEnded,
             Subject::Campaign => Code::CampaignEnded,

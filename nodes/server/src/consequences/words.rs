@@ -4,7 +4,7 @@ use featureops_automation::insights::standing_text;
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
-use featureops_state::consequences::{Finding, Kind, Mover};
+use featureops_state::consequences::{Dependent, Finding, Kind, Mover};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::dependents;
@@ -102,6 +102,19 @@ pub fn sentence(finding: &Finding) -> String {
             "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {id}).",
             moment_text(Some(&timestamp(*time_ms)))
         ),
+        Kind::BuiltOnDecision { variant, dependent } => built_on(finding, variant, dependent),
+        Kind::ExclusionKept { variant, decision } => match key_of(decision) {
+            "" => format!("'{variant}' stays excluded, and gets no traffic back."),
+            number => format!(
+                "'{variant}' stays excluded, because decision {number} removed it for harming a guardrail."
+            ),
+        },
+        Kind::ExcludedVariantTested {
+            variant,
+            experiment,
+        } => format!(
+            "'{variant}' was excluded from experiment {experiment}, and {id} gives it to users again. To leave it out, name only the variants to test."
+        ),
         Kind::Ended(standing) => ended(standing),
         Kind::Worse(standing, reason) => worse(standing, reason),
     }
@@ -115,8 +128,50 @@ fn listed(names: &[String]) -> String {
     }
 }
 
+fn built_on(finding: &Finding, variant: &str, dependent: &Dependent) -> String {
+    let flag = &finding.flag;
+    match dependent {
+        Dependent::Moves { numbers, count } => {
+            let numbers: Vec<String> = numbers.iter().map(u64::to_string).collect();
+            let which = if *count > numbers.len() {
+                "most recently "
+            } else {
+                ""
+            };
+            format!(
+                "{} moved traffic further ({which}{}). The split from before decision {} replaces the present one.",
+                plural(*count as u64, "later decision"),
+                numbers.join(", "),
+                key_of(&finding.subject)
+            )
+        }
+        Dependent::Experiment(id) => format!(
+            "Experiment {id} started after this ship, and goes on giving '{variant}' to some users. To end it: {}",
+            in_environment(finding, format!("featureops experiment stop {id}"))
+        ),
+        Dependent::Round(id) => {
+            format!("This ends the campaign's experiment {id}, whose control is '{variant}'.")
+        }
+        Dependent::Rule(id) => format!(
+            "The rule {id} of {flag} is newer than this ship, and goes on giving '{variant}' to its users."
+        ),
+        Dependent::SafeVariant => format!(
+            "'{variant}' has become the safe variant of {flag} since this ship, so the kill switch would still serve it."
+        ),
+        Dependent::Prerequisite(id) => format!(
+            "The flag {id} requires '{variant}' of {flag}, so the users who lose '{variant}' no longer meet that prerequisite."
+        ),
+    }
+}
+
 fn revert(finding: &Finding, version: u64) -> String {
-    let command = format!("featureops flag revert {} --to {version}", finding.flag);
+    in_environment(
+        finding,
+        format!("featureops flag revert {} --to {version}", finding.flag),
+    )
+}
+
+fn in_environment(finding: &Finding, command: String) -> String {
     match finding.environment() {
         PRODUCTION => command,
         other => format!("{command} --environment {other}"),

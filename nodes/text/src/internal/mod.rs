@@ -1,5 +1,6 @@
 //! For featureops' own crates. These items may change in any release.
 
+pub mod automation;
 pub mod cap;
 pub mod consequences;
 pub mod dependents;

@@ -9,6 +9,7 @@ use prost_types::value::Kind;
 use crate::State;
 use crate::apply::{invalid, refuse};
 use crate::experiments::allocation::{BUCKETS, runs_of};
+use crate::experiments::exclusions;
 use crate::state::key;
 
 fn configuration(record: &ExperimentRecord) -> Option<(&BanditSettings, &PolicyState)> {
@@ -28,7 +29,8 @@ pub fn served_model(record: &ExperimentRecord) -> Option<ContextModel> {
         attributes: settings.attributes.clone(),
         ..ContextModel::default()
     };
-    Some(state.model.clone().unwrap_or_else(empty))
+    let model = state.model.clone().unwrap_or_else(empty);
+    Some(exclusions::without_excluded(record, model))
 }
 
 /// The part of a state that decisions embed in their inputs.
@@ -128,6 +130,18 @@ impl State {
     #[must_use]
     pub fn policy_state(&self, number: u32) -> Option<&PolicyState> {
         configuration(self.experiments.get(&number)?).map(|(_, state)| state)
+    }
+
+    /// That state with its model, if one has been fitted, as it is served: without the excluded variants.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn served_policy_state(&self, number: u32) -> Option<PolicyState> {
+        let record = self.experiments.get(&number)?;
+        let mut state = self.policy_state(number)?.clone();
+        state.model = state
+            .model
+            .map(|model| exclusions::without_excluded(record, model));
+        Some(state)
     }
 
     /// Gives a bandit that has just started its first state. A search serves only control until it has chosen values.

@@ -3,6 +3,7 @@
 mod autopilot;
 mod coverage;
 mod error_rates;
+mod exclusions;
 mod ordinary_weeks;
 mod phases;
 mod rules;

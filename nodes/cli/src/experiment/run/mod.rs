@@ -21,6 +21,7 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::recording::Recording;
 use featureops_terminal::session::{Session, WriteArgs, progress, rehearsed, verb};
 use featureops_text::format::{key_of, plural, share_text};
+use featureops_text::internal::automation;
 use featureops_text::internal::result::goal;
 use featureops_text::span::{parse_span, span_text};
 use featureops_text::window::{days_to_verdict, window_text};
@@ -160,6 +161,11 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
     let replaced = earlier
         .filter(|experiment| experiment.state() != State::Stopped)
         .map(|experiment| experiment.name.clone());
+    let oversight = if args.autopilot {
+        crate::autonomy::oversight(session).await?
+    } else {
+        v1::Oversight::default()
+    };
     let plan = Plan {
         args,
         flag: &flag,
@@ -168,6 +174,7 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
         telemetry,
         new_segment,
         replaced,
+        oversight,
     };
 
     let holds_flag = |experiment: &&Experiment| {
@@ -316,6 +323,8 @@ struct Plan<'a> {
     new_segment: Option<v1::Segment>,
     /// The name of the experiment that must be stopped first.
     replaced: Option<String>,
+    /// The environment's limits. They are read only for the autopilot.
+    oversight: v1::Oversight,
 }
 
 impl Plan<'_> {
@@ -698,7 +707,7 @@ impl Plan<'_> {
 
         if self.args.autopilot {
             let wait = span_text(self.experiment.min_duration_seconds.unwrap_or(7 * 86_400));
-            page.line(Tone::Plain, format!("Traffic moves to the leaders, and hopeless variants are dropped. A winner ships by itself, after {wait} at the earliest; a mixed result never does."));
+            page.line(Tone::Plain, automation::autopilot(&self.oversight, &wait));
         }
 
         page.line(Tone::Plain, "Breakdowns can use common attributes such as country and plan. Others are not kept, unless you run: featureops history set --keep NAME");

@@ -96,7 +96,7 @@ async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         (cx.field("hypothesis", "Hypothesis").example("Optional, such as: A shorter form raises purchases by 5%"))
         div.options role="radiogroup" aria-label="Kind of experiment" {
             (ui::option_card("kind", "test", !optimizes, "A/B test", "The split stays fixed. You read the result and ship."))
-            (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic then moves to the leaders, and the winner ships by itself."))
+            (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic then moves to the leaders, and the winner ships by itself unless the environment limits that."))
         }
         div data-check="first-split" { @if !split.0.is_empty() { "It starts with this split:" (split) } }
         @if cx.requires_approval { (change::reason(cx)) }

@@ -1,5 +1,6 @@
 //! An experiment's results: the result message, then the lift over time, segments, and a bandit's traffic.
 
+use featureops_text::internal::automation;
 use featureops_text::internal::result::says;
 use featureops_text::results::fallback;
 use v1::experiment::State;
@@ -57,6 +58,7 @@ pub async fn show(
         (card("Variants", html! {
             @let best = if is_early { "Chance of being best, early result" } else { "Chance of being best" };
             (table(["Variant", "#Users", "#Assigned share", best].get(..3 + usize::from(is_bandit)).unwrap_or_default(), arms, ""))
+            @for exclusion in &experiment.exclusions { p { (ui::prose(&automation::exclusion(exclusion))) } }
             @if experiment.state() == State::Running && experiment.policy() != v1::experiment::Policy::Fixed { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !says(&result, reason)))) } }
             @if !current.last_decision.is_empty() { p { a href=(cx.url_with("activity", &[("q", &experiment.flag)])) { "See all decisions on this flag" } } }
         }))

@@ -28,13 +28,14 @@ impl Shop<'_> {
 
         for exclusion in self.exclusions_in_force() {
             let variant = &exclusion.variant;
-            if visitors.iter().any(|served| served.variant == *variant) {
+            let is_tested = |served: &Served| served.bucket.is_some() && served.variant == *variant;
+            if visitors.iter().any(is_tested) {
                 return Err(format!("new users get the excluded '{variant}'"));
             }
             let mut enrolled = self.members.iter().zip(&members);
             if enrolled.any(|(member, served)| {
                 let may_keep = exclusion.new_users_only && member.variant == *variant;
-                served.variant == *variant && !may_keep
+                is_tested(served) && !may_keep
             }) {
                 return Err(format!("enrolled users get the excluded '{variant}'"));
             }

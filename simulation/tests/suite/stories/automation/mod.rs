@@ -4,6 +4,7 @@
 
 mod checks;
 mod crowd;
+mod examples;
 mod shop;
 mod steps;
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use featureops_proto::internal::targeting::variant_of_rest;
 use featureops_proto::v1;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_simulation::story::{MINUTE, Output, SECOND, Story};
@@ -47,8 +48,8 @@ pub struct Shop<'a> {
     pub phase: (u32, u32),
     /// The key of the experiment that last held the flag.
     pub experiment: String,
-    /// What the visitors got before each experiment, by its key.
-    before_start: Vec<(String, Vec<String>)>,
+    /// The key of each follow-up, and the variant that everyone got before it.
+    before_start: Vec<(String, String)>,
     users: usize,
     rng: StdRng,
 }
@@ -345,7 +346,7 @@ impl<'a> Shop<'a> {
         }
         let key = format!("e{}", self.before_start.len() + 1);
         self.before_start
-            .push((key.clone(), self.variants_of_visitors()));
+            .push((key.clone(), self.variant_without_experiment()));
         let output = self.attempt(&format!(
             "experiment run f --name {key} --metric buy --guardrail err --min-duration 3s {options}"
         ));
@@ -368,6 +369,11 @@ impl<'a> Shop<'a> {
             }
         }
         Ok(())
+    }
+
+    /// What the flag gives the story's users while it is on, and no experiment holds it.
+    fn variant_without_experiment(&self) -> String {
+        variant_of_rest(&self.flag).cloned().unwrap_or_default()
     }
 
     fn variants_of_visitors(&self) -> Vec<String> {
@@ -432,49 +438,48 @@ impl<'a> Shop<'a> {
     }
 
     /// Users get what they got before the experiment, unless both outputs name the later experiment that serves them.
-    fn check_ship_undone(&self, ship: &v1::Decision, outputs: [&Output; 2]) -> Result<(), String> {
-        let has_follow_up =
-            self.flag.allocation.is_some() && self.design.policy != Policy::Campaign;
-        let got = self.variants_of_visitors();
-        if has_follow_up {
-            let name = format!("experiment {}", self.experiment);
-            let is_named = outputs
-                .iter()
-                .all(|output| output.stderr.to_lowercase().contains(&name));
-            if got.contains(&ship.variant) && !is_named {
-                return Err(format!(
-                    "{name} still serves '{}', and the revert does not say so",
-                    ship.variant
-                ));
+    fn check_ship_undone(
+        &mut self,
+        ship: &v1::Decision,
+        outputs: [&Output; 2],
+    ) -> Result<(), String> {
+        let control = &ship.inputs.as_ref().unwrap().arms[0].variant;
+        let place = self
+            .before_start
+            .iter()
+            .position(|(key, _)| key == key_of(&ship.experiment));
+        let expected = place
+            .map_or(control, |place| &self.before_start[place].1)
+            .clone();
+
+        // Without this ship, later experiments would have started from that variant too.
+        for (_, before) in &mut self.before_start[place.unwrap_or(0)..] {
+            if *before == ship.variant {
+                before.clone_from(&expected);
             }
-            let answers = serve(self.story, &self.visitors);
-            if answers
-                .iter()
-                .any(|served| served.bucket.is_none() && served.variant == ship.variant)
-            {
-                return Err(format!(
-                    "users outside of {name} still get '{}'",
-                    ship.variant
-                ));
-            }
+        }
+        if self.flag.disabled || self.flag.trip.is_some() {
             return Ok(());
         }
 
-        let recorded = self
-            .before_start
+        let name = format!("experiment {}", self.experiment);
+        let is_named = outputs
             .iter()
-            .find(|(key, _)| key == key_of(&ship.experiment));
-        let control = &ship.inputs.as_ref().unwrap().arms[0].variant;
-        let expected =
-            recorded.map_or_else(|| vec![control.clone(); VISITORS], |(_, got)| got.clone());
-        if got == expected {
-            return Ok(());
+            .all(|output| output.stderr.to_lowercase().contains(&name));
+        for served in serve(self.story, &self.visitors) {
+            let variant = &served.variant;
+            if served.bucket.is_none() && *variant != expected {
+                return Err(format!(
+                    "after the revert users get '{variant}', and before the experiment they got '{expected}'"
+                ));
+            }
+            if served.bucket.is_some() && *variant == ship.variant && !is_named {
+                return Err(format!(
+                    "{name} still serves '{variant}', and the revert does not say so"
+                ));
+            }
         }
-        Err(format!(
-            "after the revert users get {:?}, and before the experiment they got {:?}",
-            &got[..4],
-            &expected[..4]
-        ))
+        Ok(())
     }
 
     fn list_decisions(&self) -> Vec<v1::Decision> {

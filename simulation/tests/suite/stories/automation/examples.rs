@@ -1,0 +1,273 @@
+//! What the generated stories do not check: that automation goes on beside an exclusion, and what people are told.
+
+use axum::http::Request;
+use featureops_proto::v1::decision::{Action, Status};
+use featureops_server::config::NodeConfig;
+use featureops_simulation::story::Story;
+use featureops_text::format::key_of;
+
+use super::crowd::serve;
+use super::shop::Shop;
+use super::steps::{Design, Policy, Step};
+use crate::stories::{assert_says, unwrapped};
+
+const HEALTHY: Step = Step::Traffic { harmed: None };
+const WITHOUT_B: Step = Step::Allocate {
+    parts: [0, 2],
+    new_users_only: false,
+};
+
+/// A shop in which `c` is the best variant.
+const fn design(policy: Policy, min_duration: &'static str) -> Design {
+    Design {
+        policy,
+        best: 2,
+        min_duration,
+        has_flag_guardrail: false,
+        has_prerequisite: false,
+        keeps_history: false,
+    }
+}
+
+/// Plays the steps, and then looks at the shop.
+fn play(design: Design, steps: &[Step], look: impl FnOnce(&mut Shop<'_>) + Send) {
+    Story::play_on(NodeConfig::default(), 7, |story| {
+        let mut shop = Shop::open(story, design);
+        take(&mut shop, steps);
+        look(&mut shop);
+    });
+}
+
+fn take(shop: &mut Shop<'_>, steps: &[Step]) {
+    for step in steps {
+        let result = shop.take(*step);
+        assert_eq!(result, Ok(()), "{}", shop.transcript);
+    }
+}
+
+fn weights(shop: &Shop<'_>) -> Vec<u32> {
+    shop.flag.allocation.clone().unwrap().weights_basis_points
+}
+
+#[test]
+fn every_bandit_goes_on_to_favor_and_ship_the_best_of_the_other_variants() {
+    let bandits = ["thompson", "top-two", "ucb1", "kl-ucb", "epsilon-greedy"].map(Policy::Bandit);
+    for policy in bandits.into_iter().chain([Policy::Autopilot]) {
+        play(
+            design(policy, "15m"),
+            &[WITHOUT_B, Step::Wait, HEALTHY],
+            |shop| {
+                assert!(weights(shop)[2] > 4_500, "{}", shop.transcript);
+                take(
+                    shop,
+                    &[
+                        Step::Wait,
+                        HEALTHY,
+                        Step::Wait,
+                        HEALTHY,
+                        Step::Wait,
+                        HEALTHY,
+                        Step::Wait,
+                    ],
+                );
+                assert_eq!(shop.flag.default_variant(), "c", "{}", shop.transcript);
+            },
+        );
+    }
+}
+
+#[test]
+fn a_model_goes_on_learning_without_an_excluded_variant_and_ships_without_it() {
+    for name in ["tree", "linucb"] {
+        play(
+            design(Policy::Model(name), "3s"),
+            &[HEALTHY, HEALTHY],
+            |shop| {
+                let operator = shop.story.operator();
+                let users_of = |shop: &Shop<'_>, variant: &str| {
+                    let answers = serve(shop.story, &shop.visitors).into_iter();
+                    answers.filter(|served| served.variant == variant).count()
+                };
+                assert!(users_of(shop, "c") > 40, "{}", shop.transcript);
+
+                // The model's favorite goes. It must find that `b` is better than control.
+                operator.run("experiment set-allocation e0 a=30% b=30% c=0 personalized=40%");
+                assert_eq!(users_of(shop, "c"), 0);
+                take(shop, &[Step::Wait, HEALTHY, HEALTHY, HEALTHY]);
+                assert!(
+                    users_of(shop, "b") > 40 && users_of(shop, "c") == 0,
+                    "{}",
+                    shop.transcript
+                );
+
+                operator.run("experiment stop e0 --ship personalized");
+                assert_eq!(users_of(shop, "b"), shop.visitors.len());
+            },
+        );
+    }
+}
+
+#[test]
+fn a_removal_outlasts_the_revert_of_an_earlier_move_and_ends_with_its_own() {
+    let steps = [HEALTHY, Step::Traffic { harmed: Some(2) }];
+    play(design(Policy::Autopilot, "15m"), &steps, |shop| {
+        let operator = shop.story.operator();
+        let removal = shop
+            .decisions
+            .iter()
+            .find(|made| made.policy == "removal/1");
+        let removal = key_of(&removal.unwrap().name).to_owned();
+        let excluded = format!("is excluded, because it harmed a guardrail (decision {removal})");
+
+        for line in ["decision revert 1 --dry-run", "decision revert 1"] {
+            let expected = format!("'c' stays excluded, because decision {removal} removed it");
+            assert_says(&operator.attempt(line).stderr, &expected);
+        }
+        take(shop, &[Step::Wait]);
+        assert_eq!(weights(shop), [6_667, 3_333, 0]);
+        assert_says(
+            &operator.run("experiment status e0"),
+            &format!("'c' {excluded}"),
+        );
+
+        let request = Request::get("/console/experiments/e0").body(Vec::new());
+        let page = shop
+            .story
+            .block_on(operator.connection().http(request.unwrap()));
+        assert_says(page.body(), &excluded);
+
+        operator.run(&format!("decision revert {removal}"));
+        shop.exclusions.clear();
+        take(shop, &[Step::Wait]);
+        assert!(weights(shop)[2] > 3_000);
+        assert!(!operator.run("experiment status e0").contains("excluded"));
+    });
+}
+
+#[test]
+fn a_flag_guardrail_that_removes_a_variant_moves_no_other_user_and_its_revert_starts_a_phase() {
+    let design = Design {
+        has_flag_guardrail: true,
+        ..design(Policy::Bandit("thompson"), "15m")
+    };
+    let harmful = Step::Traffic { harmed: Some(2) };
+    play(design, &[HEALTHY, harmful, harmful, harmful], |shop| {
+        let removals: Vec<_> = shop
+            .exclusions
+            .iter()
+            .filter_map(|exclusion| exclusion.decision.clone())
+            .collect();
+        assert_eq!(removals.len(), 1, "{}", shop.transcript);
+        assert!(
+            shop.members
+                .iter()
+                .all(|member| member.was_moved == (member.variant == "c"))
+        );
+
+        let reverted = shop
+            .story
+            .operator()
+            .attempt(&format!("decision revert {}", key_of(&removals[0])));
+        assert_says(&reverted.stderr, "starts a new phase");
+        assert!(shop.status().experiment.unwrap().exclusions.is_empty());
+    });
+}
+
+#[test]
+fn the_revert_of_a_ship_names_what_was_built_on_it() {
+    play(
+        design(Policy::Autopilot, "3s"),
+        &[HEALTHY, HEALTHY],
+        |shop| {
+            let operator = shop.story.operator();
+            let is_ship = |action, status| action == Action::Promote && status == Status::Applied;
+            let ship = shop
+                .decisions
+                .iter()
+                .find(|made| is_ship(made.action(), made.status()));
+            let revert = format!("decision revert {}", key_of(&ship.unwrap().name));
+            assert_eq!(operator.attempt(&format!("{revert} --dry-run")).stderr, "");
+
+            operator.run("flag set f --update --default b");
+            assert_says(
+                &operator.attempt(&revert).stderr,
+                "default variant was changed since",
+            );
+
+            operator.run(
+                r#"flag set f --update --default c --safe c --rule 'staff: plan = "staff" -> c'"#,
+            );
+            operator.run("flag set g --type boolean --variant on=true --variant off=false --default off --prerequisite f=c");
+            operator.run("experiment run f --name next --metric buy --variant b");
+            let reverted = operator.attempt(&revert);
+            assert_eq!(reverted.exit_code, 0);
+            for expected in [
+                "Experiment next started",
+                "The rule staff",
+                "the safe variant of f",
+                "The flag g requires 'c'",
+            ] {
+                assert_says(&reverted.stderr, expected);
+            }
+        },
+    );
+}
+
+#[test]
+fn a_share_of_zero_says_whether_it_lasts() {
+    play(design(Policy::Bandit("thompson"), "3s"), &[], |shop| {
+        let operator = shop.story.operator();
+        let newcomers =
+            operator.run("experiment set-allocation e0 a=50% b=50% c=0 --new-users-only");
+        assert_says(
+            &newcomers,
+            "'c' is excluded for new users, because a person gave it 0%.",
+        );
+        assert!(!newcomers.contains("may still"));
+
+        let without_control = operator.run("experiment set-allocation e0 a=0 b=50% c=50%");
+        assert_says(
+            &without_control,
+            "The policy may still give traffic to 'a'.",
+        );
+        assert!(!without_control.contains("is excluded"));
+
+        let only_control = operator.attempt("experiment set-allocation e0 a=100% b=0 c=0");
+        assert_says(&only_control.stderr, "nothing to compare");
+    });
+}
+
+#[test]
+fn the_autopilot_promises_only_what_the_environment_allows() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create f");
+        for (limit, expected) in [
+            ("--growth autopilot", "A winner ships by itself"),
+            (
+                "--new-arm-budget 35%",
+                "A winner needs approval, because the environment allows at most 35%",
+            ),
+            (
+                "--new-arm-budget 100% --growth bounded",
+                "are dropped. A winner needs approval",
+            ),
+            (
+                "--growth recommend",
+                "to the leaders needs approval. A winner needs approval",
+            ),
+            (
+                "--growth autopilot --action promote=observe",
+                "No winner is proposed",
+            ),
+        ] {
+            operator.run(&format!("autonomy limit {limit}"));
+            let plan = operator.run("experiment run f --metric buy --autopilot --dry-run");
+            assert_says(&plan, expected);
+            assert_eq!(
+                unwrapped(&plan).contains("ships by itself"),
+                expected.contains("by itself")
+            );
+        }
+    });
+}
