@@ -15,6 +15,7 @@ mod counting;
 mod digests;
 mod erasure;
 mod evaluation;
+mod exclusions;
 mod facts;
 mod guards;
 mod history_of_flag;
@@ -92,6 +93,7 @@ pub const ALL: &[(&str, &str, Check)] = &[
         "experiments of a layer share no slot",
         allocation::layers,
     ),
+    ("A5", "an excluded variant is not served", exclusions::hold),
     ("E1", "counted = distinct accepted events", counting::events),
     ("E2", "exposed = distinct exposed units", counting::units),
     (

@@ -7,6 +7,8 @@
 pub mod automation;
 pub mod cluster_log;
 pub mod compactions;
+#[doc(hidden)]
+pub mod exclusions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,6 +95,9 @@ pub struct ReplayedLog {
     pub thinnings: Vec<u64>,
     /// What guarded flags and the campaign did.
     pub automation: Automation,
+    /// When a person had excluded a treatment.
+    #[doc(hidden)]
+    pub exclusions: Vec<exclusions::Period>,
 }
 
 /// How often a command was logged, and how often it was executed.
@@ -416,6 +421,7 @@ pub fn replay_log(
             &reply,
         ));
 
+        exclusions::record(&mut refolded.exclusions, &state, &command, &reply, audited);
         if !command.request_id.is_empty() {
             note_arrival(&state, &command.request_id, audited, &mut refolded);
         }

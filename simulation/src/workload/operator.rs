@@ -384,6 +384,9 @@ impl Operator {
             }
             70..=79 => {
                 let control = u32::try_from(self.rng.between(1_000, 9_999)).unwrap_or(5_000);
+
+                // With all traffic on control, the treatment is excluded until a later allocation.
+                let control = if control > 8_000 { 10_000 } else { control };
                 let request = v1::SetAllocationRequest {
                     name: experiment_name(flag),
                     weights_basis_points: vec![control, 10_000_u32.saturating_sub(control)],
