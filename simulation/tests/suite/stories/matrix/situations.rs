@@ -18,6 +18,7 @@ const ROLLOUT: &str = "rollout start cart --guardrail fault:rate --stages 25:1d,
 const TIMED_ROLLOUT: &str = "rollout start cart --by-time --stages 25:5m,60:1d,100";
 const EXPERIMENT: &str = "experiment run cart --metric buy --guardrail fault";
 const AUTOPILOT: &str = "experiment run cart --metric buy --guardrail fault --autopilot";
+const HASTY_AUTOPILOT: &str = "experiment run cart --metric buy --autopilot --min-duration 0s";
 const CAMPAIGN: &str =
     "campaign create cart --primary-metric buy --guardrail fault --idea on --no-generation";
 const LAUNCH: &str = r#"change submit --reason Launch --at +10m -- flag on wallet + flag on cart --for 'country = "DE"'"#;
@@ -213,6 +214,7 @@ pub static SITUATIONS: &[Situation] = &[
             "experiment stop cart-test --ship on",
         ],
     ),
+    defined("shipped-by-decision", TEXT, &[HASTY_AUTOPILOT]).finish(sell_until_shipped),
     defined("experiment-beside-ramp", BOOLEAN, &[RAMP, EXPERIMENT]),
     defined(
         "guarded",
@@ -337,6 +339,14 @@ fn harm_until(world: &World<'_>, percent: usize, has_happened: fn(&View) -> bool
     }
     let status = world.colleague.run("decision list");
     panic!("the guardrail did not act as planned:\n{status}");
+}
+
+fn sell_until_shipped(world: &World<'_>) {
+    world.settle();
+    world.sell();
+    world
+        .story
+        .wait_until(MINUTE, || world.view().experiment().is_none());
 }
 
 fn wait_for_a_pause(world: &World<'_>) {

@@ -313,6 +313,28 @@ impl<'a> World<'a> {
         self.colleague.call(report).unwrap();
     }
 
+    /// Everyone joins the experiment. Most users of `on` buy, and few of the others.
+    pub fn sell(&self) {
+        self.report(|_| true, |_, _| None);
+        let crowd = evaluate_cart(self.story);
+        let buyers = CROWD
+            .iter()
+            .zip(&crowd)
+            .filter(|(user, served)| user.number % 10 < if served.variant == "on" { 8 } else { 1 });
+        let purchase = |(user, _): (&User, _)| v1::Outcome {
+            metric: "buy".into(),
+            unit: user.key.clone(),
+            ..Default::default()
+        };
+
+        let report = v1::ReportActivityRequest {
+            batch_id: format!("{:016}", self.new_id()),
+            outcomes: buyers.map(purchase).collect(),
+            ..Default::default()
+        };
+        self.colleague.call(report).unwrap();
+    }
+
     /// For one minute, a share of the users of `on` meet a fault, and one in fifty of the others.
     pub fn harm_for_a_minute(&self, percent: usize) {
         self.note(&format!(
