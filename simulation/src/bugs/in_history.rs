@@ -30,6 +30,7 @@ pub fn inject(plan: &Plan, seen: &mut Seen) -> bool {
             evaluated.answer.variant = Some("treatment".to_owned());
             true
         }
+        Some(InjectedBug::ExcludedServed) => serve_excluded(seen),
         Some(InjectedBug::FlippedArm) => {
             let sent = seen.evaluations.iter_mut().find(|evaluated| {
                 let version = evaluated.answer.flag_version;
@@ -468,4 +469,16 @@ fn reallocation(seen: &mut Seen) -> Option<&mut Decision> {
             && decision.status() == Status::Applied
             && decision.flag_version_after > 0
     })
+}
+
+fn serve_excluded(seen: &mut Seen) -> bool {
+    let periods = || seen.refolded.iter().flat_map(|(_, log)| &log.exclusions);
+    let found = seen.evaluations.iter_mut().find(|evaluated| {
+        periods().any(|period| period.covers(&evaluated.flag, evaluated.answer.flag_version))
+    });
+    let Some(evaluated) = found else {
+        return false;
+    };
+    evaluated.answer.variant = Some("treatment".to_owned());
+    true
 }

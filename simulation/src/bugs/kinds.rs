@@ -9,6 +9,8 @@ pub enum InjectedBug {
     DoubleCount,
     /// A client's record of an evaluation under a trip shows the treatment.
     TreatmentUnderTrip,
+    /// A client's record of an evaluation shows the treatment while a person had excluded it.
+    ExcludedServed,
     /// A client's record of an evaluation that returned its receipt shows another arm.
     FlippedArm,
     /// The state machine leaves the generation open at a trip.
@@ -114,6 +116,7 @@ impl InjectedBug {
         ),
         (Self::DoubleCount, "double-count", &["E1"]),
         (Self::TreatmentUnderTrip, "treatment-under-trip", &["H3"]),
+        (Self::ExcludedServed, "excluded-served", &["A5"]),
         (Self::FlippedArm, "flipped-arm", &["H4"]),
         (Self::OpenGeneration, "open-generation", &["H4t"]),
         (Self::WrongDigest, "wrong-digest", &["S1"]),

@@ -18,10 +18,10 @@ pub fn hold(_: &Plan, seen: &Seen) -> Finding {
                 )
             });
 
-            let versions = period.first_version..=period.last_version;
-            let within = seen.evaluations.iter().filter(|evaluated| {
-                evaluated.flag == period.flag && versions.contains(&evaluated.answer.flag_version)
-            });
+            let within = seen
+                .evaluations
+                .iter()
+                .filter(|evaluated| period.covers(&evaluated.flag, evaluated.answer.flag_version));
             for evaluated in within {
                 finding.case(evaluated.answer.variant() != "treatment", || {
                     format!(

@@ -20,6 +20,13 @@ pub struct Period {
     pub broken_at: Option<u64>,
 }
 
+impl Period {
+    #[must_use]
+    pub fn covers(&self, flag: &str, version: u64) -> bool {
+        self.flag == flag && (self.first_version..=self.last_version).contains(&version)
+    }
+}
+
 /// Records an entry that has just been applied. `audited` is the last audit record before it.
 pub fn record(
     periods: &mut Vec<Period>,
