@@ -25,6 +25,13 @@ const OF_DECISION: &[&str] = &[
     "flags/cart/trip",
     "flags/cart/autonomy/growth",
 ];
+/// The decision may be a ship.
+const OF_REVERT: &[&str] = &[
+    "flags/cart/rules",
+    "flags/cart/defaultVariant",
+    "flags/cart/trip",
+    "flags/cart/autonomy/growth",
+];
 const EXPERIMENT_PAGE: &str = "experiments/{experiment}";
 
 fn is_idle(view: &View) -> bool {
@@ -202,7 +209,7 @@ pub static ALL: &[Operation] = &[
         .home("autopilot-reduced")
         .users(All)
         .keeping_order()
-        .fields(OF_DECISION)
+        .fields(OF_REVERT)
         .steers(&[Rollout, Experiment, Guardrail])
         .form("decisions/{decision}", &[], &["revert"]),
     operation("resolve-incident", "incident resolve 1 --resolution Fixed")
