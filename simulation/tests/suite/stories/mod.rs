@@ -6,6 +6,7 @@ mod changes;
 mod generated;
 mod grants;
 mod harness;
+mod identities;
 mod matrix;
 mod operations;
 mod rollouts;
