@@ -106,6 +106,16 @@ impl<V: Packed> HashTable<V> {
             .map(|row| row.1)
     }
 
+    /// The values of the keys that share their upper 32 bits with this one. They all lie in one shard.
+    pub fn with_upper_half_of(&self, key: u64) -> impl Iterator<Item = V> {
+        let shard = self.shards.get(shard_of(key, self.shards.len()));
+        let rows = shard.map_or(&[][..], |rows| rows.as_slice());
+        rows.iter()
+            .skip(rows.partition_point(|row| row.0 >> 32 < key >> 32))
+            .take_while(move |row| row.0 >> 32 == key >> 32)
+            .map(|row| row.1)
+    }
+
     pub fn insert(&mut self, key: u64, value: V) {
         let shards = Arc::make_mut(&mut self.shards);
         if shards.is_empty() {
@@ -220,6 +230,16 @@ impl<V: Packed, const N: usize> Recent<V, N> {
             self.old = std::mem::take(&mut self.young);
         }
         self.young.insert(key, value);
+    }
+
+    pub fn remove(&mut self, key: u64) {
+        self.young.remove(key);
+        self.old.remove(key);
+    }
+
+    /// A key that was written again may come twice, with its earlier value first.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, V)> {
+        self.old.iter().chain(self.young.iter())
     }
 
     pub fn retain(&mut self, keep: impl Fn(u64, V) -> bool) {

@@ -1,7 +1,8 @@
 //! Whom a holdout holds, and the variants that it keeps from before a ship.
 //!
 //! A holdout that follows sign-ins places a user by the first of: the slot that the cluster remembers for them, the identity
-//! under which they are enrolled in the flag's experiment, their anonymous id, and their key.
+//! under which they are enrolled in the flag's experiment, their anonymous id, and their key. For an experiment that is randomized
+//! by an attribute, a holdout hashes that attribute instead, and so takes whole accounts.
 
 use featureops_proto::v1;
 
@@ -24,6 +25,8 @@ pub(crate) struct Holdout {
     /// Slots below it are held out.
     end: u16,
     follows_sign_in: bool,
+    /// It is hashed instead of the user.
+    attribute: Option<Box<str>>,
 }
 
 impl Holdout {
@@ -31,6 +34,7 @@ impl Holdout {
         id: &str,
         share: u32,
         follows_sign_in: bool,
+        unit_attribute: &str,
         path: impl Fn() -> String,
     ) -> Outcome<Self> {
         if share > BUCKETS {
@@ -45,6 +49,8 @@ impl Holdout {
             hashed: holdout_text(id).into(),
             end: share as u16,
             follows_sign_in,
+            attribute: (!follows_sign_in && !unit_attribute.is_empty())
+                .then(|| unit_attribute.into()),
         })
     }
 
@@ -56,16 +62,18 @@ impl Holdout {
 
     /// `None` without a key, and for a user who is enrolled under an id that is not in the context.
     fn hashed_slot(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
+        let slot_of = |id: &str| spread(flag.generation.hash_of_joined(&self.hashed, id));
+        if let Some(attribute) = &self.attribute {
+            return Id::of(context.attribute(attribute)).map(|account| slot_of(account.as_str()));
+        }
+
         let unit = context.unit()?;
         let anonymous = match self.follows_sign_in.then(|| flag.enrolled_as(context)) {
             None | Some(Some(Enrolled::Key)) => None,
             Some(Some(Enrolled::Link)) => return None,
             Some(None | Some(Enrolled::Device)) => context.anonymous_id(),
         };
-        Some(spread(flag.generation.hash_of_joined(
-            &self.hashed,
-            anonymous.as_ref().map_or(unit, Id::as_str),
-        )))
+        Some(slot_of(anonymous.as_ref().map_or(unit, Id::as_str)))
     }
 
     pub(crate) fn holds(
@@ -118,6 +126,7 @@ pub(crate) fn held_variants(flag: &v1::Flag, variants: &[Variant]) -> Outcome<Bo
                 &given.holdout,
                 given.basis_points,
                 given.follows_sign_in,
+                &given.unit_attribute,
                 path,
             )?,
             variant: index_of(variants, &given.variant, path)?,
@@ -188,6 +197,18 @@ impl CompiledFlag {
         placement.map_or(&[], |placement| &placement.holdouts)
     }
 
+    /// The attribute by which holdouts take the units of the flag's experiment, or of one that has shipped. `None`: they take users.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holdout_attribute(&self, experiment: u32) -> Option<&str> {
+        let mut shipped = self.held_variants.iter();
+        let holdout = match shipped.find(|held| held.experiment == experiment) {
+            Some(held) => &held.holdout,
+            None => self.experiment_holdouts().first()?,
+        };
+        holdout.attribute.as_deref()
+    }
+
     /// One may come twice.
     fn holdouts(&self) -> impl Iterator<Item = &Holdout> {
         self.held_variants
@@ -232,9 +253,11 @@ pub fn held_out_by<'s>(
     context: &Context<'_>,
     now_ms: i64,
 ) -> Option<&'s str> {
-    flag.allocation
-        .as_ref()
-        .filter(|allocation| allocation.unit_attribute.is_none())?;
+    // A holdout that takes single users out of accounts cannot be compared with those accounts.
+    let attribute = flag.holdout_attribute(flag.experiment()?);
+    if attribute != flag.unit_attribute() {
+        return None;
+    }
     let mut holding = flag
         .experiment_holdouts()
         .iter()
@@ -258,8 +281,9 @@ pub fn met_after_ship<'s>(
     context: &Context<'_>,
     now_ms: i64,
 ) -> impl Iterator<Item = (u32, Option<&'s str>)> {
-    let has_met = !flag.held_variants.is_empty()
-        && context.listable_unit().is_some()
+    let has_unit =
+        |held: &HeldVariant| held.holdout.attribute.is_some() || context.listable_unit().is_some();
+    let has_met = flag.held_variants.iter().any(has_unit)
         && hear(snapshot, flag, context, now_ms).met_shipped;
     let mut holding = flag
         .holdouts()
@@ -274,16 +298,19 @@ pub fn met_after_ship<'s>(
         .map(move |held| (held.experiment, first))
 }
 
-/// The user's slots that the cluster should remember, by holdout: those that their key alone may not give again.
+/// The user's slots that the cluster should remember, by holdout: those that their key alone may not give again or, with
+/// `of_everyone`, also those that an id which is linked later would not give.
 pub fn slots_to_remember<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
+    of_everyone: bool,
 ) -> impl Iterator<Item = (&'s str, u16)> {
     let is_new = move |holdout: &&Holdout| {
         holdout.follows_sign_in && holdout.remembered_slot(flag, context).is_none()
     };
     flag.holdouts().filter(is_new).filter_map(move |holdout| {
         let slot = holdout.hashed_slot(flag, context)?;
-        (slot < holdout.end || context.anonymous_id().is_some()).then_some((&*holdout.id, slot))
+        (of_everyone || slot < holdout.end || context.anonymous_id().is_some())
+            .then_some((&*holdout.id, slot))
     })
 }

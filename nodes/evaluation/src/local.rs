@@ -72,6 +72,10 @@ pub fn local_limits<'s>(
                 _ => None,
             }));
 
+        let shipped = crate::holdout::shipped_experiments(flag);
+        limits
+            .ids
+            .extend(shipped.filter_map(|experiment| flag.holdout_attribute(experiment)));
         limits.needs_node |= !flag.held_variants.is_empty();
         if let Some(allocation) = &flag.allocation {
             limits.assigns = true;

@@ -129,6 +129,7 @@ impl Placement {
                 &share.holdout,
                 share.basis_points,
                 given.follows_sign_in,
+                &given.unit_attribute,
                 path,
             )
         };

@@ -91,6 +91,13 @@ impl UnitKey {
         hasher.finish()
     }
 
+    /// The hash of the account that an event or a context names in this attribute. `None` unless the value is an id.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hash_account(&self, attribute: &str, value: Option<&prost_types::Value>) -> Option<u64> {
+        Some(self.hash_attribute(attribute, crate::Id::of(value)?.as_str()))
+    }
+
     /// The key's id, which is safe to show. It uses the 128-bit form of the hash, so it is not any unit's
     /// hash.
     #[must_use]

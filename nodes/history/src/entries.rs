@@ -22,6 +22,8 @@ pub const HELD_OUT: &str = "holdout:";
 pub(crate) const USER: &str = "user";
 pub(crate) const DEVICE: &str = "device";
 pub(crate) const SIGN_IN: &str = "sign-in";
+/// A sign-in that a replacing load has named. A later load may correct it, so only erasures follow it.
+pub(crate) const LOADED_SIGN_IN: &str = "loaded-sign-in";
 /// The kind of a link from an event's id to its user.
 pub(crate) const EVENT_ID: &str = "event-id";
 /// The source of a caller's events.
@@ -286,6 +288,7 @@ impl Tables<'_> {
         };
 
         let (table, tag) = match experiment.arms.get(identity.arm as usize) {
+            _ if number == 0 && identity.is_device => (Table::Links, LOADED_SIGN_IN.to_owned()),
             _ if number == 0 => (Table::Links, SIGN_IN.to_owned()),
             _ if identity.is_link => (
                 Table::Links,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use featureops_proto::log::HistoryErasure;
 
 use crate::Result;
-use crate::entries::SIGN_IN;
+use crate::entries::{LOADED_SIGN_IN, SIGN_IN};
 use crate::format::{Columns, File, Groups, Key, Read, Row, Table, encode, json_cell};
 use crate::ids::IdMap;
 
@@ -71,7 +71,11 @@ impl Erased {
     fn add_linked(&mut self, asked: Option<&Self>, file: &File) -> Result<bool> {
         let mut is_growing = false;
         file.each(
-            &|key| (key.tag == SIGN_IN).then_some(Read::Numbers),
+            &|key| {
+                [SIGN_IN, LOADED_SIGN_IN]
+                    .contains(&key.tag.as_str())
+                    .then_some(Read::Numbers)
+            },
             &mut |key, columns| {
                 for row in columns.rows() {
                     let until = asked.unwrap_or(self).until(row.user, &key.environment);

@@ -47,6 +47,9 @@ pub struct Subject {
     /// For a holdout: when each of the experiments shipped.
     #[doc(hidden)]
     pub ships_ms: std::collections::BTreeMap<String, i64>,
+    /// For a holdout: its experiments that are left out, because they randomize another kind of unit.
+    #[doc(hidden)]
+    pub other_experiments: Vec<String>,
     /// Earlier events do not count. 0: all do.
     #[doc(hidden)]
     pub since_ms: i64,
@@ -102,6 +105,16 @@ impl Subject {
             listed,
             ..Self::default()
         }
+    }
+
+    /// Whether its units are people, whom sign-ins tie together, and not those that an experiment randomizes.
+    pub(crate) fn is_of_people(&self) -> bool {
+        !self.holdout.is_empty() && self.unit_attribute.is_empty()
+    }
+
+    /// Whether a sign-in may tie an id to a unit without a link of the experiment to say so.
+    pub(crate) fn has_indirect_links(&self) -> bool {
+        !self.is_of_people() && (!self.holdout.is_empty() || !self.linking_events.is_empty())
     }
 
     /// The highest hash of a unit that is measured.

@@ -8,9 +8,11 @@ pub mod traits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::ids::{Ids, Via, unit_of};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::loaded_links::MAX_INDIRECT_STEPS;
 use crate::Result;
 use crate::entries::{HELD_OUT, SIGN_IN, USER};
 use crate::format::{Columns, Key, NO_PROPERTIES, Read, Row, Table};
@@ -25,7 +27,7 @@ pub const OBJECT_BYTES: usize = 160;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Unit {
-    /// Its hash. In a holdout, that of the person.
+    /// Its hash. In a holdout of people, that of the person.
     pub key: i64,
     /// The id that was exposed.
     pub id: i64,
@@ -45,7 +47,7 @@ pub struct Unit {
 pub struct Link {
     pub id: i64,
     target: i64,
-    /// Of an id's links, the lowest decides.
+    /// Of an id's links, the lowest decides. See [`loaded_links`] for those that rank last.
     rank: (i64, i32),
     arrival_ms: i64,
     /// The target, if it is enrolled in this part.
@@ -78,7 +80,7 @@ pub struct Match {
     pub arrival_ms: i64,
 }
 
-/// The sorted hashes of an experiment's units in all parts. Empty for a whole population, and for a holdout.
+/// The sorted hashes of an experiment's units in all parts. Empty for a whole population, and for a holdout of people.
 pub type Directory = std::sync::Arc<Vec<i64>>;
 
 #[derive(Default)]
@@ -94,7 +96,7 @@ pub struct Population {
     /// The loaded events whose rows linked a user to an enrolled visitor.
     pub linking_events: BTreeSet<String>,
     directory: Directory,
-    is_holdout: bool,
+    is_of_people: bool,
 }
 
 impl Population {
@@ -107,39 +109,49 @@ impl Population {
         account: Option<i64>,
         per_user: bool,
     ) -> Option<Match> {
-        let direct = |unit, is_named| Match {
-            unit,
-            member: None,
-            is_named,
-            arrival_ms: 0,
-        };
-
-        let of_user = match link.and_then(|at| self.links.get(at as usize)) {
-            Some(&Link {
-                unit,
-                is_user,
-                arrival_ms,
-                ..
-            }) => unit.map(|unit| Match {
-                unit,
-                member: link.filter(|_| is_user),
-                is_named: false,
-                arrival_ms,
-            }),
-            None => own_unit.map(|unit| direct(unit, false)),
-        };
-
-        match account {
-            Some(account) if per_user => {
-                of_user.filter(|user_match| self.units.find(account) == Some(user_match.unit))
-            }
-            Some(account) => self.units.find(account).map(|unit| direct(unit, true)),
-            None if row.anonymous() == 0 || self.is_holdout => of_user,
-            None => match self.units.find(row.anonymous()) {
-                Some(unit) => Some(direct(unit, true)),
-                None => of_user.filter(|_| self.directory.binary_search(&row.anonymous()).is_err()),
+        let user_link = link.and_then(|at| self.links.get(at as usize));
+        let has_visitors = account.is_none() && !self.is_of_people;
+        let ids = Ids {
+            user: row.user.cast_unsigned(),
+            visitor: if has_visitors {
+                row.anonymous().cast_unsigned()
+            } else {
+                0
             },
-        }
+            account: account.filter(|_| !per_user).map(i64::cast_unsigned),
+        };
+
+        let owner = unit_of(
+            ids,
+            |visitor| self.is_enrolled(visitor.cast_signed()),
+            |_| user_link.map(|link| link.target.cast_unsigned()),
+        );
+
+        let via_link = user_link.filter(|_| owner.via == Via::Link);
+        let unit = match owner.via {
+            Via::Account | Via::Visitor => self.units.find(owner.hash.cast_signed()),
+            Via::Link => via_link?.unit,
+            Via::User => own_unit,
+        }?;
+
+        // A user's figures leave out what they did for another account than their own.
+        let is_for_other_account =
+            per_user && account.is_some_and(|account| account != owner.hash.cast_signed());
+        (!is_for_other_account).then(|| Match {
+            unit,
+            member: link.filter(|_| via_link.is_some_and(|link| link.is_user)),
+            is_named: owner.is_named(),
+            arrival_ms: via_link.map_or(0, |link| link.arrival_ms),
+        })
+    }
+
+    /// Whether the id is a unit, in this part or in another.
+    fn is_enrolled(&self, id: i64) -> bool {
+        self.units.find(id).is_some() || self.directory.binary_search(&id).is_ok()
+    }
+
+    fn link_of(&self, id: i64) -> Option<&Link> {
+        self.links.get(self.links.find(id)? as usize)
     }
 
     pub fn attributes_of(&self, unit: &Unit) -> &[u8] {
@@ -195,9 +207,9 @@ impl<'a> Owners<'a> {
     fn new(table: Table, subjects: impl Iterator<Item = (usize, &'a Subject)>) -> Self {
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
         for (at, subject) in subjects {
-            // A holdout has no ledger, so it follows the links that belong to no experiment.
+            // People have no ledger, so they follow the links that belong to no experiment.
             let names = match table {
-                Table::Links if !subject.holdout.is_empty() => vec![""],
+                Table::Links if subject.is_of_people() => vec![""],
                 _ => subject.experiments.iter().map(String::as_str).collect(),
             };
             names
@@ -210,7 +222,9 @@ impl<'a> Owners<'a> {
     fn of(&self, key: &Key) -> impl Iterator<Item = usize> {
         let is_own = move |subject: &Subject| match self.table {
             _ if key.environment != subject.environment => false,
-            Table::Links => subject.holdout.is_empty() || key.tag == SIGN_IN,
+            Table::Links if subject.is_of_people() => key.tag == SIGN_IN,
+            // A ledger links devices too, but held-out accounts have none.
+            Table::Links => subject.holdout.is_empty() || key.tag == USER,
             _ => arm_of(subject, key).is_some(),
         };
         let named = self.by_name.get(key.name.as_str()).into_iter().flatten();
@@ -258,7 +272,7 @@ pub fn directory(
     rows: usize,
     most: usize,
 ) -> Result<Option<Directory>> {
-    if !subject.holdout.is_empty() {
+    if subject.is_of_people() {
         return Ok(Some(Directory::default()));
     }
     let compact = |hashes: &mut Vec<i64>| {
@@ -340,7 +354,7 @@ impl<'a> Loading<'a> {
         let population = Population {
             attributes: vec![NO_PROPERTIES.as_bytes().into()],
             directory: Directory::clone(&order.directory),
-            is_holdout: !order.subject.holdout.is_empty(),
+            is_of_people: order.subject.is_of_people(),
             ..Population::default()
         };
         let (units, links, known) = Default::default();
@@ -374,13 +388,9 @@ impl<'a> Loading<'a> {
     }
 
     fn add_unit(&mut self, row: &Row, arm: u8, attributes: &[u8]) {
-        // Only a holdout has links by now. A person counts for what they met first, under any of their ids.
+        // Only people have links by now. A person counts for what they met first, under any of their ids.
         let id = row.unit();
-        let links = &self.population.links;
-        let key = links
-            .find(id)
-            .and_then(|at| links.get(at as usize))
-            .map_or(id, |link| link.target);
+        let key = self.population.link_of(id).map_or(id, |link| link.target);
 
         if self.order.part.contains(key) {
             let attributes = self.intern(attributes);
@@ -436,10 +446,26 @@ impl<'a> Loading<'a> {
         }
     }
 
+    /// Whether a link leads into this part or, `outward`, may take one of its ids to another part.
+    fn needs_link(&self, id: i64, target: i64, outward: bool) -> bool {
+        let part = self.order.part;
+        let population = &self.population;
+        let has_link = || population.links.find(id).is_some();
+        match (population.is_of_people, outward) {
+            (true, false) => part.contains(id) || part.contains(target),
+            (true, true) => !part.contains(id) && !part.contains(target) && has_link(),
+            (false, false) => population.units.find(target).is_some(),
+            (false, true) => {
+                !part.contains(target)
+                    && (has_link() || population.units.find(id).is_some())
+                    && population.is_enrolled(target)
+            }
+        }
+    }
+
     /// Adds the links into this part or, `outward`, those that may take one of its ids to another part.
     fn add_links(&mut self, key: &Key, columns: &Columns, outward: bool) {
-        let Order { subject, part, .. } = &self.order;
-        let population = &self.population;
+        let subject = self.order.subject;
         let expected = if outward {
             0
         } else {
@@ -450,33 +476,17 @@ impl<'a> Loading<'a> {
             .zip(columns.rows())
             .filter(|numbered_row| in_phase(subject, &numbered_row.1))
         {
-            // A device belongs to its first user.
-            let (id, target, rank) = if population.is_holdout {
-                (row.unit(), row.user, (row.position, number))
-            } else {
+            // A device belongs to its first user, and in a holdout a user to their first account.
+            let first = (row.position, number);
+            let (id, target, rank) = if subject.is_of_people() {
+                (row.unit(), row.user, first)
+            } else if subject.holdout.is_empty() {
                 (row.user, row.unit(), (-row.position, -number))
+            } else {
+                (row.user, row.unit(), first)
             };
 
-            let is_needed = match (population.is_holdout, outward) {
-                (true, false) => part.contains(id) || part.contains(target),
-                (true, true) => {
-                    !part.contains(id)
-                        && !part.contains(target)
-                        && population.links.find(id).is_some()
-                }
-                (false, false) => population.units.find(target).is_some(),
-                (false, true) => {
-                    !part.contains(target)
-                        && population
-                            .links
-                            .find(id)
-                            .or_else(|| population.units.find(id))
-                            .is_some()
-                        && population.directory.binary_search(&target).is_ok()
-                }
-            };
-
-            if is_needed {
+            if self.needs_link(id, target, outward) {
                 let link = Link {
                     id,
                     target,
@@ -605,32 +615,37 @@ fn pass<'a>(
     Ok(())
 }
 
+/// Reads the links of the orders whose units are people, or of the others.
+fn link_pass(
+    source: &Source,
+    all: &mut [Loading<'_>],
+    of_people: bool,
+    outward: bool,
+) -> Result<()> {
+    let is_due = |loading: &Loading<'_>| {
+        loading.population.is_of_people == of_people
+            && (!outward || loading.order.part != Part::WHOLE)
+    };
+
+    pass(
+        source,
+        Table::Links,
+        all,
+        |loading| is_due(loading) && loading.order.rows.links > 0,
+        |loading, key, columns| loading.add_links(key, columns, outward),
+    )?;
+
+    all.iter_mut()
+        .filter(|loading| is_due(loading))
+        .try_for_each(|loading| loading.add_loaded_links(source, outward))
+}
+
 /// Loads the populations together. `None` if one of them needs more than its room.
 pub fn load(source: &Source, orders: Vec<Order<'_>>) -> Result<Option<Vec<Population>>> {
     let mut all: Vec<Loading<'_>> = orders.into_iter().map(Loading::new).collect();
-    let links = |all: &mut [Loading<'_>], of_holdouts: bool| {
-        [false, true].into_iter().try_for_each(|outward| {
-            let is_chosen = |loading: &Loading<'_>| {
-                loading.population.is_holdout == of_holdouts
-                    && loading.order.rows.links > 0
-                    && (!outward || loading.order.part != Part::WHOLE)
-            };
-
-            pass(
-                source,
-                Table::Links,
-                all,
-                is_chosen,
-                |loading, key, columns| loading.add_links(key, columns, outward),
-            )?;
-
-            all.iter_mut()
-                .filter(|_| !of_holdouts)
-                .try_for_each(|loading| loading.add_loaded_links(source, outward))
-        })
-    };
-
-    links(&mut all, true)?;
+    for outward in [false, true] {
+        link_pass(source, &mut all, true, outward)?;
+    }
     all.iter_mut().for_each(Loading::add_listed);
     pass(
         source,
@@ -640,7 +655,18 @@ pub fn load(source: &Source, orders: Vec<Order<'_>>) -> Result<Option<Vec<Popula
         Loading::add_exposures,
     )?;
 
-    links(&mut all, false)?;
+    for outward in [false, true] {
+        link_pass(source, &mut all, false, outward)?;
+    }
+
+    let mut has_indirect_links = false;
+    for loading in &mut all {
+        has_indirect_links |= loading.add_indirect_links(source)?;
+    }
+    if has_indirect_links {
+        link_pass(source, &mut all, false, true)?;
+    }
+
     for loading in &mut all {
         let population = &mut loading.population;
         population

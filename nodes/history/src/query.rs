@@ -333,7 +333,10 @@ fn ledger_causes(tally: &Tally) -> impl Iterator<Item = String> {
             tally.waited_too_long,
             "arrived too long before their exposure or link, so their wait expired",
         ),
-        (tally.other_receipts, "carried another experiment's receipt"),
+        (
+            tally.other_receipts,
+            "carried another experiment's receipt, which the ledger followed alone below feature level 10",
+        ),
     ];
     causes
         .into_iter()

@@ -143,6 +143,8 @@ table! {
     /// A stored review has notes, and says what its estimates assume.
     REVIEW_NOTES = 9, below: "it is stored without them";
 
+    /// Links apply in any order, a receipt hides no event, holdouts take whole accounts, and an erasure reaches loaded devices.
+    UNIFIED_IDS = 10, below: "an early link may be lost, a receipt names the only experiment, and holdouts take users";
     /// A split of two variants stores the order of its buckets.
     NESTED_SHARES = 10, below: "a lowered share gives up its last buckets";
     /// Cancelling a rollout restores the rules that it set aside, and keeps later edits.
@@ -244,7 +246,8 @@ pub const SUMMARIES: &[(u32, &str)] = &[
     ),
     (
         10,
-        "a lowered share keeps its earliest users; a cancelled rollout restores the rules that it set aside; automatic writes \
+        "sign-ins count in any order, receipts hide no event, and holdouts take whole accounts; \
+         a lowered share keeps its earliest users; a cancelled rollout restores the rules that it set aside; automatic writes \
          leave flags that can be evaluated; delayed writes merge lists with later edits; approval follows a write's effect; \
          audit records carry the reason and every affected flag, and webhooks get change.flag; guardrails act in a paused \
          experiment; a review says what its change disturbs",

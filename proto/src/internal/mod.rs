@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub mod flag;
+pub mod ids;
 pub mod levels;
 pub mod names;
 pub mod number;

@@ -1,6 +1,7 @@
 //! Records what a flags file said, together with the change that applies it.
 
-use featureops_proto::log::{DeleteRecord, PutRecord, Refusal, WaitingEdits};
+use featureops_proto::log::{ChangeRecord, DeleteRecord, PutRecord, Refusal, WaitingEdits};
+use featureops_proto::v1::applied_file::entry::Said;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{AppliedFile, ChangeRequest};
 use prost::Message as _;
@@ -25,7 +26,59 @@ impl Resource for WaitingEdits {
     const MAX_BYTES: usize = AppliedFile::MAX_BYTES;
 }
 
+/// Takes users off the lists that a file's record has. `is_gone` takes a segment's key and a user. Returns whether it took any.
+fn drop_users(file: &mut AppliedFile, is_gone: impl Fn(&str, u64) -> bool) -> bool {
+    let mut has_changed = false;
+    for (path, entry) in &mut file.entries {
+        if let Some(Said::Users(users)) = &mut entry.said {
+            let segment = path.strip_prefix("lists.").unwrap_or_default();
+            let before = users.hashes.len();
+            users.hashes.retain(|user| !is_gone(segment, *user));
+            has_changed |= users.hashes.len() < before;
+        }
+    }
+    has_changed
+}
+
 impl State {
+    /// Takes erased ids, which are in ascending order, out of the records of applied files, and of the changes that carry one.
+    pub(super) fn erase_from_applied_files(
+        &mut self,
+        ctx: &Context,
+        environments: &[&str],
+        ids: &[u64],
+    ) -> Result<(), Refusal> {
+        let is_gone = |_: &str, user: u64| ids.binary_search(&user).is_ok();
+        let mut rewritten = Vec::new();
+        for environment in environments.iter().filter(|_| self.unifies_ids()) {
+            for mut file in self.stored_in::<AppliedFile>(environment, "") {
+                if drop_users(&mut file.value, is_gone) {
+                    let name = record_name::<AppliedFile>(environment, &file.id);
+                    rewritten.push((name, file.value.encode_to_vec()));
+                }
+            }
+
+            for mut change in self.stored_in::<ChangeRecord>(environment, "") {
+                let request = change.value.request.as_mut();
+                let file = request.and_then(|request| request.file.as_mut());
+                if file.is_some_and(|file| drop_users(file, is_gone)) {
+                    let name = record_name::<ChangeRecord>(environment, &change.id);
+                    rewritten.push((name, change.value.encode_to_vec()));
+                }
+            }
+        }
+
+        for (name, value) in rewritten {
+            let put = PutRecord {
+                name,
+                value,
+                etag: String::new(),
+            };
+            self.put_record(ctx, &put)?;
+        }
+        Ok(())
+    }
+
     /// An entry decides what the next `apply` writes, so it takes the right to edit its flag.
     pub(super) fn record_file(
         &mut self,
@@ -64,6 +117,13 @@ impl State {
                 false => all.entries.insert(path.clone(), entry.clone()),
             };
         }
+
+        // The file may go on listing a user who has been erased.
+        drop_users(&mut all, |segment, user| {
+            let list = self.segment_units.get(&key(environment, segment));
+            self.erased_ms(environment, user).is_some()
+                && list.is_none_or(|list| !list.contains(user))
+        });
 
         self.record_waiting_edits(author, environment, &file.id, &all)?;
         let name = record_name::<AppliedFile>(environment, &file.id);

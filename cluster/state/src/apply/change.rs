@@ -623,7 +623,14 @@ impl State {
         update: &mut UpdateSegmentUnits,
         request: &mut ChangeRequest,
     ) {
-        let created_ms = request.create_time.as_ref().map(unix_ms);
+        // An erasure leaves a file's record without the user, so the file's next edit seems to add them.
+        let (created_ms, when) = match request.file.is_some() && self.unifies_ids() {
+            true => (Some(0), "earlier"),
+            false => (
+                request.create_time.as_ref().map(unix_ms),
+                "since the request",
+            ),
+        };
         let asked = update.add.len();
         update
             .add
@@ -631,7 +638,7 @@ impl State {
         if let Some(review) = request.review.as_mut().filter(|_| update.add.len() < asked) {
             let skipped = asked - update.add.len();
             review.warnings.push(format!(
-                "Erased since the request, and therefore not added: {skipped} of {asked}."
+                "Erased {when}, and therefore not added: {skipped} of {asked}."
             ));
         }
     }

@@ -304,7 +304,11 @@ impl State {
                 .iter_mut()
                 .for_each(|slot| slot.caps_both_ways = slot.cap != 0);
 
-            record.follows_sign_in = true;
+            // A holdout that follows sign-ins hashes the user, and would split an account.
+            let design = draft.definition.as_ref();
+            record.holds_out_accounts = self.unifies_ids()
+                && design.is_some_and(|design| !design.unit_attribute.is_empty());
+            record.follows_sign_in = !record.holds_out_accounts;
 
             // Slots only keep experiments apart if all of them hash the same id.
             let layer = key(

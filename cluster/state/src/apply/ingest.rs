@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   exposures of all batches, then outcomes: what came in one entry is not held against its order
-//!   outcome by receipt -> that experiment and arm          by unit -> every running experiment that uses the metric
+//!   outcome by receipt -> that experiment and arm          by unit -> every other running experiment that uses the metric
 //! ```
 
 use featureops_proto::ErrorCode;
@@ -255,6 +255,7 @@ impl State {
         self.remember_holdout_slots(batch);
         // A link may spare an exposure its enrollment. One that comes too early is applied when the device enrolls.
         self.apply_links(batch);
+        self.note_loaded_devices(batch);
         list.extend(
             batch
                 .exposures
@@ -386,7 +387,7 @@ impl State {
         // A device that was thinned out may have chosen the variant, so its user must not enroll in its place.
         let is_thinned = anonymous != 0 && !ledger.keeps(anonymous);
         ledger
-            .unit_of(user, anonymous)
+            .enrolled_unit(units.ids(user, anonymous, |_| None))
             .unwrap_or(if is_thinned { anonymous } else { user })
     }
 
@@ -404,23 +405,28 @@ impl State {
         if units == Units::Key || user == 0 {
             return;
         }
+        let keeps = self.keeps(units);
         if is_member {
             self.link_in(number, |ledger| {
-                ledger.row(unit).and_then(|_| ledger.link_user(user, unit))
+                ledger
+                    .row(unit)
+                    .and_then(|_| ledger.link_user(user, unit, keeps))
             });
         }
 
-        if verdict == Verdict::Counted || is_member {
+        if !self.unifies_ids() && (verdict == Verdict::Counted || is_member) {
             self.link_earlier_user(environment, number, user);
         }
         if event.anonymous_hash != 0 {
-            self.link_in(number, |ledger| ledger.link(event.anonymous_hash, user));
+            self.link_in(number, |ledger| {
+                ledger.link(event.anonymous_hash, user, keeps)
+            });
         }
     }
 
     /// Records an exposure, and counts the user's events that arrived before it. `event` is `None` if no exposure was
     /// sent, and the user's variant is known from the receipt on one of their events.
-    fn expose(
+    pub(super) fn expose(
         &mut self,
         number: u32,
         arm: u8,
@@ -544,6 +550,7 @@ impl State {
                 for id in [unit].into_iter().chain(member) {
                     self.join_waiting(number, id, unit, true);
                 }
+                self.follow_sign_ins(number, unit);
                 let time = unix_minute
                     .saturating_mul(60)
                     .saturating_add(second.unwrap_or(0).into());
@@ -646,196 +653,13 @@ impl State {
         }
     }
 
-    /// Counts an event whose receipt was issued to another user id. That happens when a visitor signs in.
-    pub(super) fn count_unmatched(&mut self, event: &OutcomeFact) {
-        let Some(receipt) = &event.unverified_receipt else {
-            return;
-        };
-        let Some(record) = self.experiments.get(&receipt.experiment) else {
-            return;
-        };
-        let is_current = receipt.generation as usize == record.generations.len()
-            && follow_up_end_ms(record).is_none();
-        let slot = record
-            .slots
-            .iter()
-            .position(|slot| slot.metric == event.metric)
-            .filter(|_| is_current);
-
-        if let (Some(slot), Some(ledger)) = (slot, self.ledgers.get_mut(&receipt.experiment)) {
-            ledger.count_unmatched(
-                Units::of(record).find(ledger, event, &[]),
-                slot,
-                receipt.arm,
-            );
-        }
-    }
-
-    /// Counts an event whose receipt names its experiment and variant.
-    /// `minute` is the event's time, and `window` the metric's window in minutes.
-    pub(super) fn by_receipt(
+    pub(super) fn attribute(
         &mut self,
-        batch: &Batch,
-        event: &OutcomeFact,
-        minute: u32,
-        window: u32,
+        route: Route,
+        unit: u64,
+        value: i64,
+        at: Occurrence,
     ) -> Verdict {
-        let Some(receipt) = &event.receipt else {
-            return Verdict::BadReceipt;
-        };
-        let number = receipt.experiment;
-        let arm = receipt.arm;
-        let generation = receipt.generation;
-        let exposed_minute = receipt.minute;
-        let Some(record) = self.experiments.get(&number) else {
-            return Verdict::UnknownExperiment;
-        };
-        let arms = record
-            .definition
-            .as_ref()
-            .map_or(0, |definition| definition.arms.len());
-
-        if arm as usize >= arms {
-            return Verdict::UnknownVariant;
-        }
-        let Some(slot) = record
-            .slots
-            .iter()
-            .position(|slot| slot.metric == event.metric)
-        else {
-            return Verdict::Unused;
-        };
-
-        let route = Route {
-            experiment: number,
-            slot,
-        };
-
-        let untrusted = !is_trusted(batch, record) && is_guarded(record, slot);
-        let at = Occurrence {
-            minute,
-            second: second_of(event),
-            window,
-            untrusted,
-        };
-
-        let unit = self.unit_of_receipt(record, event, arm);
-        let routes = self
-            .routes
-            .get(&event.metric)
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-
-        if !routes.iter().any(|live| live.experiment == number) {
-            return self.counted(number, Verdict::NotRunning);
-        }
-        let Some(given_in) = generation
-            .checked_sub(1)
-            .and_then(|at| record.generations.get(at as usize))
-        else {
-            return self.counted(number, Verdict::ExpiredReceipt);
-        };
-
-        if follow_up_end_ms(record).is_some_and(|end_ms| is_after(event, end_ms)) {
-            return self.counted(number, Verdict::NotRunning);
-        }
-        if has_phases(record) && generation as usize != record.generations.len() {
-            // The receipt's phase is frozen. The event can only count for a user who has enrolled again.
-            return match self
-                .ledgers
-                .get(&number)
-                .and_then(|ledger| ledger.row(unit))
-            {
-                Some(_) => self.attribute(route, unit, event.value, at),
-                None => self.counted(number, Verdict::ExpiredReceipt),
-            };
-        }
-
-        // For attribution a receipt stays valid until one window after its generation closed.
-        let closed_minute = given_in.closed_ms / 60_000;
-        if given_in.closed_ms != 0 && i64::from(minute) > closed_minute + i64::from(window) {
-            return self.counted(number, Verdict::ExpiredReceipt);
-        }
-        if self
-            .ledgers
-            .get(&number)
-            .is_some_and(|ledger| !ledger.keeps(unit))
-        {
-            return self.counted(number, Verdict::Thinned);
-        }
-
-        let row = self
-            .ledgers
-            .get(&number)
-            .and_then(|ledger| ledger.row(unit));
-
-        let exposed = self
-            .ledgers
-            .get(&number)
-            .map_or(0, |ledger| ledger.minute(exposed_minute));
-        let keeps_first_arm = crate::experiments::optimizer::applies(record);
-        let mut expose = || {
-            self.expose(
-                number,
-                arm as u8,
-                generation as u8,
-                unit,
-                exposed_minute,
-                None,
-            )
-        };
-        let exposure = match row {
-            None => expose(),
-            Some(row) if u32::from(row.arm) == arm => Verdict::Counted,
-            Some(_) if keeps_first_arm => {
-                // This only notes the switch. The event counts for the first variant.
-                expose();
-                Verdict::Counted
-            }
-            // An older receipt of another variant belongs to a stay that is over.
-            Some(row) if exposed <= row.minute => Verdict::OutsideWindow,
-            // A later one shows that the user has crossed over.
-            Some(_) => expose(),
-        };
-
-        if exposure != Verdict::Counted {
-            return self.counted(number, exposure);
-        }
-
-        self.attribute(route, unit, event.value, at)
-    }
-
-    /// Chooses which of a user's ids, the anonymous or the signed-in one, an event counts for.
-    /// It prefers the id that was given the receipt's variant.
-    fn unit_of_receipt(&self, record: &ExperimentRecord, event: &OutcomeFact, arm: u32) -> u64 {
-        let user = event.unit_hash;
-        let units = Units::of(record);
-        let Some(ledger) = self.ledgers.get(&record.number) else {
-            return user;
-        };
-        if units.are_plain(ledger, event.anonymous_hash != 0) {
-            return user;
-        }
-        let in_arm = |unit: &u64| {
-            ledger
-                .row(*unit)
-                .is_some_and(|row| u32::from(row.arm) == arm)
-        };
-
-        let candidates = [
-            units.named(ledger, event, &[]),
-            ledger.resolve(user),
-            Some(user),
-        ];
-
-        candidates
-            .into_iter()
-            .flatten()
-            .find(in_arm)
-            .unwrap_or_else(|| units.find(ledger, event, &[]))
-    }
-
-    fn attribute(&mut self, route: Route, unit: u64, value: i64, at: Occurrence) -> Verdict {
         let capped_most = self.budgets().experiment_capped;
         let Some(ledger) = self.ledgers.get_mut(&route.experiment) else {
             return Verdict::NotRunning;
@@ -864,7 +688,7 @@ impl State {
         }
     }
 
-    fn counted(&mut self, number: u32, verdict: Verdict) -> Verdict {
+    pub(super) fn counted(&mut self, number: u32, verdict: Verdict) -> Verdict {
         if let Some(ledger) = self.ledgers.get_mut(&number) {
             ledger.count(verdict);
         }

@@ -1,7 +1,7 @@
 //! Outcomes by unit join every running experiment that uses their metric and holds the unit.
 //!
 //! ```text
-//!   outcomes of a batch ── receipts one by one; what lies between two of them is a run:
+//!   outcomes of an entry ── a receipt that tells its experiment something new counts there at once; all then form a run:
 //!       run ──> for every experiment: all of the run's outcomes, in their order
 //!           ──> what no experiment took waits, in its order
 //! ```
@@ -11,7 +11,7 @@
 //! and all of them together do not; in the order of the tables it is nearly twice as fast again, because then memory is
 //! asked for many places at once (`ledger/run.rs`; `featureops bench facts`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::log::{Batch, OutcomeFact};
 use featureops_proto::v1::Verdict;
@@ -41,6 +41,8 @@ struct Joining<'a> {
     outcome: &'a OutcomeFact,
     minute: u32,
     window: u32,
+    /// The experiment that has judged it by its receipt, and the verdict.
+    judged: Option<(u32, Verdict)>,
 }
 
 impl Joining<'_> {
@@ -73,10 +75,28 @@ struct Found {
     absent: bool,
 }
 
+impl Found {
+    /// `None`: the experiment does not hold the unit.
+    fn add(&mut self, verdict: Option<Verdict>) {
+        match verdict {
+            None => self.absent = true,
+            Some(verdict)
+                if self
+                    .verdict
+                    .is_some_and(|held| severity(held) >= severity(verdict)) => {}
+            Some(verdict) => self.verdict = Some(verdict),
+        }
+    }
+}
+
 /// What is to be done with an outcome.
 enum Next<'a> {
     Decided(Verdict),
-    HasReceipt { minute: u32, window: u32 },
+    /// Below feature level 10, it counts for no other experiment.
+    HasReceipt {
+        minute: u32,
+        window: u32,
+    },
     Joins(Joining<'a>),
 }
 
@@ -88,6 +108,8 @@ struct Events {
     has_anonymous: bool,
     /// Some sender may not trip every flag.
     has_untrusted: bool,
+    /// The experiments that have judged some of them by a receipt.
+    judges: BTreeSet<u32>,
     /// As the log has them.
     in_order: Vec<Event>,
     /// Where many experiments use them: by shard and hash, each unit's in their order.
@@ -120,6 +142,10 @@ impl Events {
             events
         });
 
+        let mut judges = BTreeSet::new();
+        let judged = run.iter().filter_map(|joining| joining.judged);
+        judges.extend(judged.map(|(experiment, _)| experiment));
+
         let by_unit = many.then(Vec::new);
         Self {
             magnitude: magnitudes.fold(0, u64::saturating_add),
@@ -127,6 +153,7 @@ impl Events {
                 .iter()
                 .any(|joining| joining.outcome.anonymous_hash != 0),
             has_untrusted: run.iter().any(Joining::is_limited),
+            judges,
             in_order,
             in_table_order,
             by_unit,
@@ -197,9 +224,23 @@ impl State {
             }
         };
 
-        if outcome.receipt.is_some() {
-            return Next::HasReceipt { minute, window };
+        let mut judged = None;
+        if let Some(receipt) = &outcome.receipt {
+            let experiment = receipt.experiment;
+            if !self.unifies_ids() {
+                return Next::HasReceipt { minute, window };
+            }
+
+            if self.is_receipt_news(outcome) {
+                let verdict = self.by_receipt(sent, outcome, minute, window);
+                let mut routes = self.routes.get(&outcome.metric).into_iter().flatten();
+                if routes.all(|route| route.experiment == experiment) {
+                    return Next::Decided(verdict);
+                }
+                judged = (verdict != Verdict::Unused).then_some((experiment, verdict));
+            }
         }
+
         if outcome.bad_receipt {
             self.count_unjoined(outcome.metric, Verdict::BadReceipt);
             self.count_unmatched(outcome);
@@ -211,6 +252,7 @@ impl State {
             outcome,
             minute,
             window,
+            judged,
         })
     }
 
@@ -234,7 +276,11 @@ impl State {
         }
 
         let mut events = Events::of(run, &metrics, plan.len() >= SORTED_FROM);
-        let mut found = vec![Found::default(); run.len()];
+        let found_by_receipt = |joining: &Joining<'_>| Found {
+            verdict: joining.judged.map(|(_, verdict)| verdict),
+            absent: false,
+        };
+        let mut found: Vec<Found> = run.iter().map(found_by_receipt).collect();
         for (experiment, slots) in &plan {
             self.join_one(*experiment, slots, run, &mut events, &mut found);
         }
@@ -267,18 +313,19 @@ impl State {
         events: &mut Events,
         found: &mut [Found],
     ) {
-        let slot_of = |event: &Event| slots.get(event.metric as usize).copied().flatten();
+        let has_judged = events.judges.contains(&experiment);
+        let slot_of = |event: &Event| {
+            let judged = || run.get(event.place as usize)?.judged;
+            let is_done = has_judged && judged().is_some_and(|(judge, _)| judge == experiment);
+            slots
+                .get(event.metric as usize)
+                .copied()
+                .flatten()
+                .filter(|_| !is_done)
+        };
         let mut judge = |place: u32, verdict: Option<Verdict>| {
-            let Some(found) = found.get_mut(place as usize) else {
-                return;
-            };
-            match verdict {
-                None => found.absent = true,
-                Some(verdict)
-                    if found
-                        .verdict
-                        .is_some_and(|held| severity(held) >= severity(verdict)) => {}
-                Some(verdict) => found.verdict = Some(verdict),
+            if let Some(found) = found.get_mut(place as usize) {
+                found.add(verdict);
             }
         };
 
@@ -314,6 +361,7 @@ impl State {
         let is_plain = units.are_plain(ledger, events.has_anonymous);
         if let Some(in_table_order) = &events.in_table_order
             && is_plain
+            && !has_judged
             && !has_untrusted
             && end_ms.is_none()
             && ledger.commutes(slots, events.magnitude)
@@ -337,13 +385,9 @@ impl State {
                     .flatten();
                 let mut unit = event.unit;
                 if let Some(joining) = joining.filter(|_| !is_plain) {
-                    unit = units.find(ledger, joining.outcome, &joining.sent.groups);
-                    if slot == 0
-                        && !is_past_end(event)
-                        && units
-                            .named(ledger, joining.outcome, &joining.sent.groups)
-                            .is_none()
-                    {
+                    let owner = ledger.unit_of(units.ids_of(joining.outcome, &joining.sent.groups));
+                    unit = owner.hash;
+                    if slot == 0 && !is_past_end(event) && !owner.is_named() {
                         ledger.count_conflict(event.unit);
                     }
                 }

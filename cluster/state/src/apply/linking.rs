@@ -1,25 +1,24 @@
 //! Applies links to the ledgers, and drops events whose message id was seen before.
 //!
 //! A link always points at an enrolled unit, so an event counts at most once even if links form a chain or a cycle. A link
-//! that arrives before its device is enrolled is remembered among the latest 65,536.
+//! that arrives before either of its ids is enrolled is remembered in [`crate::events::sign_ins`], and applied when one is.
 
-use featureops_proto::log::{Batch, ExperimentRecord, GroupFact, HistoryIdentity, OutcomeFact};
+use std::sync::Arc;
+
+use featureops_proto::internal::ids::Ids;
+use featureops_proto::log::{
+    Batch, ExperimentRecord, GroupFact, HeldOutFact, HistoryIdentity, OutcomeFact,
+};
 use featureops_proto::v1::Verdict;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::State;
+use crate::events::sign_ins::{SignIn, scoped};
 use crate::experiments::optimizer::has_phases;
 use crate::hash_table::Recent;
-use crate::ledger::{Ledger, Linked};
+use crate::ledger::{Keeps, Ledger, Linked};
 
-/// The first user of recently linked devices. A link may arrive before the exposure that makes it matter.
-pub type Devices = Recent<u64, { 1 << 16 }>;
 pub type MessageIds = Recent<(), { 1 << 19 }>;
-
-/// Keeps one environment's ids apart from another's.
-pub fn scoped(environment: &str, hash: u64) -> u64 {
-    hash ^ xxh3_64(environment.as_bytes())
-}
 
 /// Identifies the attribute in a `GroupFact`.
 #[must_use]
@@ -67,24 +66,26 @@ impl Units {
             || self == Self::Links && !has_anonymous && ledger.identity.links.is_empty()
     }
 
-    /// The unit that an event names without the help of a link.
-    pub fn named(self, ledger: &Ledger, event: &OutcomeFact, groups: &[GroupFact]) -> Option<u64> {
+    /// Those of an event's ids that the experiment reads. `visitor` is 0 if the event has none.
+    pub fn ids(self, user: u64, visitor: u64, account: impl FnOnce(u32) -> Option<u64>) -> Ids {
+        let ids = Ids::of_user(user);
         match self {
-            Self::Key => Some(event.unit_hash),
-            Self::Links => {
-                Some(event.anonymous_hash).filter(|hash| *hash != 0 && ledger.row(*hash).is_some())
-            }
-            Self::Attribute(id) => groups_of(event, groups)
-                .find(|group| group.attribute == id)
-                .map(|group| group.hash),
+            Self::Key => ids,
+            Self::Links => Ids { visitor, ..ids },
+            Self::Attribute(attribute) => Ids {
+                account: account(attribute),
+                ..ids
+            },
         }
     }
 
-    /// The event's unit, which may have no row.
-    pub fn find(self, ledger: &Ledger, event: &OutcomeFact, groups: &[GroupFact]) -> u64 {
-        self.named(ledger, event, groups)
-            .or_else(|| ledger.resolve(event.unit_hash))
-            .unwrap_or(event.unit_hash)
+    #[inline]
+    pub fn ids_of(self, event: &OutcomeFact, groups: &[GroupFact]) -> Ids {
+        self.ids(event.unit_hash, event.anonymous_hash, |attribute| {
+            groups_of(event, groups)
+                .find(|group| group.attribute == attribute)
+                .map(|group| group.hash)
+        })
     }
 }
 
@@ -114,89 +115,163 @@ impl State {
             .iter()
             .filter(|link| link.anonymous_hash != link.user_hash)
         {
-            let anonymous = link.anonymous_hash;
-            let user = link.user_hash;
             self.note_linked_ids(link);
-            self.holdout_slots.link(environment, anonymous, user);
-            match self.devices.get(scoped(environment, anonymous)) {
-                // It has reached every ledger already, or will with the device's exposure.
-                Some(first) if first == user => continue,
-                Some(_) => {}
-                None => {
-                    self.devices.insert(scoped(environment, anonymous), user);
-                    self.note_identity(|| HistoryIdentity {
-                        user_hash: user,
-                        unit_hash: anonymous,
-                        is_link: true,
-                        environment: environment.to_owned(),
-                        ..HistoryIdentity::default()
-                    });
-                }
+            if !self.unifies_ids() {
+                self.holdout_slots
+                    .link(environment, link.anonymous_hash, link.user_hash);
             }
 
-            let numbers: &Vec<u32> = experiments.get_or_insert_with(|| {
+            // A known one has reached every ledger already, or will with an exposure.
+            let Some(sign_in) = self.note_sign_in(environment, link.anonymous_hash, link.user_hash)
+            else {
+                continue;
+            };
+            if sign_in.is_first {
+                self.share_holdout_slots(environment, sign_in.user);
+                self.share_holdout_slots(environment, sign_in.device);
+            }
+
+            let experiments: &Vec<(u32, Units)> = experiments.get_or_insert_with(|| {
                 let is_phased_in_environment = |record: &&ExperimentRecord| {
                     record.environment == environment && has_phases(record)
                 };
                 self.unarchived_experiments()
                     .chain(self.measurement_records())
                     .filter(is_phased_in_environment)
-                    .map(|record| record.number)
+                    .map(|record| (record.number, Units::of(record)))
                     .collect()
             });
 
-            for number in numbers {
-                self.link_in(*number, |ledger| ledger.link(anonymous, user));
+            // Most ids are in no other sign-in, which is then looked up once for all experiments.
+            let mut without_others = None;
+            for (number, units) in experiments {
+                let linked = self.apply_sign_in(*number, *units, sign_in);
+                let Some(id) = linked.filter(|id| Some(*id) != without_others) else {
+                    continue;
+                };
+                if self.unifies_ids()
+                    && self
+                        .sign_ins_of(environment, id)
+                        .iter()
+                        .any(|other| *other != sign_in)
+                {
+                    self.follow_sign_ins(*number, id);
+                } else {
+                    without_others = Some(id);
+                }
             }
         }
 
         for held in &batch.held_out {
-            let record = self
-                .experiments
-                .get(&held.experiment)
-                .filter(|record| record.environment == environment);
+            self.note_held_out(environment, held);
+        }
+    }
 
-            let Some(design) = record.and_then(|record| record.definition.as_ref()) else {
-                continue;
-            };
+    fn note_held_out(&mut self, environment: &str, held: &HeldOutFact) {
+        let account = Some(held.account_hash).filter(|account| *account != 0);
+        let record = self.experiments.get(&held.experiment).filter(|record| {
+            record.environment == environment && record.holds_out_accounts == account.is_some()
+        });
 
-            // A user who got what was shipped has its arm, and no phase.
-            let shipped = design
-                .arms
-                .iter()
-                .position(|arm| arm.variant == design.shipped_variant);
+        let Some(design) = record.and_then(|record| record.definition.as_ref()) else {
+            return;
+        };
 
-            let time_ms = Some(held.time_ms)
-                .filter(|ms| *ms != 0)
-                .unwrap_or(self.log_time_ms());
+        // A user who got what was shipped has its arm, and no phase.
+        let shipped = design
+            .arms
+            .iter()
+            .position(|arm| arm.variant == design.shipped_variant);
+
+        let time_ms = Some(held.time_ms)
+            .filter(|ms| *ms != 0)
+            .unwrap_or(self.log_time_ms());
+        let identity = || HistoryIdentity {
+            experiment: held.experiment,
+            user_hash: held.user_hash,
+            unit_hash: account.unwrap_or(held.user_hash),
+            ..HistoryIdentity::default()
+        };
+
+        self.note_identity(|| HistoryIdentity {
+            arm: shipped.filter(|_| held.holdout.is_empty()).unwrap_or(0) as u32,
+            time_ms,
+            attributes: held.attributes.clone(),
+            holdout: held.holdout.clone(),
+            ..identity()
+        });
+        if account.is_some_and(|account| account != held.user_hash) {
             self.note_identity(|| HistoryIdentity {
-                experiment: held.experiment,
-                arm: shipped.filter(|_| held.holdout.is_empty()).unwrap_or(0) as u32,
-                user_hash: held.user_hash,
-                unit_hash: held.user_hash,
-                time_ms,
-                attributes: held.attributes.clone(),
-                holdout: held.holdout.clone(),
-                ..HistoryIdentity::default()
+                is_link: true,
+                ..identity()
             });
         }
     }
 
-    /// Changes one ledger's links, and counts the events that waited for that.
+    pub(super) fn keeps(&self, units: Units) -> Keeps {
+        match units {
+            Units::Attribute(_) if self.unifies_ids() => Keeps::FirstLink,
+            _ => Keeps::EarliestUnit,
+        }
+    }
+
+    /// Applies a sign-in to one ledger. Returns the id that has a unit only now.
+    fn apply_sign_in(&mut self, number: u32, units: Units, sign_in: SignIn) -> Option<u64> {
+        let keeps = self.keeps(units);
+        let is_later_user = !sign_in.is_first && self.unifies_ids();
+        self.change_links(number, |ledger| {
+            // A later user neither takes the device from its first user, nor joins that user's account.
+            if is_later_user && (units != Units::Links || ledger.resolve(sign_in.device).is_none())
+            {
+                return None;
+            }
+            ledger.link(sign_in.device, sign_in.user, keeps)
+        })
+    }
+
+    /// Applies the sign-ins that arrived before an id had a unit, and then those of each id that they give one.
+    pub(super) fn follow_sign_ins(&mut self, number: u32, id: u64) {
+        let has_sign_ins = self.unifies_ids() && !self.devices.is_empty();
+        let record = self.experiments.get(&number).filter(|_| has_sign_ins);
+        let Some(record) = record.filter(|record| has_phases(record)).map(Arc::clone) else {
+            return;
+        };
+
+        let units = Units::of(&record);
+        let mut reached = Vec::new();
+        let mut next = Some(id);
+        while let Some(id) = next {
+            for sign_in in self.sign_ins_of(&record.environment, id) {
+                reached.extend(self.apply_sign_in(number, units, sign_in));
+            }
+            next = reached.pop();
+        }
+    }
+
+    /// Changes one ledger's links, and follows the earlier sign-ins of an id that thereby has a unit.
     pub(super) fn link_in(
         &mut self,
         number: u32,
         change: impl FnOnce(&mut Ledger) -> Option<Linked>,
     ) {
+        if let Some(id) = self.change_links(number, change) {
+            self.follow_sign_ins(number, id);
+        }
+    }
+
+    /// Changes one ledger's links, and counts the events that waited for that. Returns the id that has a unit only now.
+    fn change_links(
+        &mut self,
+        number: u32,
+        change: impl FnOnce(&mut Ledger) -> Option<Linked>,
+    ) -> Option<u64> {
         self.make_room_for_link(number);
         let ledger = self
             .ledgers
             .get_mut(&number)
             .filter(|ledger| !ledger.released);
 
-        let Some(linked) = ledger.and_then(change) else {
-            return;
-        };
+        let linked = ledger.and_then(change)?;
         let phase = self.history_phase(number);
         self.note_identity(|| HistoryIdentity {
             experiment: number,
@@ -211,12 +286,15 @@ impl State {
         if linked.is_new {
             self.join_waiting(number, linked.id, linked.unit, false);
         }
+        linked.is_new.then_some(linked.id)
     }
 
-    /// Applies a link that arrived before the device enrolled.
+    /// Below feature level 10, the only early link that applies is that of a device to its first user.
     pub(super) fn link_earlier_user(&mut self, environment: &str, number: u32, device: u64) {
         if let Some(user) = self.devices.get(scoped(environment, device)) {
-            self.link_in(number, |ledger| ledger.link(device, user));
+            self.link_in(number, |ledger| {
+                ledger.link(device, user, Keeps::EarliestUnit)
+            });
         }
     }
 }

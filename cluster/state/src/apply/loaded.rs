@@ -219,10 +219,8 @@ impl State {
             && !is_after_close(record, event);
 
         let is_enrolled = self.ledgers.get(&record.number).is_some_and(|ledger| {
-            ledger.row(event.unit_hash).is_some()
-                || ledger
-                    .unit_of(event.unit_hash, event.anonymous_hash)
-                    .is_some_and(|unit| ledger.row(unit).is_some())
+            let ids = Units::Links.ids(event.unit_hash, event.anonymous_hash, |_| None);
+            ledger.enrolled_unit(ids).is_some()
         });
 
         if self.feature_level() < REPLACING_LEVEL || !is_in_phase || is_enrolled {

@@ -46,6 +46,7 @@ mod metric_direction;
 mod oversight;
 mod owner;
 mod phase;
+mod receipts;
 mod replies;
 mod rollout;
 mod schedule;

@@ -2,7 +2,7 @@
 //!
 //! A person asks for it. The audit tells that it happened and how much went, never of whom: neither key nor hash.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_proto::internal::levels;
@@ -13,6 +13,7 @@ use featureops_proto::{ErrorCode, environment_of};
 use super::{Context, Outcome, invalid, not_found, refuse};
 use crate::State;
 use crate::effect::Effect;
+use crate::events::sign_ins::scoped;
 use crate::state::Key;
 
 /// Stands for every environment.
@@ -46,7 +47,18 @@ impl State {
             ..UnitErased::default()
         };
 
-        let touched = self.erase_from_ledgers(&names, covers, &mut ids, &mut erased);
+        let environments = self.environments_after("", usize::MAX);
+        let (covered, others): (Vec<&str>, Vec<&str>) = environments
+            .iter()
+            .map(String::as_str)
+            .partition(|environment| covers(environment));
+
+        let owned = match self.unifies_ids() {
+            true => self.forget_sign_ins(&names, &covered),
+            false => BTreeMap::new(),
+        };
+        ids.extend(owned.values().flatten());
+        let touched = self.erase_from_ledgers(&names, &owned, covers, &mut ids, &mut erased);
 
         let mut waiting = std::mem::take(&mut self.waiting);
         for id in &ids {
@@ -61,18 +73,9 @@ impl State {
         self.erase_dropped(covers, |id| ids.contains(&id));
 
         // A held-out visitor is in no ledger, which would have named their devices.
-        let known = self.devices.young.iter().chain(self.devices.old.iter());
-        let devices: Vec<u64> = known
-            .filter(|(_, user)| names.contains(user))
-            .map(|(key, _)| key)
-            .collect();
-
+        let devices = self.unfiled_devices(&names, &others);
         self.holdout_slots.erase(|environment, id| {
-            let is_device = || {
-                devices
-                    .iter()
-                    .any(|key| super::linking::scoped(environment, *key) == id)
-            };
+            let is_device = || devices.iter().any(|key| scoped(environment, *key) == id);
 
             (ids.contains(&id) || is_device()) && covers(environment)
         });
@@ -84,25 +87,17 @@ impl State {
         {
             ids.iter().for_each(|id| Arc::make_mut(catalog).forget(*id));
             self.devices
-                .retain(|key, _| !ids.contains(&super::linking::scoped(environment, key)));
+                .retain(|key, _| !ids.contains(&scoped(environment, key)));
         }
 
-        self.devices.retain(|_, user| !names.contains(&user));
+        devices.iter().for_each(|key| self.devices.remove(*key));
         erased.history = self.erase_from_history(only.as_deref(), unit);
         self.erase_from_export(only.as_deref(), &ids);
         let mut listed = BTreeSet::from([unit]);
         if self.feature_level() >= crate::access::teams::LEVEL {
             // A device's key does not tell its environment, so each one is tried.
-            for environment in self
-                .environments_after("", usize::MAX)
-                .iter()
-                .filter(|environment| covers(environment))
-            {
-                listed.extend(
-                    devices
-                        .iter()
-                        .map(|key| super::linking::scoped(environment, *key)),
-                );
+            for environment in &covered {
+                listed.extend(devices.iter().map(|key| scoped(environment, *key)));
             }
 
             listed.extend(&ids);
@@ -114,6 +109,7 @@ impl State {
             .try_for_each(|id| self.keep_out_of_loads(ctx, only.as_deref(), *id))?;
         erased.segments = self.take_off_lists(ctx, &listed, covers, effects)?;
         self.erase_client_hashes(&listed);
+        self.erase_from_applied_files(ctx, &covered, &listed)?;
         let took_effect = erased.experiments + erased.waiting + erased.segments > 0;
         self.erasures.count += u64::from(took_effect);
 
@@ -152,6 +148,24 @@ impl State {
         })
     }
 
+    /// The keys of these users' devices whose environment is not known, which is all of them below feature level 10.
+    fn unfiled_devices(&self, users: &BTreeSet<u64>, other_environments: &[&str]) -> Vec<u64> {
+        let mut elsewhere = BTreeSet::new();
+        for environment in other_environments {
+            for user in users {
+                let sign_ins = self.sign_ins_of(environment, *user).into_iter();
+                let filed = sign_ins.filter(|sign_in| sign_in.user == *user);
+                elsewhere.extend(filed.map(|sign_in| scoped(environment, sign_in.device)));
+            }
+        }
+
+        self.devices
+            .iter()
+            .filter(|(key, user)| users.contains(user) && !elsewhere.contains(key))
+            .map(|(key, _)| key)
+            .collect()
+    }
+
     /// The one environment that an erasure is limited to, or `None` for all of them.
     fn erasure_scope(&self, parent: &str) -> Result<Option<String>, Refusal> {
         let only = match parent {
@@ -176,23 +190,21 @@ impl State {
     }
 
     /// Erases a user from the ledgers of the covered environments, and returns the experiments that had them.
-    /// The user's linked devices are erased too, and added to `ids`.
+    /// The user's devices are erased too: those in `owned`, and those that a ledger knows, which are added to `ids`.
     fn erase_from_ledgers(
         &mut self,
         names: &BTreeSet<u64>,
+        owned: &BTreeMap<&str, BTreeSet<u64>>,
         covers: impl Fn(&str) -> bool,
         ids: &mut BTreeSet<u64>,
         erased: &mut UnitErased,
     ) -> Vec<u32> {
         let mut touched = Vec::new();
         for (number, ledger) in &mut self.ledgers {
-            if !self
-                .experiments
-                .get(number)
-                .is_some_and(|record| covers(&record.environment))
-            {
+            let record = self.experiments.get(number);
+            let Some(record) = record.filter(|record| covers(&record.environment)) else {
                 continue;
-            }
+            };
 
             let sums = ledger.entries;
             let mut devices = Vec::new();
@@ -200,6 +212,15 @@ impl State {
             for (unlinked_devices, had_links) in names.iter().map(|name| ledger.unlink(*name)) {
                 devices.extend(unlinked_devices);
                 found |= had_links;
+            }
+
+            for device in owned.get(record.environment.as_str()).into_iter().flatten() {
+                let is_known = ledger.has_link(*device) || ledger.row(*device).is_some();
+                if is_known && !devices.contains(device) {
+                    devices.extend(ledger.unlink(*device).0);
+                    devices.push(*device);
+                    found = true;
+                }
             }
 
             for id in devices.iter().chain(names).copied() {

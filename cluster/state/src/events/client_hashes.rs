@@ -89,7 +89,10 @@ impl State {
         }
         let links: u64 = self.ledgers.values().map(Ledger::links).sum();
         let recent_users = (self.devices.young.len() + self.devices.old.len()) as u64;
-        if stored <= 2 * (self.listed_units + links + recent_users) + SWEEP_SLACK {
+        let recent_devices = (self.partners.young.len() + self.partners.old.len()) as u64;
+        if stored
+            <= 2 * (self.listed_units + links + recent_users + 2 * recent_devices) + SWEEP_SLACK
+        {
             return;
         }
 
@@ -97,9 +100,10 @@ impl State {
         for ledger in self.ledgers.values() {
             used.extend(ledger.identity.links.iter().map(|(id, _)| id));
         }
-        // Their link is applied when their device enrolls.
-        let devices = self.devices.young.iter().chain(self.devices.old.iter());
-        used.extend(devices.map(|(_, user)| user));
+        // Their link is applied when either of its ids enrolls.
+        used.extend(self.devices.iter().map(|(_, user)| user));
+        let sign_ins = self.partners.iter();
+        used.extend(sign_ins.flat_map(|(_, sign_in)| [sign_in.device, sign_in.user]));
 
         used.sort_unstable();
         self.client_hashes

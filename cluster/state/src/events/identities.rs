@@ -309,10 +309,9 @@ impl State {
     /// The unit that an event of this user counts for. `group` is the hash of the experiment's attribute, if the event has it.
     #[must_use]
     pub fn unit_in(&self, experiment: u32, user: u64, anonymous: u64, group: Option<u64>) -> u64 {
-        let found = || match Units::of(self.experiments.get(&experiment)?) {
-            Units::Key => None,
-            Units::Links => self.ledgers.get(&experiment)?.unit_of(user, anonymous),
-            Units::Attribute(_) => group.or_else(|| self.ledgers.get(&experiment)?.resolve(user)),
+        let found = || {
+            let ids = Units::of(self.experiments.get(&experiment)?).ids(user, anonymous, |_| group);
+            Some(self.ledgers.get(&experiment)?.unit_of(ids).hash)
         };
         found().unwrap_or(user)
     }

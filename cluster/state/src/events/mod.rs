@@ -12,4 +12,5 @@ pub(crate) mod identities;
 pub mod loads;
 pub(crate) mod metrics;
 pub(crate) mod producers;
+pub(crate) mod sign_ins;
 pub mod telemetry;

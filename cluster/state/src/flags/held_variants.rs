@@ -64,6 +64,7 @@ impl State {
             experiment: experiment.experiment.clone(),
             experiment_number: number,
             follows_sign_in: experiment.follows_sign_in,
+            unit_attribute: self.holdout_attribute(number).to_owned(),
             ..HeldVariant::default()
         }));
 
@@ -79,6 +80,17 @@ impl State {
         if let Some(record) = self.flag_mut(flag) {
             record.held_variants = all;
         }
+    }
+
+    /// The attribute by which holdouts take an experiment's units. Empty: they take users.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holdout_attribute(&self, experiment: u32) -> &str {
+        let record = self.experiments.get(&experiment);
+        record
+            .filter(|record| record.holds_out_accounts)
+            .and_then(|record| record.definition.as_ref())
+            .map_or("", |design| &design.unit_attribute)
     }
 
     /// What the flag's held-out users get, with the holdouts' current sizes.

@@ -2,6 +2,7 @@
 //!
 //! A link always points at a unit with a row, never at another link, so there are no chains and no cycles.
 
+use featureops_proto::internal::ids::{self, Ids, Unit, Via};
 use featureops_proto::log::IdentityRecord;
 
 use super::rows::Row;
@@ -120,6 +121,15 @@ impl Identity {
     }
 }
 
+/// Which unit a user keeps who is linked to a second one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Keeps {
+    /// The one that enrolled first, as among a person's devices.
+    EarliestUnit,
+    /// The one that the user was linked to first. An account may have enrolled long before they joined it.
+    FirstLink,
+}
+
 /// An id that now counts for a unit.
 #[derive(Debug, Clone, Copy)]
 pub struct Linked {
@@ -167,27 +177,31 @@ impl Ledger {
         }
     }
 
-    fn enrolled(&self, unit: u64) -> Option<u64> {
-        self.row(unit).map(|_| unit)
+    /// The unit that these ids count for. It may have no row.
+    #[inline]
+    pub fn unit_of(&self, ids: Ids) -> Unit {
+        let is_enrolled = |unit: u64| self.row(unit).is_some();
+        ids::unit_of(ids, is_enrolled, |user| {
+            let unit = self.identity.links.get(user)?.unit()?;
+            is_enrolled(unit).then_some(unit)
+        })
+    }
+
+    /// The unit that these ids count for, if it is enrolled.
+    pub fn enrolled_unit(&self, ids: Ids) -> Option<u64> {
+        let unit = self.unit_of(ids);
+        let is_checked = matches!(unit.via, Via::Visitor | Via::Link);
+        (is_checked || self.row(unit.hash).is_some()).then_some(unit.hash)
     }
 
     /// The enrolled unit that an id counts for.
     pub fn resolve(&self, id: u64) -> Option<u64> {
-        let linked = self
-            .identity
-            .links
-            .get(id)
-            .and_then(Link::unit)
-            .and_then(|unit| self.enrolled(unit));
-        linked.or_else(|| self.enrolled(id))
+        self.enrolled_unit(Ids::of_user(id))
     }
 
-    /// The enrolled anonymous id, else the user's earliest enrolled identity. 0 stands for no anonymous id.
-    pub fn unit_of(&self, user: u64, anonymous: u64) -> Option<u64> {
-        (anonymous != 0)
-            .then(|| self.enrolled(anonymous))
-            .flatten()
-            .or_else(|| self.resolve(user))
+    /// Whether the id has been part of a link, also of one that gave it no unit.
+    pub fn has_link(&self, id: u64) -> bool {
+        self.identity.links.get(id).is_some()
     }
 
     /// Notes a primary event that only a user id attributes, if that id may stand for another arm too.
@@ -224,7 +238,7 @@ impl Ledger {
     }
 
     /// Links two ids of one person, if either is enrolled.
-    pub fn link(&mut self, anonymous: u64, user: u64) -> Option<Linked> {
+    pub fn link(&mut self, anonymous: u64, user: u64, keeps: Keeps) -> Option<Linked> {
         let device = self.identity.links.get(anonymous);
         let unit = match device {
             _ if anonymous == user => return None,
@@ -264,11 +278,11 @@ impl Ledger {
         if device.is_none() {
             self.put_link(anonymous, user, Kind::Claimed);
         }
-        self.link_user(user, unit)
+        self.link_user(user, unit, keeps)
     }
 
     /// Makes a user count for a unit, unless they have an earlier one.
-    pub fn link_user(&mut self, user: u64, unit: u64) -> Option<Linked> {
+    pub fn link_user(&mut self, user: u64, unit: u64, keeps: Keeps) -> Option<Linked> {
         let Some(linked_unit) = self.resolve(user) else {
             return self.put_link(user, unit, Kind::User).then_some(Linked {
                 id: user,
@@ -298,7 +312,7 @@ impl Ledger {
 
         let (new_time, new_arm) = enrollment(unit)?;
         let (own_time, own_arm) = enrollment(linked_unit)?;
-        let earliest = if new_time < own_time {
+        let earliest = if keeps == Keeps::EarliestUnit && new_time < own_time {
             unit
         } else {
             linked_unit

@@ -44,7 +44,7 @@ pub use clusters::Clusters;
 pub use compaction::LEAST_KEPT;
 pub use erase::Erased;
 use featureops_proto::v1;
-pub use identity::{Enrolled, Identity, Link, Linked, RECENT_ENROLLMENTS};
+pub use identity::{Enrolled, Identity, Keeps, Link, Linked, RECENT_ENROLLMENTS};
 pub use marks::Marks;
 pub use measure::Occurrence;
 pub use monitor::Monitor;

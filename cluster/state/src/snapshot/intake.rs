@@ -12,6 +12,8 @@ use crate::hash_table::{HashTable, Packed, Recent};
 use crate::ledger::Identity;
 
 const DEVICES: &str = "devices";
+const PARTNERS: &str = "sign-in-partners";
+const LOADED_DEVICES: &str = "loaded-devices";
 const MESSAGE_IDS: &str = "message-ids";
 const CLIENT_HASHES: &str = "client-hashes";
 const DROPPED: &str = "dropped-events";
@@ -45,6 +47,8 @@ fn read<V: Packed, const N: usize>(
 impl State {
     pub(super) fn intake_sections(&self, sections: &mut Vec<Section>) {
         sections.extend(write(DEVICES, &self.devices));
+        sections.extend(write(PARTNERS, &self.partners));
+        sections.extend(write(LOADED_DEVICES, &self.loaded_devices));
         sections.extend(write(MESSAGE_IDS, &self.message_ids));
         sections.extend(write(DROPPED, &self.dropped));
         if !self.client_hashes.0.is_empty() {
@@ -76,6 +80,8 @@ impl State {
     /// After the ledgers.
     pub(super) fn restore_intake(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
         (self.devices, self.message_ids) = (read(DEVICES, sections)?, read(MESSAGE_IDS, sections)?);
+        self.partners = read(PARTNERS, sections)?;
+        self.loaded_devices = read(LOADED_DEVICES, sections)?;
         self.dropped = read(DROPPED, sections)?;
         if let Some(record) = optional::<ClientHashesRecord>(sections, CLIENT_HASHES)?.first() {
             self.client_hashes.0 =

@@ -1,20 +1,22 @@
 //! Links, message ids and the history's buffer under random traffic.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self, ExposureFact, LinkFact, OutcomeFact};
-use featureops_proto::v1::HistorySettings;
+use featureops_proto::v1::{HistorySettings, Verdict};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::store::{CLUSTER, put_record};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::driver::{Driver, batch};
+use crate::driver::{Driver, batch, exposure, outcome};
 
 const IDS: u64 = 24;
 
-fn running() -> (Driver, u32) {
+/// Even seeds play the first rules for links, and odd ones the current rules.
+fn running(seed: u64) -> (Driver, u32) {
     let mut driver = Driver::new();
-    driver.raise(5);
+    driver.raise([levels::HISTORY, levels::UNIFIED_IDS][seed as usize % 2]);
     driver.done(put_record(
         CLUSTER,
         HISTORY,
@@ -99,8 +101,8 @@ fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
 #[test]
 fn a_node_that_restarts_from_snapshots_agrees_with_one_that_does_not() {
     for seed in 0..20 {
-        let (mut steady, experiment) = running();
-        let (mut restarted, _) = running();
+        let (mut steady, experiment) = running(seed);
+        let (mut restarted, _) = running(seed);
         for step in 0..150 {
             let command = command(&steady, experiment, seed, step);
             assert_eq!(
@@ -113,6 +115,14 @@ fn a_node_that_restarts_from_snapshots_agrees_with_one_that_does_not() {
             restarted.tick(2_000);
             steady.state.check().unwrap();
             restarted.state = State::from_sections(&restarted.state.sections()).unwrap();
+            for (kept, restored) in steady
+                .state
+                .sections()
+                .iter()
+                .zip(restarted.state.sections())
+            {
+                assert_eq!(*kept, restored, "seed {seed}, step {step}");
+            }
             assert_eq!(
                 steady.state.digest(),
                 restarted.state.digest(),
@@ -127,7 +137,7 @@ fn a_node_that_restarts_from_snapshots_agrees_with_one_that_does_not() {
 #[test]
 fn no_event_counts_twice_however_ids_are_linked() {
     for seed in 0..100 {
-        let (mut driver, experiment) = running();
+        let (mut driver, experiment) = running(seed);
         let mut sent = std::collections::BTreeSet::new();
         for step in 0..150 {
             let Command::Ingest(ingest) = command(&driver, experiment, seed, step) else {
@@ -162,5 +172,77 @@ fn no_event_counts_twice_however_ids_are_linked() {
             "seed {seed}: {counted} of {}",
             sent.len()
         );
+    }
+}
+
+/// Links a device to its user, and then enrolls the user. Returns the verdict on an event of the device.
+fn verdict_after_early_link(level: u32, between: impl FnOnce(&mut Driver)) -> Vec<Verdict> {
+    let mut driver = Driver::at_level(level);
+    let experiment = driver.running();
+    driver.send(|batch| {
+        batch.links.push(LinkFact {
+            anonymous_hash: hash(0),
+            user_hash: hash(1),
+            ..Default::default()
+        })
+    });
+    between(&mut driver);
+
+    let now_ms = driver.state.log_time_ms();
+    let metric = driver.metric("revenue");
+    driver.send(|batch| {
+        batch
+            .exposures
+            .push(exposure(experiment, 0, hash(1), now_ms))
+    });
+    driver.send(|batch| batch.outcomes.push(outcome(metric, hash(0), 1, now_ms)))
+}
+
+#[test]
+fn an_early_link_survives_a_snapshot_and_older_logs_replay_without_it() {
+    let verdicts = |level| verdict_after_early_link(level, Driver::restart);
+    assert!(!verdicts(levels::UNIFIED_IDS).contains(&Verdict::Waiting));
+    assert_eq!(verdicts(levels::UNIFIED_IDS - 1), [Verdict::Waiting]);
+}
+
+#[test]
+fn an_erasure_forgets_the_early_links_of_its_own_environment_only() {
+    let verdicts = |environment: &str| {
+        verdict_after_early_link(levels::UNIFIED_IDS, |driver| {
+            let mut flag = crate::driver::boolean_flag("other");
+            flag.name = "environments/staging/flags/other".to_owned();
+            driver.done(Command::SetFlag(log::SetFlag {
+                flag: Some(flag),
+                etag: String::new(),
+            }));
+            driver.done(Command::EraseUnit(log::EraseUnit {
+                parent: format!("environments/{environment}"),
+                unit_key_id: 7,
+                unit_hash: hash(1),
+                ..Default::default()
+            }));
+        })
+    };
+    assert!(!verdicts("staging").contains(&Verdict::Waiting));
+    assert_eq!(verdicts("production"), [Verdict::Waiting]);
+}
+
+#[test]
+fn an_experiment_on_accounts_keeps_the_holdout_rule_that_it_started_with() {
+    for (level, attribute) in [(levels::UNIFIED_IDS - 1, ""), (levels::UNIFIED_IDS, "team")] {
+        let mut driver = Driver::at_level(level);
+        let number = driver.run("teams", |experiment| {
+            experiment.unit_attribute = "team".into()
+        });
+        if level < levels::UNIFIED_IDS {
+            driver.raise(levels::UNIFIED_IDS);
+        }
+
+        let flag = driver.state.flag("production", "checkout").unwrap();
+        assert_eq!(
+            flag.allocation.unwrap().follows_sign_in,
+            attribute.is_empty()
+        );
+        assert_eq!(driver.state.holdout_attribute(number), attribute);
     }
 }

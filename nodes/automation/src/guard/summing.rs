@@ -7,9 +7,7 @@ use featureops_core::Core;
 use featureops_core::ingest::dimensions;
 use featureops_core::publish::publisher::Published;
 use featureops_core::store::AggregateWriter;
-use featureops_evaluation::{
-    CompiledFlag, Context, Id, evaluate_flag, experiment_bucket, split_share,
-};
+use featureops_evaluation::{CompiledFlag, Context, evaluate_flag, experiment_bucket, split_share};
 use featureops_guard::{ALL_TRAFFIC, Weighted};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_rule::Source;
@@ -64,9 +62,9 @@ fn assigned<'a>(
     if plan.experiment != 0 {
         let key = core.unit_key.get()?;
         let context = &event.context;
-        let group = flag.unit_attribute().and_then(|name| {
-            Some(key.hash_attribute(name, Id::of(context.attribute(name))?.as_str()))
-        });
+        let group = flag
+            .unit_attribute()
+            .and_then(|name| key.hash_account(name, context.attribute(name)));
         let device = context.anonymous_id();
         let anonymous = device.map_or(0, |id| key.hash(id.as_str().as_bytes()));
         return core.replica.read(|state| {

@@ -12,10 +12,40 @@ use featureops_state::State;
 use featureops_text::span::moment_text;
 use tonic::Status;
 
-use super::{Question, unavailable};
+use super::{Question, coverage, unavailable};
 
-/// After a ship, a holdout measures all that was shipped. `is_whole` also counts the time before.
-fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, Status> {
+/// A holdout takes users out of some experiments and accounts out of others, and one query can compare only one kind of unit.
+/// Keeps the experiments of the kind that `chosen` has, else those of users, else those of the first attribute.
+/// Returns that attribute, and the keys of the other experiments.
+fn keep_one_kind(
+    state: &State,
+    experiments: &mut Vec<Experiment>,
+    chosen: Option<&str>,
+) -> (String, Vec<String>) {
+    let attribute_of = |experiment: &Experiment| state.holdout_attribute(experiment.number);
+    let key_of =
+        |experiment: &Experiment| id_of(&experiment.name, Collection::Experiments).to_owned();
+    let named = experiments
+        .iter()
+        .find(|experiment| Some(key_of(experiment).as_str()) == chosen);
+    let attribute = named
+        .map(attribute_of)
+        .or_else(|| experiments.iter().map(attribute_of).min())
+        .unwrap_or_default();
+
+    let others = experiments.extract_if(.., |experiment| attribute_of(experiment) != attribute);
+    (
+        attribute.to_owned(),
+        others.map(|experiment| key_of(&experiment)).collect(),
+    )
+}
+
+/// After a ship, a holdout measures all that was shipped. Phase 1 also counts the time before.
+fn of_holdout(
+    state: &State,
+    name: Name<'_>,
+    request: &QueryExperimentRequest,
+) -> Result<Subject, Status> {
     let holdout = state.holdout(name.environment, name.id);
     let holdout = holdout.ok_or_else(|| {
         refusal::not_found(
@@ -45,10 +75,30 @@ fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, 
     experiments.retain(|experiment| {
         experiment.start_time.is_some() && (held_from_start(experiment) || held_at_end(experiment))
     });
+    let is_shipped =
+        |experiment: &Experiment| !experiment.shipped_variant.is_empty() && request.phase != 1;
+    let has_run = !experiments.is_empty();
+    if experiments.iter().any(is_shipped) {
+        experiments.retain(is_shipped);
+    } else {
+        // Until a ship, an experiment that divides accounts has no rows for the single users that a holdout takes out of it.
+        experiments.retain(|experiment| {
+            experiment.unit_attribute == state.holdout_attribute(experiment.number)
+                && held_from_start(experiment)
+        });
+    }
+
+    let chosen = match &request.since {
+        Some(Since::SinceShip(key)) => Some(key.as_str()),
+        _ => None,
+    };
     let mut subject = Subject::default();
+    (subject.unit_attribute, subject.other_experiments) =
+        keep_one_kind(state, &mut experiments, chosen);
+    subject.linking_events = coverage::linking_events(state, name.environment);
     let ships = experiments
         .iter()
-        .filter(|experiment| !experiment.shipped_variant.is_empty() && !is_whole);
+        .filter(|experiment| is_shipped(experiment));
     let ship = |experiment: &Experiment| {
         Some((
             id_of(&experiment.name, Collection::Experiments).to_owned(),
@@ -57,28 +107,19 @@ fn of_holdout(state: &State, name: Name<'_>, is_whole: bool) -> Result<Subject, 
     };
 
     subject.ships_ms = ships.filter_map(ship).collect();
-    let cause = match subject.ships_ms.values().copied().min() {
-        _ if experiments.is_empty() => {
-            format!("no experiment has run with the holdout '{}' yet", name.id)
-        }
-        Some(shipped_ms) => {
-            experiments.retain(|experiment| !experiment.shipped_variant.is_empty());
+    if let Some(shipped_ms) = subject.ships_ms.values().copied().min() {
+        // Being held out has already changed the users' past.
+        subject.shipped_ms = shipped_ms;
+        subject.has_earlier_phase = true;
+    }
 
-            // Being held out has already changed the users' past.
-            subject.shipped_ms = shipped_ms;
-            subject.has_earlier_phase = true;
-            String::new()
-        }
-        None => {
-            // Until a ship, an experiment that divides accounts has no rows for single users.
-            experiments.retain(|experiment| {
-                experiment.unit_attribute.is_empty() && held_from_start(experiment)
-            });
-            format!(
-                "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without --phase",
-                name.id
-            )
-        }
+    let cause = if has_run {
+        format!(
+            "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without --phase",
+            name.id
+        )
+    } else {
+        format!("no experiment has run with the holdout '{}' yet", name.id)
     };
 
     let start_ms = experiments
@@ -106,7 +147,7 @@ pub(super) fn subject(
     name: Name<'_>,
     request: &QueryExperimentRequest,
 ) -> Result<Subject, Status> {
-    let mut subject = of_holdout(state, name, request.phase == 1)?;
+    let mut subject = of_holdout(state, name, request)?;
     subject.since_ms = match &request.since {
         None => 0,
         Some(Since::SinceTime(time)) => unix_ms(time),
@@ -182,6 +223,26 @@ impl Question {
                 ),
             )
         }));
+    }
+
+    /// Says if a holdout's figures are of accounts, and which experiments have another kind of unit.
+    pub(super) fn note_holdout_unit(&self, result: &mut QueryResult) {
+        let subject = &self.plan.subject;
+        if !subject.holdout.is_empty() && !subject.unit_attribute.is_empty() {
+            let text = format!(
+                "the holdout takes whole units of {0}, so the figures are per {0}",
+                subject.unit_attribute
+            );
+            result.notes.push(note("holdout_unit", text));
+        }
+
+        if !subject.other_experiments.is_empty() {
+            let text = format!(
+                "this leaves out the experiments that randomize another kind of unit: {:.500}. To measure those after a ship, name one with --since",
+                subject.other_experiments.join(", ")
+            );
+            result.notes.push(note("other_units", text));
+        }
     }
 
     pub(super) fn check_holdout_share(&self, result: &mut QueryResult) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use featureops_core::ingest::fixed_point::scaled;
-use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS};
+use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS, account_property};
 use featureops_core::refusal;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::internal::result::tuned_users;
@@ -47,6 +47,8 @@ const LATE_MS: i64 = 72 * 3_600_000;
 pub struct OwnEvents {
     files: Vec<Bytes>,
     names: BTreeSet<String>,
+    /// The names of those whose rows may link a visitor to a user.
+    linking_names: BTreeSet<String>,
     /// By name.
     rows: BTreeMap<String, u64>,
     events: usize,
@@ -55,6 +57,21 @@ pub struct OwnEvents {
 }
 
 impl OwnEvents {
+    /// Gives events the hashes of their accounts, under the names that stored events have them. Call it before [`Self::add`].
+    #[doc(hidden)]
+    pub fn name_accounts(state: &State, environment: &str, key: &UnitKey, events: &mut [Outcome]) {
+        let experiments = state.experiments(environment, "", usize::MAX).into_iter();
+        let attributes =
+            BTreeSet::from_iter(experiments.map(|experiment| experiment.unit_attribute));
+        for attribute in attributes.iter().filter(|attribute| !attribute.is_empty()) {
+            for event in events.iter_mut() {
+                let account = key.hash_account(attribute, event.attributes.get(attribute));
+                let property = account.map(|hash| account_property(attribute, hash));
+                event.attributes.extend(property);
+            }
+        }
+    }
+
     /// # Errors
     /// There are too many, or one has no user or no finite value.
     pub fn add(
@@ -94,6 +111,12 @@ impl OwnEvents {
                 .filter(|event| !is_user(event))
                 .map(|event| event.metric.clone()),
         );
+
+        let linking = events
+            .iter()
+            .filter(|event| event.attributes.contains_key(ANONYMOUS_ID_ATTRIBUTE));
+        self.linking_names
+            .extend(linking.map(|event| event.metric.clone()));
 
         events
             .iter()
@@ -258,9 +281,7 @@ pub(super) fn of_experiment(
         .unit_attribute
         .clone_from(&experiment.unit_attribute);
     subject.last_enrollment_ms = experiment.enrollment_close_time.as_ref().map(unix_ms);
-    if subject.unit_attribute.is_empty() {
-        subject.linking_events = coverage::linking_events(state, name.environment);
-    }
+    subject.linking_events = coverage::linking_events(state, name.environment);
     subject.planned_users = planned_for_pair(tuned_users(&inputs), experiment.arms.len());
     Ok((
         subject,
@@ -352,6 +373,9 @@ impl Question {
         }
 
         subject.after_stop = request.after_stop;
+        let mut linking = BTreeSet::from_iter(subject.linking_events.drain(..));
+        linking.extend(own_events.linking_names.iter().cloned());
+        subject.linking_events.extend(linking);
         let experiment = phase.as_ref().map(|phase| &phase.experiment);
         let mut keys = request.metrics.clone();
         keys.extend(
@@ -484,6 +508,13 @@ impl Question {
             subject.period(),
             progress,
         )?;
+
+        // A holdout has no ledger to remember the sign-ins from before its first experiment.
+        if !subject.holdout.is_empty() {
+            parts(&self.state)
+                .filter(|part| part.last_ms < subject.period().0)
+                .for_each(|part| source.add_stored(&part, Table::Links));
+        }
         for file in &self.own_events.files {
             source.add_own(file.clone(), self.own_events.names.iter().cloned());
         }
@@ -767,6 +798,7 @@ impl Question {
 
         self.mark_rates(&mut result);
         self.note_holdout_period(&mut result);
+        self.note_holdout_unit(&mut result);
         self.check_holdout_share(&mut result);
         ledger::compare(self, &answer, &mut result);
         Ok(result)

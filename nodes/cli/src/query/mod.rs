@@ -182,15 +182,16 @@ pub async fn run(
             });
 
             let mut keys = args.metric;
-            if keys.is_empty() && collection == Collection::Experiments {
-                keys.push(
-                    session
-                        .read(v1::GetExperimentRequest {
-                            name: query.name.clone(),
-                        })
-                        .await?
-                        .primary_metric,
-                );
+            let name = query.name.clone();
+            if collection == Collection::Experiments {
+                let experiment = session.read(v1::GetExperimentRequest { name }).await?;
+                columns.read_as_id(&experiment.unit_attribute);
+                keys.extend(keys.is_empty().then_some(experiment.primary_metric));
+            } else {
+                let holdout = session.read(v1::GetHoldoutRequest { name }).await?;
+                for held in holdout.held_variants.values() {
+                    columns.read_as_id(&held.unit_attribute);
+                }
             }
 
             let event = follow_metrics(session, keys, &mut columns).await?;

@@ -205,10 +205,10 @@ impl<'a> Builder<'a> {
 
         let registry = &validator.published.registry;
         if let Some(attribute) = registry.intake().unit_attribute(record.experiment) {
-            let Some(id) = Id::of(event.attributes.get(attribute)) else {
+            let account = event.attributes.get(attribute);
+            let Some(unit) = validator.unit_key.hash_account(attribute, account) else {
                 return self.reject(index, Verdict::MissingUnit);
             };
-            let unit = validator.unit_key.hash_attribute(attribute, id.as_str());
             record.user_hash = std::mem::replace(&mut record.unit_hash, unit);
         }
 
@@ -370,8 +370,10 @@ impl<'a> Builder<'a> {
             && let Some(id) = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE))
             && let Some(receipt) = validator.open(&event.receipt, id.as_str())
         {
-            // The receipt was issued before the sign-in.
-            record.unit_hash = record.anonymous_hash;
+            // The receipt was issued before the sign-in. Other experiments and erasures still need the user's id.
+            if !intake.unifies_ids {
+                record.unit_hash = record.anonymous_hash;
+            }
             record.receipt = Some(validator.receipt_record(receipt));
             record.bad_receipt = false;
             record.unverified_receipt = None;
@@ -385,12 +387,8 @@ impl<'a> Builder<'a> {
             .unverified_receipt
             .take_if(|receipt| intake.unit_attribute(receipt.experiment).is_some());
         let group = |name: &'a str| {
-            Some((
-                name,
-                validator
-                    .unit_key
-                    .hash_attribute(name, Id::of(event.attributes.get(name))?.as_str()),
-            ))
+            let account = event.attributes.get(name);
+            Some((name, validator.unit_key.hash_account(name, account)?))
         };
 
         self.definitions

@@ -207,10 +207,8 @@ impl<'o> Object<'o> {
 
     /// The hash of an attribute that an experiment is randomized by. It is text, because JSON readers round large numbers.
     pub fn add_hash(&mut self, attribute: &str, hash: u64) {
-        self.add(
-            &format!("{OWN_PREFIX}{attribute}"),
-            &hash.cast_signed().to_string().into(),
-        );
+        let (name, value) = account_property(attribute, hash);
+        self.add(&name, &value);
     }
 
     /// Returns its length.
@@ -316,6 +314,14 @@ impl Keep<'_> {
             }
         }
     }
+}
+
+/// The property under which the history has the hash of an attribute that an experiment is randomized by.
+#[doc(hidden)]
+#[must_use]
+pub fn account_property(attribute: &str, hash: u64) -> (String, Value) {
+    let text = hash.cast_signed().to_string();
+    (format!("{OWN_PREFIX}{attribute}"), text.into())
 }
 
 #[cfg(test)]

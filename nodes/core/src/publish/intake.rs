@@ -86,6 +86,8 @@ pub struct Intake {
     pub(crate) keeps_ids: bool,
     /// The cluster knows replacing loads, and keeps the fingerprints of loaded rows.
     pub(crate) replaces_rows: bool,
+    /// The cluster counts an event with a receipt for every experiment, and its holdouts take whole people and accounts.
+    pub(crate) unifies_ids: bool,
     /// The cluster stores the hashes under which providers and relays know ids.
     has_client_hashes: bool,
     keep: Arc<[String]>,
@@ -177,6 +179,7 @@ impl Intake {
         self.keeps_ids = state.feature_level() >= featureops_state::loads::LEVEL;
         self.replaces_rows = state.feature_level() >= featureops_state::loads::REPLACING_LEVEL;
         self.has_client_hashes = state.feature_level() >= featureops_state::client_hashes::LEVEL;
+        self.unifies_ids = state.feature_level() >= featureops_proto::internal::levels::UNIFIED_IDS;
         self.records_history = state.records_history();
         let revision = state.stored_revision::<HistorySettings>();
         if std::mem::replace(&mut self.settings_revision, revision) != revision {

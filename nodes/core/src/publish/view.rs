@@ -6,7 +6,7 @@
 use featureops_evaluation::internal::{
     met_after_ship, rollout_exposure, shipped_experiments, slots_to_remember,
 };
-use featureops_evaluation::{CompiledFlag, Context, Evaluation, Id, Receipt, held_out_by, minute};
+use featureops_evaluation::{CompiledFlag, Context, Evaluation, Receipt, held_out_by, minute};
 use featureops_proto::internal::names;
 use featureops_proto::log::{ExposureFact, HeldOutFact, HoldoutSlotFact, LinkFact};
 use prost_types::Struct;
@@ -19,9 +19,17 @@ use crate::ingest::validation::unix_minute;
 use crate::ingest::{covariates, dimensions};
 use crate::publish::publisher::Published;
 
-/// Whether a user is kept out of one experiment: the experiment's number, and the key of the holdout that keeps them
-/// out. The key is `None` if the user may take part.
-type Side<'f> = (u32, Option<&'f str>);
+/// Whether a user is kept out of one experiment.
+#[derive(Clone, Copy, PartialEq)]
+struct Side<'f> {
+    experiment: u32,
+    /// The key of the holdout that keeps them out. `None` if they may take part.
+    holdout: Option<&'f str>,
+    /// The user's hash, or the account's if the context names no user.
+    user: u64,
+    /// Set if the holdout takes whole accounts.
+    account: Option<u64>,
+}
 
 fn slot_record((holdout, slot): (&str, u16), user_hash: u64) -> HoldoutSlotFact {
     HoldoutSlotFact {
@@ -187,8 +195,7 @@ impl<'a> View<'a> {
 
         let intake = self.published.registry.intake();
         let user = context.unit().map(|unit| key.hash(unit.as_bytes()));
-        let group =
-            |name| Id::of(context.attribute(name)).map(|id| key.hash_attribute(name, id.as_str()));
+        let group = |name| key.hash_account(name, context.attribute(name));
         let (unit_hash, user_hash) = match (
             intake.unit_attribute(assignment.experiment).and_then(group),
             user,
@@ -310,8 +317,7 @@ impl<'a> View<'a> {
 
         let user = self.user_hash(context);
         let attribute = measurement.attribute.as_str();
-        let account = Id::of(context.attribute(attribute))
-            .map(|id| key.hash_attribute(attribute, id.as_str()));
+        let account = key.hash_account(attribute, context.attribute(attribute));
         let Some(unit_hash) = (if attribute.is_empty() { user } else { account }) else {
             return;
         };
@@ -405,7 +411,7 @@ impl<'a> View<'a> {
         if shipped_experiments(flag).any(exposes) {
             self.report_sides(
                 self.sides_after_ship(flag, context)
-                    .filter(|side| exposes(side.0)),
+                    .filter(|side| exposes(side.experiment)),
                 true,
                 context,
             );
@@ -424,7 +430,7 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn held_out(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<HeldOutFact> {
         let side = self.side_in_experiment(flag, context)?;
-        Some(self.row_of(side, self.user_hash(context)?, context))
+        Some(self.row_of(side, context))
     }
 
     /// Works out which holdouts applied when a client evaluated the flag by itself at `time_ms`, and adds them to
@@ -436,18 +442,18 @@ impl<'a> View<'a> {
         time_ms: Option<i64>,
         out: &mut Envelope,
     ) {
-        let Some(user_hash) = self.user_hash(context) else {
-            return;
-        };
-        out.holdout_slots
-            .extend(slots_to_remember(flag, context).map(|slot| slot_record(slot, user_hash)));
+        if let Some(user_hash) = self.user_hash(context) {
+            let slots = slots_to_remember(flag, context, self.unifies_ids());
+            out.holdout_slots
+                .extend(slots.map(|slot| slot_record(slot, user_hash)));
+        }
         let mut sides: Vec<Side<'_>> = self.sides_after_ship(flag, context).collect();
         sides.dedup();
         for side in sides
             .into_iter()
             .chain(self.side_in_experiment(flag, context))
         {
-            let row = self.row_of(side, user_hash, context);
+            let row = self.row_of(side, context);
             out.held_out.push(HeldOutFact {
                 time_ms: time_ms.unwrap_or(row.time_ms),
                 ..row
@@ -457,6 +463,34 @@ impl<'a> View<'a> {
 
     fn user_hash(&self, context: &Context<'_>) -> Option<u64> {
         Some(self.core.unit_key.get()?.hash(context.unit()?.as_bytes()))
+    }
+
+    fn unifies_ids(&self) -> bool {
+        self.published.registry.intake().unifies_ids
+    }
+
+    /// `None` if the context lacks the id by which the holdout takes its units.
+    fn side<'f>(
+        &self,
+        flag: &CompiledFlag,
+        experiment: u32,
+        holdout: Option<&'f str>,
+        context: &Context<'_>,
+    ) -> Option<Side<'f>> {
+        let account = match flag.holdout_attribute(experiment) {
+            None => None,
+            Some(name) => {
+                let key = self.core.unit_key.get().filter(|_| self.unifies_ids())?;
+                Some(key.hash_account(name, context.attribute(name))?)
+            }
+        };
+
+        Some(Side {
+            experiment,
+            holdout,
+            user: self.user_hash(context).or(account)?,
+            account,
+        })
     }
 
     fn side_in_experiment<'f>(
@@ -470,15 +504,8 @@ impl<'a> View<'a> {
         if !flag.has_holdouts() || !self.published.registry.intake().records_history() {
             return None;
         }
-        Some((
-            flag.experiment()?,
-            Some(held_out_by(
-                &self.published.snapshot,
-                flag,
-                context,
-                self.now_ms,
-            )?),
-        ))
+        let holdout = held_out_by(&self.published.snapshot, flag, context, self.now_ms)?;
+        self.side(flag, flag.experiment()?, Some(holdout), context)
     }
 
     fn sides_after_ship<'f>(
@@ -497,20 +524,17 @@ impl<'a> View<'a> {
             .then(sides)
             .into_iter()
             .flatten()
+            .filter_map(move |(experiment, holdout)| self.side(flag, experiment, holdout, context))
     }
 
-    fn row_of(
-        &self,
-        (experiment, holdout): Side<'_>,
-        user_hash: u64,
-        context: &Context<'_>,
-    ) -> HeldOutFact {
+    fn row_of(&self, side: Side<'_>, context: &Context<'_>) -> HeldOutFact {
         HeldOutFact {
-            experiment,
-            holdout: holdout.unwrap_or_default().to_owned(),
-            user_hash,
+            experiment: side.experiment,
+            holdout: side.holdout.unwrap_or_default().to_owned(),
+            user_hash: side.user,
+            account_hash: side.account.unwrap_or(0),
             time_ms: self.stamp_ms,
-            attributes: self.kept(experiment, context),
+            attributes: self.kept(side.experiment, context),
         }
     }
 
@@ -524,25 +548,23 @@ impl<'a> View<'a> {
         context: &Context<'_>,
     ) {
         for side in sides {
-            let Some(unit_hash) = self.user_hash(context) else {
-                return;
-            };
             let exposed = Exposed {
-                experiment: side.0,
+                experiment: side.experiment,
                 generation: 0,
                 arm: 0,
-                unit_hash,
+                unit_hash: side.user,
             };
 
-            let row = || Implied::HeldOut(self.row_of(side, unit_hash, context));
+            let other = side.account.unwrap_or(0) ^ u64::from(is_shipped);
+            let row = || Implied::HeldOut(self.row_of(side, context));
             self.core
                 .exposures
-                .imply_with(self.environment, exposed, is_shipped.into(), row);
+                .imply_with(self.environment, exposed, other, row);
         }
     }
 
     fn report_slots(&self, flag: &CompiledFlag, context: &Context<'_>) {
-        for slot in slots_to_remember(flag, context) {
+        for slot in slots_to_remember(flag, context, self.unifies_ids()) {
             let Some(unit_hash) = self.user_hash(context) else {
                 return;
             };

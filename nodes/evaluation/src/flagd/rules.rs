@@ -161,6 +161,7 @@ pub(super) fn unless_held(
         let condition = all([super::prerequisites::has_unit()]
             .into_iter()
             .chain(is_held)
+            .map(|condition| by_attribute(&held.unit_attribute, condition))
             .collect());
 
         arguments.extend([condition.unwrap_or(Json::Bool(true)), write(&held.variant)]);

@@ -20,6 +20,7 @@ fn held(holdout: &str, basis_points: u32, variant: &str, shipped: &str) -> v1::H
         follows_sign_in: true,
         shipped_variants: vec![shipped.to_owned()],
         shipped_rules: Vec::new(),
+        ..Default::default()
     }
 }
 
@@ -266,6 +267,35 @@ fn held_out_users_stay_out_of_an_experiment_that_randomizes_accounts() {
 }
 
 #[test]
+fn a_holdout_of_accounts_holds_the_same_accounts_before_and_after_the_ship() {
+    let member =
+        |user: usize, account: usize| with(visitor(user), "account", &format!("account-{account}"));
+
+    let running = Flag {
+        allocation: allocation(&["q3"]).map(|allocation| v1::Allocation {
+            unit_attribute: "account".into(),
+            follows_sign_in: false,
+            ..allocation
+        }),
+        held_variants: Vec::new(),
+        ..shipped()
+    };
+    let mut ended = shipped();
+    for held in &mut ended.held_variants {
+        held.follows_sign_in = false;
+        held.unit_attribute = "account".into();
+    }
+
+    let of_owners = served(ended.clone(), |number| member(number, number));
+    assert!(of_owners.contains('a') && of_owners.contains('b'));
+    assert_eq!(served(ended, |number| member(0, number)), of_owners);
+    assert_eq!(
+        served(running, |number| member(1, number)),
+        of_owners.replace('b', "c").replace('a', "b")
+    );
+}
+
+#[test]
 fn a_layer_hashes_the_anonymous_id_unless_it_is_shared_with_an_older_experiment() {
     let layered = |follows_sign_in, layer_by_targeting_key| {
         let layer = "page".to_owned();
@@ -324,7 +354,7 @@ fn both_sides_are_explained_and_reported() {
         );
 
         let remembered = [alone, both]
-            .map(|attributes| slots_to_remember(flag, &Context::new(&attributes)).count());
+            .map(|attributes| slots_to_remember(flag, &Context::new(&attributes), false).count());
         assert_eq!(remembered, [usize::from(holdout.is_some()), 1]);
     }
 }

@@ -1,57 +1,67 @@
 //! Links the ids of a loaded row that names both a user and a visitor.
 //!
 //! These links are read from the rows that count, so a corrected table corrects them. They never move an id that is enrolled
-//! itself, and they yield to the experiment's own links.
+//! itself, and they yield to the experiment's own links. A row or a sign-in whose other id is only linked to a unit comes last.
 
 use parking_lot::Mutex;
 
 use super::{Link, Loading, push};
 use crate::Result;
+use crate::entries::{SIGN_IN, TIMELESS};
 use crate::format::{Key, Read, Row, Table};
-use crate::sorted::Part;
 use crate::source::Source;
 
-impl Loading<'_> {
-    fn add_links_of_row(&mut self, row: &Row, outward: bool) {
-        let population = &self.population;
-        let is_enrolled = |id: i64| {
-            population.units.find(id).is_some() || population.directory.binary_search(&id).is_ok()
-        };
-        for (id, target, is_user) in [
-            (row.user, row.anonymous(), true),
-            (row.anonymous(), row.user, false),
-        ] {
-            let is_needed = if outward {
-                !self.order.part.contains(target)
-                    && population.links.find(id).is_some()
-                    && is_enrolled(target)
-            } else {
-                population.units.find(target).is_some()
-            };
+/// Added to a row's time, so that its link ranks behind every log position.
+const LOADED_RANK: i64 = 1 << 60;
+const INDIRECT_RANK: i64 = 2 * LOADED_RANK;
+/// From a device that an account has seen to its user, and from there to their other devices.
+pub const MAX_INDIRECT_STEPS: usize = 2;
 
-            if is_needed && !is_enrolled(id) {
-                // The earliest row decides.
-                let link = Link {
-                    id,
-                    target,
-                    rank: (row.event_time, 0),
-                    arrival_ms: row.time,
-                    unit: None,
-                    is_user,
-                };
+/// A user and a device that a row or a sign-in names together.
+#[derive(Clone, Copy)]
+struct Pair {
+    user: i64,
+    device: i64,
+    time_ms: i64,
+    arrival_ms: i64,
+}
 
-                push(&mut self.links, link, 0);
-            }
+impl Pair {
+    fn new(row: &Row, device: i64) -> Self {
+        Self {
+            user: row.user,
+            device,
+            time_ms: row.event_time,
+            arrival_ms: row.time,
         }
     }
 
-    /// Call it when the units are loaded. `outward` is as for [`Self::add_links`].
-    pub(super) fn add_loaded_links(&mut self, source: &Source, outward: bool) -> Result<()> {
+    /// From each of its ids to the other. The earliest pair decides.
+    fn links(self, rank: i64) -> [Link; 2] {
+        let link = |id, target, is_user| Link {
+            id,
+            target,
+            rank: (rank + self.time_ms, 0),
+            arrival_ms: self.arrival_ms,
+            unit: None,
+            is_user,
+        };
+        [
+            link(self.user, self.device, true),
+            link(self.device, self.user, false),
+        ]
+    }
+}
+
+impl Loading<'_> {
+    /// Calls `add` for each loaded row with both ids, and keeps the links that it makes.
+    fn read_loaded_pairs(
+        &mut self,
+        source: &Source,
+        add: impl Fn(&mut Self, Pair) + Sync,
+    ) -> Result<()> {
         let subject = self.order.subject;
-        if self.is_full
-            || subject.linking_events.is_empty()
-            || (outward && self.order.part == Part::WHOLE)
-        {
+        if self.is_full || subject.linking_events.is_empty() {
             return Ok(());
         }
 
@@ -60,24 +70,100 @@ impl Loading<'_> {
             (key.environment == subject.environment && subject.linking_events.contains(&key.name))
                 .then_some(Read::Numbers)
         };
+        let is_linking = |row: &Row| {
+            ![0, row.user].contains(&row.anonymous())
+                && (row.kind == TIMELESS || (from_ms..=until_ms).contains(&row.event_time))
+        };
 
         let shared = Mutex::new(self);
         source.each(Table::Events, &wanted, &|key, columns| {
             let mut loading = shared.lock();
             if !loading.is_full {
-                let linking = columns.rows().filter(|row| {
-                    row.anonymous() != 0 && (from_ms..=until_ms).contains(&row.event_time)
-                });
                 let known = loading.links.len();
-                linking.for_each(|row| loading.add_links_of_row(&row, outward));
-                if loading.links.iter().skip(known).any(|link| link.is_user) {
+                for row in columns.rows().filter(is_linking) {
+                    add(&mut loading, Pair::new(&row, row.anonymous()));
+                }
+
+                let mut added = loading.links.iter().skip(known);
+                if added.any(|link| link.is_user || subject.is_of_people()) {
                     loading.population.linking_events.insert(key.name.clone());
                 }
                 loading.check_room();
             }
+        })
+    }
+
+    /// Call it when the units are loaded or, for people, before that. `outward` is as for [`Self::add_links`].
+    pub(super) fn add_loaded_links(&mut self, source: &Source, outward: bool) -> Result<()> {
+        self.read_loaded_pairs(source, |loading, pair| {
+            for link in pair.links(LOADED_RANK) {
+                let may_move = || match loading.population.is_of_people {
+                    true => !link.is_user,
+                    false => !loading.population.is_enrolled(link.id),
+                };
+                if loading.needs_link(link.id, link.target, outward) && may_move() {
+                    push(&mut loading.links, link, 0);
+                }
+            }
         })?;
 
-        shared.into_inner().settle();
+        self.settle();
         Ok(())
+    }
+
+    fn add_indirect_pair(&mut self, pair: Pair) {
+        let population = &self.population;
+        for link in pair.links(INDIRECT_RANK) {
+            let Some(onward) = population.link_of(link.target) else {
+                continue;
+            };
+
+            let is_needed = onward.is_user
+                && population.units.find(onward.target).is_some()
+                && population.links.find(link.id).is_none()
+                && !population.is_enrolled(link.id);
+            if is_needed {
+                let link = Link {
+                    target: onward.target,
+                    arrival_ms: link.arrival_ms.max(onward.arrival_ms),
+                    ..link
+                };
+                push(&mut self.links, link, 0);
+            }
+        }
+    }
+
+    /// Links the ids that share a row or a sign-in with a linked user. Returns whether there were any.
+    pub(super) fn add_indirect_links(&mut self, source: &Source) -> Result<bool> {
+        let subject = self.order.subject;
+        let known = self.population.links.len();
+        if !subject.has_indirect_links() || known == 0 {
+            return Ok(false);
+        }
+
+        let wanted = |key: &Key| {
+            (key.environment == subject.environment && key.tag == SIGN_IN).then_some(Read::Numbers)
+        };
+        for _ in 0..MAX_INDIRECT_STEPS {
+            self.read_loaded_pairs(source, Self::add_indirect_pair)?;
+            let shared = Mutex::new(&mut *self);
+            source.each(Table::Links, &wanted, &|_, columns| {
+                let mut loading = shared.lock();
+                if !loading.is_full {
+                    for row in columns.rows() {
+                        loading.add_indirect_pair(Pair::new(&row, row.unit()));
+                    }
+                    loading.check_room();
+                }
+            })?;
+
+            let has_new_users = self.links.iter().any(|link| link.is_user);
+            self.settle();
+            if !has_new_users {
+                break;
+            }
+        }
+
+        Ok(self.population.links.len() > known)
     }
 }

@@ -6,6 +6,7 @@ use featureops_proto::v1::ReplacedPeriod;
 
 use super::Writer;
 use super::dialect::joined;
+use crate::entries::SIGN_IN;
 use crate::format::Table;
 use crate::replaced::tag;
 
@@ -123,8 +124,9 @@ impl Writer<'_> {
         let (from_ms, until_ms) = subject.period();
         let select = |event: &String| {
             [["user_hash", "anonymous_hash"], ["anonymous_hash", "user_hash"]].map(|[id, target]| {
+                let is_user = u8::from(id == "user_hash");
                 format!(
-                    "select e.{id} as id, e.{target} as linked, -{time} as priority from {} as e\n  \
+                    "select e.{id} as id, e.{target} as linked, -{time} as priority, {is_user} as is_user from {} as e\n  \
                      where e.environment = {} and e.event = {} and e.anonymous_hash <> 0 and {time} between {from_ms} and {until_ms}\n  \
                      and e.{target} in (select unit from enrolled) and e.{id} not in (select unit from enrolled) and {}",
                     self.dialect.files(&self.location.root, "events"),
@@ -135,5 +137,38 @@ impl Writer<'_> {
             })
         };
         subject.linking_events.iter().flat_map(select).collect()
+    }
+
+    /// Selects each user and device that a loaded row or a sign-in names together, in both directions.
+    pub(super) fn pairs(&self) -> Vec<String> {
+        let subject = &self.plan.subject;
+        let dialect = self.dialect;
+        let time = dialect.milliseconds("e.event_time");
+        let (from_ms, until_ms) = subject.period();
+        let select = |table: &str, device: &str, condition: String| {
+            [("user_hash", device, 1), (device, "user_hash", 0)].map(|(id, other, is_user)| {
+                format!(
+                    "select e.{id} as pair_id, e.{other} as other_id, {time} as pair_ms, {is_user} as of_user from {} as e\n  \
+                     where e.environment = {} and {condition}",
+                    dialect.files(&self.location.root, table),
+                    dialect.literal(&subject.environment),
+                )
+            })
+        };
+
+        let loaded = subject.linking_events.iter().map(|event| {
+            let condition = format!(
+                "e.event = {} and e.anonymous_hash <> 0 and {time} between {from_ms} and {until_ms} and {}",
+                dialect.literal(event),
+                self.counted_events(event)
+            );
+            select("events", "anonymous_hash", condition)
+        });
+
+        let sign_ins = || select("links", "unit_hash", format!("e.kind = '{SIGN_IN}'"));
+        loaded
+            .chain(self.location.has_links.then(sign_ins))
+            .flatten()
+            .collect()
     }
 }

@@ -14,8 +14,10 @@ use featureops_proto::internal::units::MINUTE_MS;
 use featureops_proto::v1::metric::Kind;
 
 use crate::audience::Rule;
+use crate::entries::USER;
 use crate::grouping::{Cohorts, STAMP_SLACK_MS};
 use crate::plan::{EARLY_MINUTES, Measure, MetricPlan, PRE_PERIOD_MS, Plan, Shape, TICK_MS};
+use crate::population::MAX_INDIRECT_STEPS;
 use crate::population::traits::TRAITS_SLACK_MS;
 use crate::replaced::Replaced;
 use crate::selection::{ALL, NONE};
@@ -169,18 +171,32 @@ impl Writer<'_> {
         let mut links = self.loaded_links();
         if self.location.has_links {
             links.push(format!(
-                "select user_hash as id, unit_hash as linked, log_position as priority {}\n  and unit_hash in (select unit from enrolled)",
+                "select user_hash as id, unit_hash as linked, log_position as priority, case when kind = '{USER}' then 1 else 0 end as is_user {}\n  and unit_hash in (select unit from enrolled)",
                 self.of_phase("links")
             ));
         }
 
-        if self.has_identities() {
-            self.add("all_links", links.join("\n  union all "));
-            self.add(
-                "identities",
-                format!("select id, {last}(linked, priority) as target from all_links group by id"),
-            );
+        if !self.has_identities() {
+            return;
         }
+        self.add("all_links", links.join("\n  union all "));
+        let mut known = format!(
+            "select id, {last}(linked, priority) as target, {last}(is_user, priority) as user_link from all_links group by id"
+        );
+
+        if self.plan.subject.has_indirect_links() {
+            self.add("pairs", self.pairs().join("\n  union all "));
+            for step in 0..MAX_INDIRECT_STEPS {
+                self.add(format!("linked{step}"), known);
+                known = format!(
+                    "select id, target, user_link from linked{step}\n  \
+                     union all select pair_id, {first}(l.target, pair_ms), {first}(of_user, pair_ms) from pairs join linked{step} as l on l.id = other_id\n  \
+                     where l.user_link = 1 and pair_id not in (select id from linked{step}) and pair_id not in (select unit from enrolled)\n  \
+                     group by pair_id"
+                );
+            }
+        }
+        self.add("identities", known);
     }
 
     fn has_identities(&self) -> bool {

@@ -208,14 +208,17 @@ impl Histories {
         environment: &str,
         request: &mut QueryExperimentRequest,
     ) -> Result<OwnEvents, Status> {
-        let events = std::mem::take(&mut request.events);
+        let mut events = std::mem::take(&mut request.events);
         let environment = environment.to_owned();
         if events.is_empty() {
             return Ok(own_events);
         }
         offload(&self.0, move |host| {
+            let key = host.unit_key()?;
+            host.replica
+                .read(|state| OwnEvents::name_accounts(state, &environment, key, &mut events));
             own_events
-                .add(&environment, host.unit_key()?, &events)
+                .add(&environment, key, &events)
                 .map(|()| own_events)
         })
         .await

@@ -158,6 +158,14 @@ impl EventColumns {
         self.uses.push(Property::new(name, Type::Unknown));
     }
 
+    /// Reads a column as the id that an experiment is randomized by, so that `007` stays apart from `7`.
+    #[doc(hidden)]
+    pub fn read_as_id(&mut self, attribute: &str) {
+        if !attribute.is_empty() {
+            self.uses.push(Property::new(attribute, Type::Id));
+        }
+    }
+
     /// Reads columns under the names that the history keeps, and under those that experiments are randomized by.
     pub(super) fn follow_node(&mut self, terms: &v1::PrepareLoadResponse) {
         self.uses.extend(
@@ -166,12 +174,9 @@ impl EventColumns {
                 .iter()
                 .map(|name| Property::new(name, Type::Unused)),
         );
-        self.uses.extend(
-            terms
-                .unit_attributes
-                .iter()
-                .map(|name| Property::new(name, Type::Id)),
-        );
+        for attribute in &terms.unit_attributes {
+            self.read_as_id(attribute);
+        }
     }
 
     /// The columns that are properties, with their places.

@@ -57,6 +57,7 @@ fn the_history_reads_and_writes_its_golden_bytes() {
             user_hash: 10,
             time_ms: 11,
             attributes: text("{}"),
+            account_hash: 0,
         }],
         groups: vec![log::GroupFact {
             attribute: 12,

@@ -69,6 +69,7 @@ fn holdouts_closing_and_added_metrics_read_and_write_their_golden_bytes() {
         follows_sign_in: true,
         shipped_variants: vec![text("on")],
         shipped_rules: vec![text("personalized-1")],
+        unit_attribute: String::new(),
     }];
 
     golden.keeps(

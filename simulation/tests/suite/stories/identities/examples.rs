@@ -1,7 +1,12 @@
 //! Single orders of steps that once went wrong. The generated story's reference judges them.
 
+use std::collections::BTreeSet;
+
 use featureops_proto::v1;
+use featureops_proto::v1::applied_file::entry::Said;
 use featureops_simulation::story::{MINUTE, SECOND, Story};
+use prost_types::Struct;
+use serde_json::json;
 
 use super::play_with;
 use super::shop::{evaluate, outcome, track};
@@ -191,5 +196,78 @@ fn a_guardrail_acts_on_events_with_another_experiments_receipt() {
 
         assert_says(&operator.run("flag explain player --unit user-1"), "trip");
         assert!(!operator.run("event list").contains("unused"));
+    });
+}
+
+#[test]
+fn an_erasure_reaches_the_record_of_an_applied_file() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let apply = |users: &str| {
+            story.file("testers.txt", users);
+            let flags = json!({"drift": "keep", "flags": {}, "segments": {"testers": {"list": "testers.txt"}}});
+            operator.run(&format!(
+                "apply {}",
+                story.file("flags.json", flags.to_string())
+            ));
+        };
+
+        let host = story.host();
+        let hashes = |users: &[&str]| {
+            let key = host.unit_key().unwrap();
+            BTreeSet::from_iter(users.iter().map(|user| key.hash(user.as_bytes())))
+        };
+        let recorded_and_listed = || {
+            let state = host.replica.copy();
+            let file = state.stored_in::<v1::AppliedFile>("production", "").next();
+            let Some(Said::Users(users)) =
+                file.unwrap().value.entries["lists.testers"].said.clone()
+            else {
+                panic!("the record has no users");
+            };
+            let (listed, _) = state.segment_units("production", "testers").unwrap();
+            [users.hashes, listed.concat()].map(BTreeSet::from_iter)
+        };
+
+        apply("ada\nbob\n");
+        operator.run("unit erase --key ada");
+        assert_eq!(recorded_and_listed(), [hashes(&["bob"]), hashes(&["bob"])]);
+
+        // The file still lists her.
+        apply("ada\nbob\neve\n");
+        let left = hashes(&["bob", "eve"]);
+        assert_eq!(recorded_and_listed(), [left.clone(), left]);
+    });
+}
+
+#[test]
+fn a_joined_table_reads_accounts_as_ids() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create invoices");
+        operator.run("experiment run invoices --name test --metric paid:count --randomize-by team");
+        for team in ["007", "7"] {
+            let fields = [("targetingKey", "owner"), ("team", team)];
+            let request = v1::EvaluateRequest {
+                environment: "production".into(),
+                flag: "invoices".into(),
+                context: Some(Struct {
+                    fields: fields.map(|(name, id)| (name.to_owned(), id.into())).into(),
+                }),
+                ..Default::default()
+            };
+            operator.call(request).unwrap();
+        }
+        story.wait(2 * SECOND);
+
+        let table = story.file("paid.csv", "user_id,team\nclerk,007\nclerk,7\nclerk,07\n");
+        let answer = operator.json(&format!("experiment query test --events {table}"));
+        let rows = answer["rows"].as_array().unwrap();
+        let sum = |field: &str| {
+            rows.iter()
+                .filter_map(|row| row[field].as_f64())
+                .sum::<f64>()
+        };
+        assert_eq!([sum("users"), sum("total")], [2.0, 2.0]);
     });
 }

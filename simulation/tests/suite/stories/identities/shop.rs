@@ -1,6 +1,7 @@
 //! A shop that sends each step to the node, and notes it in the reference.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::http::Request;
 use featureops_proto::{timestamp, v1};
@@ -110,6 +111,14 @@ impl<'a> Shop<'a> {
         if !self.is_possible(step) {
             return Ok(false);
         }
+
+        // Exposures and loads are dated to the second, and by a clock that lags a little.
+        if let (Step::Visit(..) | Step::Erase(_), Some(last)) = (step, self.reference.orders.last())
+        {
+            let wait_ms = (last.time_ms + 1_600 - self.story.now_ms()).max(0);
+            self.story.wait(Duration::from_millis(wait_ms as u64));
+        }
+
         match step {
             Step::SignIn(person, device) => {
                 let ids = Ids::Both(person, device);
@@ -134,10 +143,9 @@ impl<'a> Shop<'a> {
             Step::Restart => self.story.restart_after(SECOND),
         }
 
-        // An exposure is dated by the node's clock, which lags a little, and to the second.
         self.story.wait(match step {
-            Step::Order(_) | Step::Restart => 2 * SECOND,
-            _ => SECOND,
+            Step::Restart => 2 * SECOND,
+            _ => SECOND / 10,
         });
         Ok(true)
     }
@@ -155,11 +163,22 @@ impl<'a> Shop<'a> {
 
         match step {
             Step::SignIn(person, device) => may_use(Ids::Both(person, device)),
-            Step::Visit(flag, ids, _) => {
+            Step::Visit(flag, ids, account) => {
+                // After a ship, a holdout knows the first account of each id, and not of each person.
+                let mut earlier = reference.visits.iter();
+                let first =
+                    earlier.find(|visit| visit.flag == flag && visit.ids.person() == ids.person());
+                let is_second_account = flag == Flag::Shipped
+                    && reference.holdout == Holdout::ShipForAccounts
+                    && first.is_some_and(|first| {
+                        first.account != account && key_of(first.ids) != key_of(ids)
+                    });
+
                 // A device that enters an experiment late would take over the earlier events of those who share it.
                 let takes_over = matches!(ids, Ids::Visitor(device) if reference.is_shared(device));
                 may_use(ids)
                     && !takes_over
+                    && !is_second_account
                     && (flag != Flag::Shipped || reference.holdout.has_ship())
                     && reference.recognizes(ids, self.story.now_ms())
             }
