@@ -145,6 +145,8 @@ table! {
 
     /// Links apply in any order, a receipt hides no event, holdouts take whole accounts, and an erasure reaches loaded devices.
     UNIFIED_IDS = 10, below: "an early link may be lost, a receipt names the only experiment, and holdouts take users";
+    /// Snapshots keep every record that one entry wrote to a collection.
+    SHARED_POSITIONS = 10, below: "they keep only the last one";
     /// A split of two variants stores the order of its buckets.
     NESTED_SHARES = 10, below: "a lowered share gives up its last buckets";
     /// Cancelling a rollout restores the rules that it set aside, and keeps later edits.

@@ -123,9 +123,9 @@ impl State {
         let old = self.store.get(Campaign::COLLECTION, id);
         let (version, create_ms) =
             old.map_or((1, ctx.now_ms), |old| (old.version + 1, old.create_ms));
-        self.store
-            .table_mut(Campaign::COLLECTION)
-            .insert(StoredRecord {
+        self.insert_record(
+            Campaign::COLLECTION,
+            StoredRecord {
                 environment: id.0.clone(),
                 id: id.1.clone(),
                 value: campaign.encode_to_vec(),
@@ -134,7 +134,8 @@ impl State {
                 create_ms,
                 update_ms: ctx.now_ms,
                 blobs: Vec::new(),
-            });
+            },
+        );
         version
     }
 

@@ -105,9 +105,9 @@ impl Store {
     fn restore_table(&mut self, collection: &str, section: &Section) -> Result<(), SnapshotError> {
         let kind = RECORDS.iter().find(|kind| kind.collection == collection);
         let kind = kind.ok_or_else(|| error(&section.name, UNKNOWN_KIND))?;
-        let mut last_position = 0;
+        let mut last_position = 1;
         for record in records::<StoredRecord>(section)? {
-            if record.position <= last_position || !(kind.decodes)(&record.value) {
+            if record.position < last_position || !(kind.decodes)(&record.value) {
                 return Err(error(
                     &section.name,
                     "a record is malformed or out of order",

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_proto::ErrorCode;
+use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{DeleteRecord, PutRecord, Refusal, StoredRecord};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Store;
 use super::budget::BUDGET_LEVEL;
@@ -24,14 +26,23 @@ const RECORD_OVERHEAD: usize = 300;
 #[derive(Debug, Clone, Default)]
 pub struct Table {
     by_key: BTreeMap<Key, Arc<StoredRecord>>,
-    /// An entry writes one record, so positions are unique.
-    by_position: BTreeMap<u64, Arc<StoredRecord>>,
+    /// By [`place_of`], because one entry may write several.
+    by_position: BTreeMap<(u64, u64), Arc<StoredRecord>>,
     /// An estimate of the memory that it takes.
     pub bytes: u64,
 }
 
 fn bytes_of(record: &StoredRecord) -> u64 {
     (record.value.len() + RECORD_OVERHEAD) as u64
+}
+
+/// A record's log position, and a hash of its key.
+fn place_of(record: &StoredRecord) -> (u64, u64) {
+    let seed = xxh3_64(record.environment.as_bytes());
+    (
+        record.position,
+        xxh3_64_with_seed(record.id.as_bytes(), seed),
+    )
 }
 
 impl Table {
@@ -45,13 +56,14 @@ impl Table {
     }
 
     pub fn written_at(&self, position: u64) -> Option<&StoredRecord> {
-        self.by_position.get(&position).map(AsRef::as_ref)
+        let mut written = self.by_position.range((position, 0)..=(position, u64::MAX));
+        written.next().map(|(_, record)| record.as_ref())
     }
 
     /// Those written after a log position, in that order.
     pub fn written_after(&self, position: u64) -> impl Iterator<Item = &StoredRecord> {
         self.by_position
-            .range(position.saturating_add(1)..)
+            .range((position.saturating_add(1), 0)..)
             .map(|(_, record)| record.as_ref())
     }
 
@@ -61,13 +73,13 @@ impl Table {
         self.remove(&id);
         self.bytes += bytes_of(&record);
         self.by_position
-            .insert(record.position, Arc::clone(&record));
+            .insert(place_of(&record), Arc::clone(&record));
         self.by_key.insert(id, record);
     }
 
     fn remove(&mut self, id: &Key) {
         if let Some(record) = self.by_key.remove(id) {
-            self.by_position.remove(&record.position);
+            self.by_position.remove(&place_of(&record));
             self.bytes -= bytes_of(&record);
         }
     }
@@ -176,7 +188,28 @@ impl State {
             .tables
             .get(R::COLLECTION)
             .and_then(|table| table.by_position.keys().next_back());
-        (self.stored_count::<R>(), newest.copied().unwrap_or(0))
+        (self.stored_count::<R>(), newest.map_or(0, |place| place.0))
+    }
+
+    pub(crate) fn insert_record(&mut self, collection: &'static str, record: StoredRecord) {
+        let id = key(&record.environment, &record.id);
+        self.vacate_positions(collection, &id, Some(record.position));
+        self.store.table_mut(collection).insert(record);
+    }
+
+    /// Below feature level 10 the index has one record for each position, because older nodes refuse a snapshot with more.
+    /// A write there clears the position that the record leaves, and the one that it takes.
+    fn vacate_positions(&mut self, collection: &'static str, id: &Key, taken: Option<u64>) {
+        if self.feature_level() >= levels::SHARED_POSITIONS {
+            return;
+        }
+        let left = self.store.get(collection, id).map(|record| record.position);
+        let table = self.store.table_mut(collection);
+        for position in left.into_iter().chain(taken) {
+            if let Some(place) = table.written_at(position).map(place_of) {
+                table.by_position.remove(&place);
+            }
+        }
     }
 
     /// The number of records in a collection.
@@ -247,11 +280,10 @@ impl State {
         };
 
         let done = done(&put.name, record.version, etag(&record));
-        let table = self.store.table_mut(kind.collection);
         if is_full {
-            table.remove_oldest();
+            self.store.table_mut(kind.collection).remove_oldest();
         }
-        table.insert(record);
+        self.insert_record(kind.collection, record);
         (kind.after_write)(self, &id.0, &id.1);
         let detail = std::iter::once(format!("version {}", done.version))
             .chain(changes)
@@ -278,6 +310,7 @@ impl State {
         let detail = self
             .changes(kind, self.store.get(kind.collection, &id), None)
             .join("; ");
+        self.vacate_positions(kind.collection, &id, None);
         self.store.table_mut(kind.collection).remove(&id);
         Ok(Outcome {
             detail,

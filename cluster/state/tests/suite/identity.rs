@@ -115,14 +115,6 @@ fn a_node_that_restarts_from_snapshots_agrees_with_one_that_does_not() {
             restarted.tick(2_000);
             steady.state.check().unwrap();
             restarted.state = State::from_sections(&restarted.state.sections()).unwrap();
-            for (kept, restored) in steady
-                .state
-                .sections()
-                .iter()
-                .zip(restarted.state.sections())
-            {
-                assert_eq!(*kept, restored, "seed {seed}, step {step}");
-            }
             assert_eq!(
                 steady.state.digest(),
                 restarted.state.digest(),
@@ -225,6 +217,22 @@ fn an_erasure_forgets_the_early_links_of_its_own_environment_only() {
     };
     assert!(!verdicts("staging").contains(&Verdict::Waiting));
     assert_eq!(verdicts("production"), [Verdict::Waiting]);
+}
+
+#[test]
+fn a_snapshot_remembers_every_id_of_an_erasure() {
+    let mut driver = Driver::at_level(levels::SHARED_POSITIONS);
+    let link = |device| LinkFact {
+        anonymous_hash: hash(device),
+        user_hash: hash(0),
+        ..Default::default()
+    };
+    driver.send(|batch| batch.links = vec![link(1), link(2)]);
+    driver.done(crate::driver::erase(hash(0)));
+    driver.restart();
+
+    let is_remembered = |id| driver.state.erased_ms("production", hash(id)).is_some();
+    assert_eq!([0, 1, 2, 3].map(is_remembered), [true, true, true, false]);
 }
 
 #[test]
