@@ -163,8 +163,8 @@ class Identity(NodeTest):
         wait_for("the users after the ship", lambda: counted() == expected)
         self.assertEqual(sum(count for count, _ in counted("--phase 1")), len(users))
 
-    def test_a_holdout_leaves_out_earlier_experiments_and_measures_accounts_from_their_ship(self):
-        node, users = self.node, [f"user-{n}" for n in range(100)]
+    def test_a_holdout_leaves_out_earlier_experiments_and_measures_whole_accounts(self):
+        node, teams = self.node, [f"team-{n}" for n in range(50)]
         start_experiment(node, "--primary-metric orders", "earlier")
         send_events(node, [exposure(f"early-{n}", "ab"[n % 2], experiment="earlier") for n in range(40)])
         node.run("experiment stop earlier --ship b")
@@ -174,13 +174,23 @@ class Identity(NodeTest):
         with self.assertRaisesRegex(RuntimeError, "no experiment has run"):
             node.run(query)
         start_experiment(node, "--primary-metric orders --randomize-by accountId")
-        with self.assertRaisesRegex(RuntimeError, "only from their ship on"):
-            node.run(query)
+
+        def variants_of_teams():
+            return [{served_variant(node, f"{user}-{team}", accountId=team) for user in ("ada", "bob")} for team in teams]
+
+        before = variants_of_teams()
+        wait_for("the accounts", lambda: sum(count for count, _ in totals(node.read(query))) == len(teams))
+        (held_out, _), _ = totals(node.read(query))
         node.run("experiment stop test --ship b")
-        shipped = [user for user in users if served_variant(node, user) == "b"]
-        send_events(node, events=[event(ORDER, user) for user in shipped[:20]])
-        expected = [(100 - len(shipped), 0), (len(shipped), 20)]
-        wait_for("the users after the ship", lambda: totals(node.read(query)) == expected)
+        after = variants_of_teams()
+        self.assertEqual({len(variants) for variants in before + after}, {1})
+        self.assertEqual(after.count({"a"}), held_out)
+
+        shipped = [team for team, variants in zip(teams, after, strict=True) if variants == {"b"}]
+        send_events(node, events=[event(ORDER, f"{user}-{team}") for team in shipped[:10] for user in ("ada", "bob")])
+        expected = [(held_out, 0), (len(shipped), 20)]
+        wait_for("the accounts after the ship", lambda: totals(node.read(query)) == expected)
+        self.assertIn("holdout_unit", notes(node.read(query)))
 
     def test_segments_official_libraries(self):
         node, url, errors = self.node, f"http://{self.node.address}", []

@@ -217,11 +217,17 @@ impl Reference {
     }
 
     pub fn holdout(&self, event: &str, reader: Reader) -> Totals {
-        let is_measured = |visit: &&Visit| match self.holdout {
-            Holdout::RunningExperiments => matches!(visit.flag, Flag::Cart | Flag::Search),
-            _ => visit.flag == Flag::Shipped,
+        let visits_to = |flags: &[Flag]| -> Vec<&Visit> {
+            let visits = self.visits.iter();
+            visits.filter(|visit| flags.contains(&visit.flag)).collect()
         };
-        let visits: Vec<&Visit> = self.visits.iter().filter(is_measured).collect();
+
+        // Until someone has met a shipped flag, a query without a table measures the running experiments.
+        let mut visits = visits_to(&[Flag::Shipped]);
+        let may_fall_back = matches!(reader, Reader::History) && self.units(&visits).is_empty();
+        if may_fall_back || !self.holdout.has_ship() {
+            visits = visits_to(&[Flag::Cart, Flag::Search]);
+        }
         totals(self.count(&visits, event, reader, false), |variant| {
             variant.map_or("held-out", |_| "others").to_owned()
         })
