@@ -5,7 +5,9 @@ import os
 import subprocess
 import time
 from datetime import datetime
+from pathlib import Path
 
+import duckdb
 from segment.analytics import Client
 
 from harness import wait_for
@@ -19,6 +21,7 @@ from history.calls import (
     query_experiment,
     send_events,
     served_variant,
+    stamp,
     start_experiment,
     totals,
 )
@@ -79,6 +82,26 @@ class Identity(NodeTest):
         wait_for("the members", lambda: live_totals(node) == expected)
         self.assert_counts(expected)
         self.assertEqual(totals(query_experiment(node, "--per-user")), [(orders, orders) for _, orders in expected])
+
+    def test_sql_follows_a_loaded_link_that_continues_a_sign_in(self):
+        node, at = self.node, int(time.time()) - 30
+        start_experiment(node, "--primary-metric orders")
+        visits = [exposure("laptop-a", "a", at), exposure("laptop-b", "b", at)]
+        sign_ins = [event("sign-in", "ada", anonymousId="laptop-a"), event("sign-in", "bob", anonymousId="phone-b")]
+        send_events(node, visits, sign_ins)
+
+        # Ada's phone is linked only by a row, and so is Bob's laptop.
+        ids = ("ada,phone-a", ",phone-a", "bob,laptop-b", ",phone-b", ",phone-b", ",stranger")
+        rows = [f"{number},{row},{stamp(at + 5)}" for number, row in enumerate(ids)]
+        table = Path(node.folder, "orders.csv")
+        table.write_text("\n".join(["id,user_id,anonymous_id,time", *rows]))
+        node.run(f"event load {table} --event '{ORDER}' --replace --from {stamp(at - 60)} --until now")
+        node.run("history flush")
+
+        self.assertEqual(totals(query_experiment(node)), [(1, 2), (1, 3)])
+        sql = query_experiment(node, "--sql duckdb")["sql"].rstrip().rstrip(";")
+        sums = duckdb.sql(f"select users, sum_y from ({sql}) order by variant").fetchall()
+        self.assertEqual(sums, [(1, 2), (1, 3)])
 
     def test_a_link_cycle_counts_each_order_once(self):
         start_experiment(self.node, "--primary-metric orders")
@@ -176,7 +199,8 @@ class Identity(NodeTest):
         start_experiment(node, "--primary-metric orders --randomize-by accountId")
 
         def variants_of_teams():
-            return [{served_variant(node, f"{user}-{team}", accountId=team) for user in ("ada", "bob")} for team in teams]
+            names = ("ada", "bob")
+            return [{served_variant(node, f"{name}-{team}", accountId=team) for name in names} for team in teams]
 
         before = variants_of_teams()
         wait_for("the accounts", lambda: sum(count for count, _ in totals(node.read(query))) == len(teams))
