@@ -30,6 +30,8 @@ EXPERIMENTS = {
     "bandit": "--policy thompson",
     "held": "--policy fixed --holdout held",
     "shipped": "--policy fixed --holdout held",
+    "held-accounts": "--policy fixed --randomize-by accountId --holdout held",
+    "shipped-accounts": "--policy fixed --randomize-by accountId --holdout held",
     "left": "--policy fixed --layer page --layer-share 40%",
     "right": "--policy fixed --layer page --layer-share 40% --holdout held",
     "stopped-by-trip": "--policy fixed",
@@ -119,6 +121,7 @@ class Agreement(NodeTest):
             self.node.read(f"{there} experiment create {key} --flag {key} {arms} {options}")
             self.node.read(f"{there} experiment start {key}")
         self.node.read(f"{there} experiment stop shipped --ship b")
+        self.node.read(f"{there} experiment stop shipped-accounts --ship b")
         self.node.read(f"{there} trip stopped-by-trip --reason test")
         wait_for_value(lambda: self.node.read(f"{there} rollout status launched")["state"], "COMPLETED")
         return list(others)
