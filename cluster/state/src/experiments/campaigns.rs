@@ -20,6 +20,9 @@ use crate::apply::{Context, invalid, not_permitted};
 use crate::state::{Key, key};
 use crate::store::{Change, Resource};
 
+/// Why a campaign pauses after it has shipped a variant on a flag with prerequisites.
+pub(crate) const CHAMPION_BEHIND_PREREQUISITES: &str = "the flag has prerequisites, so its champion cannot be its default; remove them and its last rule to go on";
+
 const MAX_VARIANT_BYTES: usize = 4 << 10;
 const MAX_VALUE_DEPTH: u32 = 8;
 const MAX_NUMBER: f64 = 9e15;
@@ -234,7 +237,7 @@ impl State {
             && !flag.prerequisites.is_empty()
             && self.feature_level() >= crate::access::changes::INTENT_LEVEL
         {
-            Some("the flag has prerequisites, so its champion cannot be its default; remove them and its last rule to go on".to_owned())
+            Some(CHAMPION_BEHIND_PREREQUISITES.to_owned())
         } else if flag.default_variant() != campaign.champion {
             Some("the flag's default variant was changed".to_owned())
         } else if record.autonomy.unwrap_or_else(default_levels).growth() < AutonomyLevel::A4Bounded

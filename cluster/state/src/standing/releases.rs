@@ -16,7 +16,7 @@ use super::{Reason, Standing, Subject, flag_name};
 use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::experiments::allocation::{BUCKETS, weights_of};
-use crate::experiments::campaigns::open_round;
+use crate::experiments::campaigns::{CHAMPION_BEHIND_PREREQUISITES, open_round};
 use crate::experiments::is_external;
 use crate::guards::{rollouts, shares};
 use crate::state::key;
@@ -287,7 +287,14 @@ impl State {
 
         let outcome = self.campaign_round_outcome(environment, campaign);
         let is_ending_round = outcome.is_some();
+        let has_prerequisites = record
+            .definition
+            .iter()
+            .any(|flag| !flag.prerequisites.is_empty());
         let interruption = match outcome {
+            Some(Outcome::Shipped) if has_prerequisites => {
+                Some(CHAMPION_BEHIND_PREREQUISITES.to_owned())
+            }
             // While a round ships, the flag and the campaign disagree about the champion for a moment.
             Some(Outcome::Shipped | Outcome::NoWinner) if record.trip.is_none() => None,
             Some(outcome) => Some(self.cause_of_pause(environment, campaign, outcome)),

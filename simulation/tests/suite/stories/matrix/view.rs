@@ -305,9 +305,13 @@ impl View {
             .experiment()
             .and_then(|experiment| experiment.allocation.as_ref());
         allocation.is_some_and(|allocation| !allocation.removed_arms.is_empty())
-            || self.guard_status().is_some_and(|status| {
-                ["stepped_down", "arm_removed"].contains(&status.state.as_str())
-            })
+            || self.is_stepped_down()
+    }
+
+    /// Whether one of the flag's own guardrails has done so.
+    pub fn is_stepped_down(&self) -> bool {
+        self.guard_status()
+            .is_some_and(|status| ["stepped_down", "arm_removed"].contains(&status.state.as_str()))
     }
 
     /// Whether a guardrail keeps `cart` from reaching more users.

@@ -182,7 +182,7 @@ impl Disturbances {
         };
         if frozen(after) > frozen(before) {
             let words: &[&str] = if before.is_frozen() {
-                &["freeze"]
+                &["freeze", "will fail"]
             } else {
                 words_for(Subject::Schedule)
             };

@@ -92,8 +92,16 @@ pub fn has_released_schedules(record: &Record) -> bool {
             .contains("no longer waits, and runs at once")
 }
 
+/// Whether a rollout's stage has run out during the step, and an automatic decision has begun the next.
+fn has_advanced_by_itself(record: &Record) -> bool {
+    let Record { before, after, .. } = record;
+    let rollouts = before.rollout().zip(after.rollout());
+    after.decisions.len() > before.decisions.len()
+        && rollouts.is_some_and(|(old, new)| old.by_time && new.basis_points > old.basis_points)
+}
+
 pub fn other_users(record: &Record) -> Vec<Finding> {
-    if has_released_schedules(record) {
+    if has_released_schedules(record) || has_advanced_by_itself(record) {
         return Vec::new();
     }
     let operation = record.step.operation;
@@ -120,7 +128,7 @@ pub fn other_users(record: &Record) -> Vec<Finding> {
 }
 
 pub fn other_fields(record: &Record) -> Vec<Finding> {
-    if has_released_schedules(record) {
+    if has_released_schedules(record) || has_advanced_by_itself(record) {
         return Vec::new();
     }
     let operation = record.step.operation;

@@ -86,11 +86,7 @@ fn waiting(view: &View, now_ms: i64) -> Vec<(&'static str, &str)> {
         CART,
     );
     // The autopilot goes on by itself without a variant that it has removed.
-    add_if(
-        view.is_reduced() && view.guard_status().is_some(),
-        "a guardrail's reduction",
-        CART,
-    );
+    add_if(view.is_stepped_down(), "a guardrail's reduction", CART);
     let needs_person = |campaign: &v1::Campaign| campaign.needs_approval || campaign.paused_itself;
     add_if(
         view.campaign().is_some_and(needs_person),

@@ -112,7 +112,7 @@ pub static ALL: &[Operation] = &[
     operation("on-in-germany", r#"flag on cart --variant on --for 'country = "DE"' {reason}"#)
         .share(GERMANS, 100)
         .fields(FOR_GERMANY)
-        .undo_if(|view| is_on(view) && view.excludes(GERMANY), r#"flag off cart --for 'country = "DE"'"#)
+        .undo_if(|view| is_on(view) && view.excludes(GERMANY) && view.cart().rules.iter().all(|rule| rule.id != "germans"), r#"flag off cart --for 'country = "DE"'"#)
         .say("turn on cart in Germany"),
     operation("on-for-pros", r#"flag on cart --variant on --for 'plan = "pro"' {reason}"#)
         .home("new")
@@ -361,7 +361,8 @@ pub static ALL: &[Operation] = &[
         .when(|view| view.cart().trip.is_some())
         .users(All)
         .keeping_order()
-        .fields(&["flags/cart/trip"])
+        // A rollout starts again from its first stage.
+        .fields(&["flags/cart/trip", "flags/cart/rules/always", "flags/cart/rules/*\"DE\""])
         .say("resume cart")
         .form("flags/cart", &[], &["resume"]),
     operation("gate-off", "flag off gate {reason}")
