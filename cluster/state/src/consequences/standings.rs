@@ -44,7 +44,10 @@ pub(super) fn is_released(old: &Standing, new: &Standing, now_ms: i64) -> bool {
     let holds = |reason: &Reason| {
         matches!(
             reason,
-            Reason::Overdue { .. } | Reason::HeldByGuardrail | Reason::Reduced
+            Reason::Overdue { .. }
+                | Reason::MissedInFreeze { .. }
+                | Reason::HeldByGuardrail
+                | Reason::Reduced
         )
     };
     let stops_it =

@@ -1,7 +1,7 @@
 //! Works out what a small edit makes of a flag.
 
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
@@ -57,7 +57,12 @@ pub fn apply_with_past(
 /// Whether the edit divides an audience that has one variant now.
 fn starts_split(flag: &Flag, share: &Share) -> bool {
     let divides = !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL);
-    divides && recall::is_undivided(flag, &share.conditions)
+    // Turning on a flag that is off drops the wider rules that divided the audience.
+    let has_own_rule = flag
+        .rules
+        .iter()
+        .any(|rule| same_conditions(&rule.conditions, &share.conditions));
+    divides && (recall::is_undivided(flag, &share.conditions) || flag.disabled && !has_own_rule)
 }
 
 /// The edited flag as a cluster at this feature level can store it.
@@ -274,7 +279,13 @@ fn turn_off(mut flag: Flag, conditions: &[Condition]) -> Result<Flag, Status> {
         ));
     };
 
-    if flag.disabled && conditions.is_empty() {
+    // A file can disable a flag so that it serves a safe variant that means on.
+    let serves_off = fixed_variant(&Flag {
+        trip: None,
+        ..flag.clone()
+    })
+    .is_none_or(|variant| *variant == off);
+    if flag.disabled && serves_off && conditions.is_empty() {
         return Ok(flag);
     }
     if conditions.is_empty() {

@@ -345,6 +345,24 @@ fn a_scheduled_override_that_is_set_already_leaves_later_ones() {
 }
 
 #[test]
+fn turning_off_a_flag_that_a_file_has_disabled_takes_its_safe_variant_away() {
+    with_flag(|story, operator| {
+        operator.run("flag set f --update --default on --safe on");
+        let mut file = operator.json("export");
+        file["flags"]["f"]["disabled"] = true.into();
+        file["flags"]["f"]["disabledServesSafe"] = true.into();
+        operator.run(&format!(
+            "apply {}",
+            story.file("flags.json", file.to_string())
+        ));
+        assert!(crowd(operator).iter().all(|served| served.variant == "on"));
+
+        operator.run("flag off f");
+        assert!(crowd(operator).iter().all(|served| served.variant == "off"));
+    });
+}
+
+#[test]
 fn an_audience_keeps_its_rule_through_a_share_of_everyone() {
     with_flag(|_, operator| {
         operator.run(&format!("flag on f --for {TEAM}"));

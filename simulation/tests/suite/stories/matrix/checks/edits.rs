@@ -374,7 +374,8 @@ pub fn preview(record: &Record) -> Vec<Finding> {
                 .is_none_or(|experiment| experiment.enrollment_close_time.is_none())
     };
     // The end of a campaign's round follows the write, and is among its consequences.
-    if before.has_active_campaign() && !after.has_active_campaign() {
+    if before.campaign().is_some() && before.experiment().is_some() && after.experiment().is_none()
+    {
         return findings;
     }
     let audiences: Vec<_> = review

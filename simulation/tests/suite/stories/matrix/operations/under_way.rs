@@ -162,7 +162,7 @@ pub static ALL: &[Operation] = &[
     operation("ship", "experiment stop {experiment} --ship on --reason {why}")
         .home("experiment")
         .users(EveryoneElse)
-        .fields(&["flags/cart/defaultVariant", "flags/cart/rules/always", "flags/cart/rules/*not in-segment", "flags/cart/autonomy/growth"])
+        .fields(&["flags/cart/defaultVariant", "flags/cart/rules/always", "flags/cart/targeting", "flags/cart/rules/*not in-segment", "flags/cart/autonomy/growth"])
         .steers(&[Experiment, Guardrail])
         .form(EXPERIMENT_PAGE, &[("winner", "on")], &["ship"]),
     operation("conclude", "experiment conclude {ended} --learned Shorter").home("shipped"),
