@@ -252,7 +252,8 @@ pub const SUMMARIES: &[(u32, &str)] = &[
          a lowered share keeps its earliest users; a cancelled rollout restores the rules that it set aside; automatic writes \
          leave flags that can be evaluated; delayed writes merge lists with later edits; approval follows a write's effect; \
          audit records carry the reason and every affected flag, and webhooks get change.flag; guardrails act in a paused \
-         experiment; a review says what its change disturbs",
+         experiment; a review says what its change disturbs; an excluded variant stays out of its experiment; a revert \
+         undoes only its own decision",
     ),
 ];
 

@@ -144,6 +144,7 @@ impl State {
                     xxhash_rust::xxh3::xxh3_128(&clauses)
                 )
             }),
+            "exclusions" => self.exclusion_pin(name),
             // Only a draft can be edited, and a running experiment's etag changes with its traffic.
             _ => self.experiment(environment, id).map(|experiment| {
                 format!(

@@ -7,7 +7,7 @@ use featureops_proto::internal::levels;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Decision, Flag, LearnerRecord, Run};
+use featureops_proto::v1::{Decision, Experiment, Flag, LearnerRecord};
 
 use super::{Context, flag_changed, refuse, wrong_state};
 use crate::State;
@@ -32,26 +32,65 @@ fn decided_on(decision: &Decision) -> u32 {
     inputs.map_or(0, |inputs| inputs.allocation_version)
 }
 
-/// The present map, in which these arms have their share from before the decision again. The others shrink in proportion.
-fn runs_with_arms_back(record: &ExperimentRecord, decision: &Decision, arms: &[u32]) -> Vec<Run> {
+/// Scales the chosen treatments down until they have at most `most` together. Control gets what they lose.
+fn limit(weights: &mut [u32], most: u32, is_chosen: impl Fn(usize) -> bool) {
+    let Some((control, treatments)) = weights.split_first_mut() else {
+        return;
+    };
+    let chosen: Vec<&mut u32> = (1..)
+        .zip(treatments)
+        .filter(|(arm, _)| is_chosen(*arm))
+        .map(|(_, weight)| weight)
+        .collect();
+    let sum: u32 = chosen.iter().map(|weight| **weight).sum();
+    if sum <= most {
+        return;
+    }
+
+    for weight in chosen {
+        let scaled = *weight * most / sum;
+        *control += *weight - scaled;
+        *weight = scaled;
+    }
+}
+
+/// The present weights, in which these arms have their share from before the decision again, as far as floor and cap allow.
+///
+/// A flag's guardrail gave that share to control and held the policy, so control returns it if it can. Otherwise the
+/// policy has divided it since, and all others shrink in proportion.
+fn weights_with_arms_back(
+    definition: &Experiment,
+    present: Vec<u32>,
+    decision: &Decision,
+    arms: &[u32],
+    cap: u32,
+) -> Vec<u32> {
     let earlier = |arm: u32| {
         let weight = decision.weights_before.get(arm as usize);
         weight.copied().filter(|_| arms.contains(&arm))
     };
     let returning: u32 = arms.iter().filter_map(|arm| earlier(*arm)).sum();
-    let present = weights_of(&record.runs, decision.weights_before.len());
+    let is_with_control =
+        decision.guard.is_some() && present.first().is_some_and(|control| *control > returning);
+    let kept = if is_with_control {
+        BUCKETS
+    } else {
+        BUCKETS.saturating_sub(returning)
+    };
 
     let mut weights: Vec<u32> = (0..)
         .zip(present)
-        .map(|(arm, weight)| {
-            earlier(arm).unwrap_or(weight * BUCKETS.saturating_sub(returning) / BUCKETS)
-        })
+        .map(|(arm, weight)| earlier(arm).unwrap_or(weight * kept / BUCKETS))
         .collect();
-    let missing = BUCKETS.saturating_sub(weights.iter().sum());
-    if let Some(control) = weights.first_mut() {
-        *control += missing;
+    if let Some((control, treatments)) = weights.split_first_mut() {
+        *control = BUCKETS.saturating_sub(treatments.iter().sum());
     }
-    move_exactly(&record.runs, &weights)
+
+    let is_new = |arm: usize| definition.arms.get(arm).is_some_and(|arm| !arm.established);
+    limit(&mut weights, cap, is_new);
+    let above_floor = BUCKETS.saturating_sub(definition.control_floor_basis_points);
+    limit(&mut weights, above_floor, |_| true);
+    weights
 }
 
 /// The present definition without what a ship changed between `before` and `after`. Later edits stay.
@@ -107,6 +146,9 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
         match decision.action() {
+            Action::Reallocate if self.only_excludes(experiment, decision) => {
+                self.revert_allocation(ctx, flag, experiment, decision, effects)
+            }
             Action::Reallocate if decision.guard.is_some() => {
                 self.revert_guard_decision(ctx, flag, decision, effects)
             }
@@ -128,6 +170,15 @@ impl State {
             }
             Action::Unspecified => Ok(()),
         }
+    }
+
+    /// Whether the decision keeps a variant out of the experiment, and has changed no rule of the flag.
+    fn only_excludes(&self, experiment: u32, decision: &Decision) -> bool {
+        let record = self.experiments.get(&experiment);
+        let mut exclusions = record.iter().flat_map(|record| &record.exclusions);
+        let mut guard = decision.guard.iter();
+        exclusions.any(|exclusion| exclusion.decision == decision.name)
+            && guard.all(|guard| guard.rules_before.is_empty())
     }
 
     fn revert_ship(
@@ -338,12 +389,16 @@ impl State {
 
         let inverse = decision.inverse.clone().unwrap_or_default();
         let later = self.later_moves(flag, decision);
-        let restores_all =
-            !is_removal_in_force || (is_of_phase && !is_overruled && later.is_empty());
+        let is_newest = is_of_phase && !is_overruled && later.is_empty();
+        let restores_all = !is_removal_in_force || (is_newest && decision.guard.is_none());
         let runs = if restores_all {
             exclusions::runs_without_excluded(&wanted, inverse.runs)
         } else {
-            runs_with_arms_back(&wanted, decision, &returning)
+            let definition = record.definition.clone().unwrap_or_default();
+            let present = weights_of(&record.runs, definition.arms.len());
+            let cap = self.new_arm_cap(record);
+            let weights = weights_with_arms_back(&definition, present, decision, &returning, cap);
+            move_exactly(&record.runs, &weights)
         };
         self.check_bounds(&wanted, &runs)?;
 
@@ -368,14 +423,69 @@ impl State {
 
             // The learner's version rises even when an earlier record is restored.
             let version = record.learner.map_or(0, |learner| learner.version) + 1;
-            record.learner = inverse
-                .learner
-                .map(|learner| LearnerRecord { version, ..learner });
+            if restores_all {
+                record.learner = inverse
+                    .learner
+                    .map(|learner| LearnerRecord { version, ..learner });
+            }
         }
 
         self.change_flag(ctx, flag, Change::Other("revert decision"), &decision.name);
         effects.push(Effect::ExperimentChanged { number: experiment });
         effects.push(flag_changed(flag));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::{Arm, GuardDecision};
+
+    use super::*;
+
+    fn four_arms(floor: u32) -> Experiment {
+        Experiment {
+            arms: vec![Arm::default(); 4],
+            control_floor_basis_points: floor,
+            ..Experiment::default()
+        }
+    }
+
+    fn removal(weights_before: [u32; 4], guard: Option<GuardDecision>) -> Decision {
+        Decision {
+            weights_before: weights_before.into(),
+            guard,
+            ..Decision::default()
+        }
+    }
+
+    #[test]
+    fn reverting_two_removals_of_a_guardrail_in_either_order_restores_the_split() {
+        let of_third = removal([2_500; 4], Some(GuardDecision::default()));
+        let of_fourth = removal([5_000, 2_500, 0, 2_500], Some(GuardDecision::default()));
+        for order in [
+            [(&of_third, 2), (&of_fourth, 3)],
+            [(&of_fourth, 3), (&of_third, 2)],
+        ] {
+            let mut weights = vec![7_500, 2_500, 0, 0];
+            for (decision, arm) in order {
+                weights = weights_with_arms_back(&four_arms(0), weights, decision, &[arm], BUCKETS);
+            }
+            assert_eq!(weights, [2_500; 4]);
+        }
+    }
+
+    #[test]
+    fn a_variant_returns_within_the_cap_and_the_floor() {
+        let decision = removal([4_000, 2_000, 2_000, 2_000], None);
+        for (floor, cap, expected) in [
+            (0, BUCKETS, [2_000, 3_000, 2_000, 3_000]),
+            (0, 4_000, [6_000, 1_500, 1_000, 1_500]),
+            (4_000, BUCKETS, [4_000, 2_250, 1_500, 2_250]),
+        ] {
+            let present = vec![2_500, 3_750, 0, 3_750];
+            let weights = weights_with_arms_back(&four_arms(floor), present, &decision, &[2], cap);
+            assert_eq!(weights, expected);
+        }
     }
 }

@@ -548,9 +548,18 @@ impl State {
     /// Whether the shares that a guard's decision left are still those of the flag, so that it can be reverted.
     fn is_still_in_force(&self, flag: &Key, decision: &Decision) -> bool {
         let history = self.history(flag);
+
+        // The shares from before this decision lack a variant that the revert of an earlier removal has brought back.
+        let is_earlier_removal = |other: &Decision| {
+            let mut guard = other.guard.iter();
+            other.flag_version_after < decision.flag_version_after
+                && guard.any(|guard| guard.action() == GuardAction::RemoveArm)
+        };
         let is_undone = |name: &str| {
-            self.decisions.of_flag(flag).any(|(_, flag_decision)| {
-                flag_decision.name == name && flag_decision.status() == Status::Reverted
+            self.decisions.of_flag(flag).any(|(_, other)| {
+                other.name == name
+                    && other.status() == Status::Reverted
+                    && !is_earlier_removal(other)
             })
         };
 

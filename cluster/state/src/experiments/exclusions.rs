@@ -8,12 +8,14 @@
 
 use featureops_proto::internal::levels;
 use featureops_proto::log::{ExperimentRecord, Refusal};
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::exclusion::Cause;
 use featureops_proto::v1::{Arm, ContextModel, ContextRule, Decision, Exclusion, GuardAction, Run};
 use featureops_proto::{Collection, id_of};
 
 use crate::State;
+use crate::access::changes::part;
 use crate::apply::wrong_state;
 use crate::experiments::allocation::{BUCKETS, move_exactly, weights_of};
 use crate::experiments::policies::is_balanced;
@@ -254,6 +256,47 @@ fn add_removals(record: &mut ExperimentRecord, arms: &[u32], decision: &str, gen
 impl State {
     pub(crate) fn stores_exclusions(&self) -> bool {
         self.feature_level() >= levels::EXCLUSIONS
+    }
+
+    /// The pins of a change request that gives variants of an experiment traffic, or ships one. With them, a request
+    /// that was reviewed before a variant was excluded cannot bring it back.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exclusion_pins(&self, operation: &Operation) -> Vec<(String, String)> {
+        let (name, weights, shipped) = match operation {
+            Operation::SetAllocation(set) => (&set.name, set.weights_basis_points.as_slice(), None),
+            Operation::StopExperiment(stop) => (&stop.name, &[][..], stop.serve.as_ref()),
+            _ => return Vec::new(),
+        };
+        let environment = part(name, 1);
+        let id = part(name, 3);
+        let record = self.experiment_record(environment, id);
+        let Some(record) = record.filter(|_| self.stores_exclusions()) else {
+            return Vec::new();
+        };
+
+        let is_served = |(number, arm): &(usize, &Arm)| {
+            shipped == Some(&arm.variant) || weights.get(*number).is_some_and(|weight| *weight > 0)
+        };
+        let pin = |(number, _): (usize, &Arm)| {
+            let name = format!("environments/{environment}/exclusions/{id}/{number}");
+            let pin = self.pin(&name);
+            (name, pin)
+        };
+        let arms = all_arms(record).iter().enumerate();
+        arms.filter(is_served).map(pin).collect()
+    }
+
+    /// What excludes the arm that a name from [`Self::exclusion_pins`] stands for.
+    pub(crate) fn exclusion_pin(&self, name: &str) -> Option<String> {
+        let record = self.experiment_record(part(name, 1), part(name, 3))?;
+        let arm = all_arms(record).get(part(name, 4).parse::<usize>().ok()?)?;
+        let exclusions = record.exclusions.iter();
+        let causes: Vec<String> = exclusions
+            .filter(|exclusion| exclusion.variant == arm.variant)
+            .map(|exclusion| format!("{}:{}", exclusion.cause, exclusion.decision))
+            .collect();
+        Some(causes.join(" "))
     }
 
     /// Excludes the variants that a stored decision removes. Call it before the decision's map is served.

@@ -461,6 +461,7 @@ fn pin_target(
     step: &mut change_record::Step,
     record: &mut ChangeRecord,
 ) {
+    record.pins.extend(state.exclusion_pins(operation));
     match (
         operation,
         featureops_proto::internal::operation::target(operation),

@@ -4,7 +4,7 @@ use featureops_analysis::run;
 use featureops_proto::Collection::Segments;
 use featureops_proto::v1::{self, Experiment, Segment, SegmentClause};
 use featureops_terminal::failure::Failure;
-use featureops_terminal::session::Session;
+use featureops_terminal::session::{Session, progress};
 use featureops_text::format::key_of;
 use featureops_text::rule::describe_clause;
 
@@ -41,6 +41,7 @@ pub async fn segment(session: &Session, conditions: &str) -> Result<(Segment, bo
 }
 
 /// Keeps control and the named variants. A confirming test also keeps the earlier control, which a ship may have replaced.
+/// It leaves out the variants that the earlier test had excluded, unless they are named.
 pub fn keep_variants(
     experiment: &mut Experiment,
     named: &[String],
@@ -64,13 +65,27 @@ pub fn keep_variants(
             .map(|arm| &arm.variant),
     ];
 
-    let is_kept = |arm: &v1::Arm| {
-        named.is_empty() || named.contains(&arm.variant) || controls.contains(&Some(&arm.variant))
+    let was_excluded = |variant: &String| {
+        let mut exclusions = earlier.iter().flat_map(|earlier| &earlier.exclusions);
+        exclusions.any(|exclusion| exclusion.variant == *variant)
     };
-    experiment.arms.retain(is_kept);
+    let is_kept = |variant: &String| {
+        (named.is_empty() && !was_excluded(variant))
+            || named.contains(variant)
+            || controls.contains(&Some(variant))
+    };
+    experiment.arms.retain(|arm| is_kept(&arm.variant));
     if experiment.arms.len() < 2 {
-        return Err(Failure::usage(
-            "--variant names only control; name a variant to compare with it",
+        return Err(Failure::usage(if named.is_empty() {
+            "all variants but control were excluded from that experiment; name one with --variant"
+        } else {
+            "--variant names only control; name a variant to compare with it"
+        }));
+    }
+
+    for variant in all.iter().filter(|name| named.is_empty() && !is_kept(name)) {
+        progress(&format!(
+            "'{variant}' stays out, because it was excluded. To test it again, name it with --variant."
         ));
     }
 

@@ -174,6 +174,91 @@ fn a_flag_guardrail_that_removes_a_variant_moves_no_other_user_and_its_revert_st
 }
 
 #[test]
+fn a_flag_guardrails_removal_can_be_reverted_after_a_person_has_set_the_split() {
+    let design = Design {
+        has_flag_guardrail: true,
+        ..design(Policy::Bandit("thompson"), "15m")
+    };
+    let harmful = Step::Traffic { harmed: Some(2) };
+    let without_c = Step::Allocate {
+        parts: [2, 0],
+        new_users_only: false,
+    };
+    let steps = [HEALTHY, harmful, harmful, harmful, without_c];
+    play(design, &steps, |shop| {
+        let removal = key_of(shop.exclusions[0].decision.as_ref().unwrap());
+        let operator = shop.story.operator();
+        let reverted = operator.attempt(&format!("decision revert {removal}"));
+        assert_says(&reverted.stderr, "'c' stays excluded");
+
+        let status = unwrapped(&operator.run("experiment status e0"));
+        assert!(status.contains("because a person") && !status.contains("because it harmed"));
+    });
+}
+
+#[test]
+fn a_removal_is_reverted_within_the_budget_after_later_moves() {
+    let harmful = Step::Traffic { harmed: Some(2) };
+    let steps = [HEALTHY, harmful, Step::Wait, HEALTHY];
+    play(design(Policy::Autopilot, "15m"), &steps, |shop| {
+        let removal = key_of(shop.exclusions[0].decision.as_ref().unwrap());
+        let operator = shop.story.operator();
+        operator.run("autonomy limit --new-arm-budget 50%");
+        operator.run(&format!("decision revert {removal}"));
+
+        shop.exclusions.clear();
+        take(shop, &[Step::Wait]);
+        let weights = weights(shop);
+        assert!(weights[0] >= 5_000 && weights[2] > 1_000, "{weights:?}");
+    });
+}
+
+#[test]
+fn a_request_from_before_a_removal_cannot_bring_the_variant_back() {
+    play(design(Policy::Autopilot, "15m"), &[HEALTHY], |shop| {
+        let operator = shop.story.operator();
+        for (id, command) in [
+            ("split", "set-allocation e0 a=40% b=30% c=30%"),
+            ("ship", "stop e0 --ship c"),
+            ("without", "set-allocation e0 a=60% b=40% c=0"),
+        ] {
+            operator.run(&format!(
+                "change submit --id {id} --request-approval --reason Test -- experiment {command}"
+            ));
+        }
+        take(shop, &[Step::Traffic { harmed: Some(2) }]);
+        assert_eq!(shop.exclusions.len(), 1, "{}", shop.transcript);
+
+        let approve =
+            |id: &str| operator.attempt(&format!("--principal human:ann change approve {id}"));
+        for id in ["split", "ship"] {
+            assert_says(&approve(id).stderr, "e0 has changed since");
+        }
+        assert_eq!(approve("without").exit_code, 0);
+
+        // The new review shows that `c` has no traffic now.
+        operator.run("change refresh split");
+        assert_eq!(approve("split").exit_code, 0);
+        shop.exclusions.clear();
+        take(shop, &[Step::Edit("flag set f --update --owner web")]);
+        assert_eq!(weights(shop), [4_000, 3_000, 3_000]);
+    });
+}
+
+#[test]
+fn a_confirming_test_leaves_out_an_excluded_variant_unless_it_is_named() {
+    play(design(Policy::Fixed, "15m"), &[WITHOUT_B], |shop| {
+        let operator = shop.story.operator();
+        let named = operator.attempt("experiment run f --confirm e0 --variant b --dry-run");
+        assert_says(&named.stderr, "gives it to users again");
+
+        let confirmed = operator.attempt("experiment run f --confirm e0");
+        assert_says(&confirmed.stdout, "a 50%, c 50%");
+        assert!(!confirmed.stderr.contains("users again"));
+    });
+}
+
+#[test]
 fn the_revert_of_a_ship_names_what_was_built_on_it() {
     play(
         design(Policy::Autopilot, "3s"),

@@ -407,6 +407,14 @@ impl<'a> Shop<'a> {
             return Err("the dry run ended otherwise than the revert".to_owned());
         }
         if output.exit_code != 0 {
+            let is_its_removal = |exclusion: &Exclusion| {
+                exclusion.decision.as_ref() == Some(&decision.name)
+                    && exclusion.experiment == self.phase.0
+            };
+            if self.flag.allocation.is_some() && self.exclusions.iter().any(is_its_removal) {
+                return Err("a removal that is still in force cannot be reverted".to_owned());
+            }
+
             let is_last_ship = Some(decision) == last_ship;
             return match is_last_ship {
                 true => {
