@@ -13,7 +13,7 @@ use featureops_decision::draft::{Draft, hypothesis, lacks, units_to_plan_for_pow
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, progress};
-use featureops_terminal::settings::{GlobalArgs, Output, Settings};
+use featureops_terminal::settings::Output;
 use featureops_text::format::{count_text, number_text, parse_fraction, part_text};
 use featureops_text::span::{parse_span, span_text};
 use featureops_tools::analyze::print_value;
@@ -463,12 +463,13 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
     })
 }
 
-pub async fn run(global: &GlobalArgs, command: DesignCommand) -> Result<(), Failure> {
-    let output = global.output;
+pub async fn run(
+    output: Option<Output>,
+    session: &dyn Fn() -> Result<Session, Failure>,
+    command: DesignCommand,
+) -> Result<(), Failure> {
     match command {
-        DesignCommand::Goal(args) => {
-            memory::design::run(&Session::new(Settings::resolve(global)?)?, *args).await
-        }
+        DesignCommand::Goal(args) => memory::design::run(&session()?, *args).await,
         DesignCommand::SampleSize(args) => sample_size(output, &args),
         DesignCommand::Power(args) => power(output, &args),
         DesignCommand::Duration(args) => days(output, &args),

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use featureops_guard::text;
 use featureops_proto::internal::names;
 use featureops_proto::{Collection, v1};
-use featureops_terminal::failure::Failure;
+use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_text::format::key_of;
@@ -126,6 +126,13 @@ pub async fn run(session: &Session, command: GuardrailCommand) -> Result<(), Fai
             write,
         } => Box::pin(remove(session, &flag, &metric, &write)).await,
     }
+}
+
+/// A flag's own guardrails, and those of its experiment.
+pub async fn in_force(session: &Session, flag: &str) -> Result<Vec<v1::GuardRule>, Failure> {
+    let guard = present(get(session, flag).await)?.unwrap_or_default();
+    let of_experiment = guard.status.unwrap_or_default().experiment_rules;
+    Ok([guard.rules, of_experiment].concat())
 }
 
 fn name(session: &Session, flag: &str) -> Result<String, Failure> {

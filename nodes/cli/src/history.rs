@@ -103,6 +103,10 @@ fn parse_size(text: &str) -> Result<u64, String> {
 
 pub async fn run(session: &Session, command: HistoryCommand) -> Result<(), Failure> {
     let is_check = matches!(command, HistoryCommand::Check { .. });
+    let write = match &command {
+        HistoryCommand::Set(args) => args.write.clone(),
+        _ => WriteArgs::default(),
+    };
     let history = match command {
         HistoryCommand::Check { give_up } => check(session, give_up).await?,
         HistoryCommand::Status => fetch(session).await?,
@@ -119,7 +123,9 @@ pub async fn run(session: &Session, command: HistoryCommand) -> Result<(), Failu
         }
     };
 
-    session.show(&history, |page| describe(page, &history))?;
+    session.show_write(&history, &write, |page, history| {
+        describe(page, history, write.dry_run);
+    })?;
     if is_check && !history.problem.is_empty() {
         return Err(Failure::found("the history has a problem"));
     }
@@ -196,13 +202,16 @@ async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
     }
 }
 
-fn describe(page: &mut Page, history: &v1::History) {
+fn describe(page: &mut Page, history: &v1::History, dry_run: bool) {
     let settings = history.settings.clone().unwrap_or_default();
     if !history.problem.is_empty() {
         page.line(
             Tone::Bad,
             format!("the event history has a problem: {}", history.problem),
         );
+    } else if dry_run {
+        let state = if settings.enabled { "on" } else { "off" };
+        page.line(Tone::Plain, format!("the event history would be {state}"));
     } else if settings.enabled {
         page.line(Tone::Good, "the event history is on");
     } else {

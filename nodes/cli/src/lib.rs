@@ -43,6 +43,7 @@ mod history;
 mod http;
 mod impact;
 mod incident;
+mod inputs;
 mod layer;
 mod listing;
 mod mcp;
@@ -70,11 +71,13 @@ mod unit;
 mod upgrade;
 mod webhook;
 
+use std::cell::OnceCell;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use featureops_proto::internal::PRODUCTION;
 pub use featureops_terminal::failure;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::session::Session;
@@ -95,6 +98,8 @@ struct Cli {
     global: GlobalArgs,
     #[command(subcommand)]
     command: Command,
+    #[arg(skip)]
+    given: inputs::Given,
 }
 
 #[derive(Debug, Subcommand)]
@@ -345,7 +350,9 @@ fn parse(command: &mut clap::Command, words: &[OsString]) -> Result<Cli, Exit> {
             Exit::Done
         }
     })?;
-    check_arguments(&matches).map_err(|failure| report(Err(failure), words))
+    let cli = check_arguments(&matches).map_err(|failure| report(Err(failure), words))?;
+    let given = inputs::Given::of(command, &matches);
+    Ok(Cli { given, ..cli })
 }
 
 fn check_arguments(matches: &clap::ArgMatches) -> Result<Cli, Failure> {
@@ -385,8 +392,9 @@ fn report(outcome: Result<(), Failure>, words: &[OsString]) -> Exit {
 /// Runs a command whose writes become operations of a change request.
 async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
     let line = std::iter::once("featureops").chain(words.iter().map(String::as_str));
-    let matches = command()
-        .try_get_matches_from(line)
+    let mut parser = command();
+    let matches = parser
+        .try_get_matches_from_mut(line)
         .map_err(|error| Failure::usage(error.to_string().trim_start_matches("error: ")))?;
     let is_given = |id: &&clap::Id| {
         matches.value_source(id.as_str()) == Some(clap::parser::ValueSource::CommandLine)
@@ -397,6 +405,7 @@ async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
         ));
     }
 
+    inputs::Given::of(&parser, &matches).warn_of_unread_options();
     match Cli::from_arg_matches(&matches)
         .map_err(|error| Failure::usage(error.to_string()))?
         .command
@@ -426,6 +435,7 @@ async fn dispatch(
     Cli {
         global,
         command: request,
+        given,
     }: Cli,
 ) -> Result<(), Failure> {
     // These talk to no server that is there already, and a node's configuration file is not the client's.
@@ -439,26 +449,45 @@ async fn dispatch(
     };
 
     // Only the commands that talk to a node read the settings.
+    let opened = OnceCell::new();
     let session = || {
-        Session::new(Settings::resolve(&GlobalArgs {
+        let settings = Settings::resolve(&GlobalArgs {
             default_timeout,
             ..global.clone()
-        })?)
+        })?;
+        if global.environment.is_some() || settings.environment != PRODUCTION {
+            given.warn_of_default_environment(&settings.environment);
+        }
+        let session = Session::new(settings)?;
+        Ok(opened.get_or_init(|| session).clone())
     };
 
+    given.warn_of_unread_options();
+    let outcome = Box::pin(run_command(&global, request, &session)).await;
+    if let Some(session) = opened.get() {
+        given.conclude(session, &outcome).await;
+    }
+    outcome
+}
+
+async fn run_command(
+    global: &GlobalArgs,
+    request: Command,
+    session: &dyn Fn() -> Result<Session, Failure>,
+) -> Result<(), Failure> {
     match request {
         Command::Completions(args) => completions::run(&args, command()),
         Command::Reference(args) => reference::run(&args, command()),
         Command::Demo(args) => demo::run(args).await,
         Command::Bench(args) => bench::run(global.output, args).await,
         Command::Serve(args) => serve::run(global.config.as_deref(), *args).await,
-        Command::Relay(args) => Box::pin(relay::run(&global, *args)).await,
+        Command::Relay(args) => Box::pin(relay::run(global, *args)).await,
         Command::Analyze(args) => analyze::run(global.output, &args),
         Command::Detect(args) => detection::detect::run(global.output, &args),
         Command::Rca(args) => detection::rca::run(global.output, &args),
         Command::Localize(args) => detection::localize::run(global.output, &args),
         Command::Uplift(args) => uplift::run(global.output, &args),
-        Command::Design(command) => Box::pin(design::run(&global, command)).await,
+        Command::Design(command) => Box::pin(design::run(global.output, session, command)).await,
         Command::Bandit(command) => bandit::run(global.output, &command),
         Command::Srm(args) => srm::run(global.output, &args),
         Command::Ask(args) => Box::pin(ask::run(&session()?, args)).await,

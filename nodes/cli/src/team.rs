@@ -115,6 +115,25 @@ pub async fn assign(
     session.writer(write)?.write(request).await
 }
 
+/// For a dry run that cannot rehearse an assignment, because its flag does not exist yet. An empty name is no team.
+pub async fn check_exists(session: &Session, team: &str) -> Result<(), Failure> {
+    let all = session.read(v1::ListTeamsRequest {}).await?.teams;
+    let known: Vec<&str> = all
+        .iter()
+        .filter_map(|held| held.name.strip_prefix("teams/"))
+        .collect();
+    if team.is_empty() || known.contains(&team) {
+        return Ok(());
+    }
+    let near = featureops_text::nearest::nearest(team, known);
+    let statement = format!("there is no team '{team}'");
+    let message = featureops_text::internal::consequences::with_nearest(&statement, near);
+    Err(Failure::new(
+        featureops_terminal::failure::Exit::NotFound,
+        message,
+    ))
+}
+
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let name = format!("teams/{}", args.team);
     let writer = session.writer(&args.write)?;

@@ -197,11 +197,13 @@ impl Core {
         let schedules = self
             .replica
             .read(|state| ViableSchedules::of(state, entry.command.as_slice()));
+        let unknown = crate::names::unknown_in(self, entry.command.as_slice(), grant);
 
         if validate_only {
             let (state, done) = self.rehearse(entry).await?;
             if done.is_ok() {
                 consequences::report(findings_at(&state, state.position(), &schedules), grant);
+                consequences::report(unknown, None);
             }
 
             let answer = done.and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
@@ -210,7 +212,7 @@ impl Core {
         }
 
         if let Some(confirmation) = confirmation {
-            Box::pin(self.hold_back(&entry, confirmation, &schedules, grant)).await?;
+            Box::pin(self.hold_back(&entry, confirmation, &schedules, &unknown, grant)).await?;
         }
 
         let (position, done) = self.propose(&entry).await?;
@@ -228,6 +230,7 @@ impl Core {
             seen.ok_or_else(|| Failure::Unseen(request::position(position)))?;
 
         consequences::report(findings, grant);
+        consequences::report(unknown, None);
         answer.ok_or_else(|| vanished(&done))
     }
 
@@ -237,11 +240,14 @@ impl Core {
         entry: &Entry,
         confirmation: Confirmation,
         schedules: &ViableSchedules,
+        unknown: &Findings,
         grant: Option<&Arc<Grant>>,
     ) -> Result<(), Status> {
-        let is_open = self
-            .replica
-            .read(|state| can_disturb(state, entry) && !state.was_done(&entry.encode_to_vec()));
+        let asks_about_names = confirmation.is_needed(unknown);
+        let is_open = self.replica.read(|state| {
+            (asks_about_names || can_disturb(state, entry))
+                && !state.was_done(&entry.encode_to_vec())
+        });
         if !is_open {
             return Ok(());
         }
@@ -250,11 +256,12 @@ impl Core {
         let (state, done) = self.rehearse(entry.clone()).await?;
         let findings = findings_at(&state, state.position(), schedules);
         self.discard(state).await?;
-        if done.is_err() || !confirmation.is_needed(&findings) {
+        if done.is_err() || !(asks_about_names || confirmation.is_needed(&findings)) {
             return Ok(());
         }
 
         consequences::report(findings, grant);
+        consequences::report(unknown.clone(), None);
         Err(consequences::unconfirmed())
     }
 

@@ -16,6 +16,8 @@ pub mod limits;
 pub mod merge;
 #[doc(hidden)]
 pub mod mirror;
+#[doc(hidden)]
+pub mod names;
 pub mod observation;
 pub mod page;
 pub mod paths;

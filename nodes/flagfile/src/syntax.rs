@@ -10,13 +10,20 @@ use crate::yaml::{self, LeadingZeros};
 use crate::{Note, Result};
 
 pub(crate) const MAX_NOTES: usize = 1_000;
+const REPEATED_KEY: &str = "duplicate key; the last one is used";
 
 /// Parses one JSON or YAML document. Empty YAML documents are ignored.
 ///
 /// # Errors
-/// Names the line and column of a syntax error or an exceeded limit.
+/// Names the line and column of a syntax error or an exceeded limit, and the path of a repeated key.
 pub fn parse(text: &str) -> Result<Value> {
-    let (mut documents, _) = documents(text, LeadingZeros::Text)?;
+    let (mut documents, notes) = documents(text, LeadingZeros::Text)?;
+    if let Some(repeated) = notes.iter().find(|note| note.message == REPEATED_KEY) {
+        return Err(format!(
+            "has the key {} twice; remove one, or merge them",
+            repeated.path
+        ));
+    }
     if documents.len() > 1 {
         return Err(format!(
             "has {} documents; put each definition in its own file",
@@ -130,7 +137,7 @@ impl<'de> Visitor<'de> for &mut Duplicates {
             );
 
             if !seen.insert(key) && self.notes.len() < MAX_NOTES {
-                let message = "duplicate key; the last one is used".to_owned();
+                let message = REPEATED_KEY.to_owned();
                 self.notes.push(Note {
                     path: self.path.clone(),
                     message,

@@ -59,6 +59,8 @@ pub struct Client {
     server: String,
     /// Whether it was said that the node may lack what is acknowledged.
     has_warned: Arc<AtomicBool>,
+    /// Whether a node has answered any request.
+    has_answered: Arc<AtomicBool>,
     warnings: Warnings,
     /// Whether a person at a terminal is asked before a destructive write.
     pub(crate) asks: bool,
@@ -82,6 +84,7 @@ impl Client {
             timeout: settings.request_timeout,
             server: settings.server.clone(),
             has_warned: Arc::default(),
+            has_answered: Arc::default(),
             warnings: Warnings::default(),
             asks: true,
         })
@@ -92,6 +95,13 @@ impl Client {
     #[must_use]
     pub const fn warnings(&self) -> &Warnings {
         &self.warnings
+    }
+
+    /// Whether the command has reached a node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_answered(&self) -> bool {
+        self.has_answered.load(Ordering::Relaxed)
     }
 
     /// The channel for any request. It is withheld while a change is recorded, so that no write can be sent.
@@ -271,6 +281,7 @@ impl Client {
             let answer = tokio::time::timeout(left + GRACE, call(channel.clone(), request)).await;
             let status = match answer {
                 Ok(Ok(response)) => {
+                    self.has_answered.store(true, Ordering::Relaxed);
                     // What was written is answered by the log itself.
                     if matches!(intent, Intent::Read) {
                         self.warn_if_stale(response.metadata());
@@ -298,6 +309,8 @@ impl Client {
             }
 
             self.warn_if_stale(status.metadata());
+            self.has_answered
+                .fetch_or(status.code() == Code::NotFound, Ordering::Relaxed);
             may_have_arrived |= !never_connected(&status) && !nothing_written(&status);
 
             // A node that refuses after so long has waited for a leader on our behalf: what it says is worth more than another wait.
@@ -328,6 +341,7 @@ impl Client {
         self.server().await;
         let answer = call(self.channel()?, self.request(message)).await;
         let response = answer.map_err(|status| self.failure(Intent::Read, &status, false))?;
+        self.has_answered.store(true, Ordering::Relaxed);
         self.warn_if_stale(response.metadata());
         Ok(response.into_inner())
     }

@@ -94,6 +94,8 @@ fn cut(text: &mut String) {
 pub struct Page {
     colour: bool,
     cuts: bool,
+    /// It says that nothing was written.
+    pub(crate) is_dry_run: bool,
     text: String,
 }
 

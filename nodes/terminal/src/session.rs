@@ -1,6 +1,8 @@
 //! What a command works with: the settings, the client, and where results go.
 
 use std::io::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use featureops_api::internal::unary;
@@ -17,12 +19,17 @@ use super::render::{self, Named};
 use super::settings::{Output, Settings};
 use super::surroundings::{is_terminal, stderr, stdout};
 
+/// Ends the output of every dry run.
+#[doc(hidden)]
+pub const DRY_RUN: &str = "dry run: nothing was written";
+
 /// One run of the program.
 #[derive(Debug, Clone)]
 pub struct Session {
     pub settings: Settings,
     pub client: Client,
     colour: bool,
+    has_shown_dry_run: Arc<AtomicBool>,
 }
 
 /// Options of a write whose request has no dry run.
@@ -102,7 +109,15 @@ impl Session {
             settings,
             client,
             colour,
+            has_shown_dry_run: Arc::default(),
         })
+    }
+
+    /// Whether a page has said that the command is a dry run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_shown_dry_run(&self) -> bool {
+        self.has_shown_dry_run.load(Ordering::Relaxed)
     }
 
     /// A copy of this session that records writes and prints no results.
@@ -263,6 +278,8 @@ impl Session {
     fn page(&self, table: impl FnOnce(&mut Page)) -> String {
         let mut page = Page::new(self.colour).cutting(is_terminal(&std::io::stdout()));
         table(&mut page);
+        self.has_shown_dry_run
+            .fetch_or(page.is_dry_run, Ordering::Relaxed);
         page.into_text()
     }
 
@@ -297,7 +314,8 @@ pub fn progress(text: &str) {
 /// What stands above is what would be.
 pub fn rehearsed(page: &mut Page, request: &WriteArgs) {
     if request.dry_run {
-        page.line(Tone::Warn, "dry run: nothing was written");
+        page.line(Tone::Warn, DRY_RUN);
+        page.is_dry_run = true;
     }
 }
 

@@ -11,6 +11,38 @@ pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
         .map(|(_, candidate)| candidate)
 }
 
+/// The known name of which an unknown one is a slip: it differs in letter case, in separators, or by one edit.
+///
+/// This is stricter than [`nearest`], because it doubts a name that may be right. Names of a series, such as `step-1` and
+/// `step-2` or `plan-a` and `plan-b`, are no slips of each other.
+#[doc(hidden)]
+#[must_use]
+pub fn misspelt<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    const MIN_LETTERS: usize = 4;
+    let plain = |word: &str| word.to_lowercase().replace(['-', '_', ' ', '.'], "");
+    let stem = |word: &str| {
+        let words = word.split(['-', '_', ' ', '.']);
+        let long: String = words.filter(|word| word.len() > 1).collect();
+        long.replace(|letter: char| letter.is_ascii_digit(), "")
+    };
+
+    let wanted = plain(name);
+    let edits = |candidate: &'a str| {
+        let other = plain(candidate);
+        if other == wanted {
+            return Some((0, candidate));
+        }
+        let is_slip = other.len().max(wanted.len()) >= MIN_LETTERS
+            && distance(&wanted, &other) == 1
+            && stem(name) != stem(candidate);
+        is_slip.then_some((1, candidate))
+    };
+
+    let others = known.into_iter().filter(|candidate| *candidate != name);
+    let best = others.filter_map(edits).min_by_key(|(edits, _)| *edits);
+    best.map(|(_, candidate)| candidate)
+}
+
 /// `did you mean 'x'?` when something is near, else the list of what is known.
 #[must_use]
 pub fn suggestion(word: &str, known: &[&str]) -> String {
@@ -40,6 +72,22 @@ mod tests {
             ("lisetn", "listen", 1),
         ] {
             assert_eq!(distance(left, right), expected, "{left} to {right}");
+        }
+    }
+
+    #[test]
+    fn a_slip_is_told_from_a_new_name() {
+        let known = ["country", "appVersion", "device", "step-1", "plan-a", "os"];
+        for (slip, meant) in [
+            ("contry", "country"),
+            ("Country", "country"),
+            ("app_version", "appVersion"),
+            ("devcie", "device"),
+        ] {
+            assert_eq!(misspelt(slip, known), Some(meant));
+        }
+        for new in ["country", "service", "step-2", "plan-b", "device2", "ios"] {
+            assert_eq!(misspelt(new, known), None, "{new}");
         }
     }
 

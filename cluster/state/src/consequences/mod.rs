@@ -42,6 +42,20 @@ pub enum Mover {
     Split,
 }
 
+/// What an unknown name was meant to stand for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NameKind {
+    Attribute,
+    /// A defined metric, or a series of telemetry.
+    Metric,
+    Event,
+    /// Of an event.
+    Property,
+    Flag,
+    Environment,
+    Person,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
     RolloutEnded {
@@ -126,6 +140,18 @@ pub enum Kind {
         variant: String,
         experiment: String,
     },
+    /// Only a node can work out this kind and the next, because it samples its traffic.
+    UnknownName {
+        kind: NameKind,
+        name: String,
+        nearest: Option<String>,
+    },
+    /// A condition compares an attribute with values of a type that clients do not send.
+    WrongType {
+        attribute: String,
+        sent: Vec<String>,
+        written: &'static str,
+    },
     /// An experiment, a ramp, a campaign or a schedule is gone. This was its last standing.
     Ended(Standing),
     /// A reason that the standing did not have before.
@@ -142,6 +168,8 @@ impl Kind {
             | Self::ScheduleReleased { .. }
             | Self::ExclusionKept { .. }
             | Self::TargetingRemoved { .. }
+            | Self::UnknownName { .. }
+            | Self::WrongType { .. }
             | Self::PrerequisitesIdle { .. } => false,
             Self::BuiltOnDecision { dependent, .. } => matches!(dependent, Dependent::Round(_)),
             Self::Worse(standing, reason) => {
@@ -196,6 +224,12 @@ impl Findings {
         self.items.truncate(limit);
         self.items.shrink_to_fit();
     }
+}
+
+/// The name of the resource that a command writes.
+#[must_use]
+pub fn resource_of(command: &Command) -> String {
+    crate::apply::described(command).1
 }
 
 /// What was under way before a write, within its reach.

@@ -226,23 +226,6 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         mask.extend(["rules", "default_variant"].map(str::to_owned));
     }
 
-    let seen = session.read(v1::GetContextSampleRequest {
-        parent: session.parent(),
-    });
-    let seen = if flag.rules.is_empty() {
-        Vec::new()
-    } else {
-        seen.await.unwrap_or_default().seen
-    };
-
-    for doubt in featureops_text::internal::review::type_doubts(
-        &before.clone().unwrap_or_default(),
-        &flag,
-        &seen,
-    ) {
-        progress(&format!("warning: {doubt}"));
-    }
-
     let revives = args.update && before.as_ref().is_some_and(|stored| stored.archived);
     let replaces_variants = args.update && !args.fields.variant.is_empty();
     let request = v1::SetFlagRequest {

@@ -145,6 +145,18 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         },
     )?;
 
+    let for_vendors = [
+        ("--project", &args.project),
+        ("--segment-prefix", &args.segment_prefix),
+    ];
+    for (option, value) in for_vendors {
+        if value.is_some() && file.source.is_empty() {
+            progress(&format!(
+                "warning: {option} has no effect, because the file is no vendor's export"
+            ));
+        }
+    }
+
     let cannot_trip = file.without_safe;
     let id = args.write.request.id()?;
     let conflicts = if args.overwrite {

@@ -372,7 +372,9 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
         )));
     }
 
-    if let Some(team) = args.team.as_ref().filter(|_| !args.write.dry_run) {
+    if let Some(team) = args.team.as_ref().filter(|_| args.write.dry_run) {
+        crate::team::check_exists(session, team).await?;
+    } else if let Some(team) = &args.team {
         let mut write = args.write.clone();
         write.request.request_id = Some(format!("{id:.120}.team"));
         let assigned =

@@ -1,12 +1,16 @@
 //! `flag lint`: what a definition says and can never happen. It finds and tells; what to do is a person's to say.
 
 use clap::Args;
+use featureops_core::names::is_sent;
 use featureops_evaluation::lint::{Finding, findings};
+use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Tone};
-use featureops_terminal::session::Session;
+use featureops_terminal::session::{Session, progress};
 use featureops_terminal::surroundings;
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::consequences::with_nearest;
+use featureops_text::nearest::misspelt;
 use serde_json::json;
 
 use super::definitions::{self, DefinitionsArgs, WITH_SEGMENTS};
@@ -21,6 +25,7 @@ use super::{ramps, segments};
   variant-never-served  no rule, split, experiment, default or safe variant serves it
   variants-unused       a static flag with two or more unused variants
   no-default, no-safe   the fallback value is used; the flag cannot be tripped or used in an experiment
+  unknown-attribute     a condition on an attribute that no sampled user has, and that looks misspelt
   ramp-over             a ramp that has reached its end
   reference             an unused shared rule, or a reference to a missing shared rule or segment
   clause-never-holds    a segment's clause whose conditions contradict each other, or that requires an empty segment
@@ -40,8 +45,59 @@ pub struct LintArgs {
     strict: bool,
 }
 
+/// A write gets this warning from the node, but only if the attribute that was meant had been seen by then.
+async fn misspelt_attributes(
+    session: &Session,
+    flags: &[v1::Flag],
+    segments: &[v1::Segment],
+) -> Result<Vec<Finding>, Failure> {
+    let parent = session.parent();
+    let sent = match session.read(v1::GetContextSampleRequest { parent }).await {
+        Ok(sample) => sample.seen,
+        Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+        Err(failure) => {
+            progress(&format!(
+                "note: attributes are not checked: {}",
+                failure.message
+            ));
+            return Ok(Vec::new());
+        }
+    };
+
+    let mut all = Vec::new();
+    let mut check = |flag: &str, path: String, conditions: &[v1::Condition]| {
+        let names = conditions.iter().map(|condition| &condition.attribute);
+        for name in names.filter(|name| !is_sent(name, &sent)) {
+            if let Some(meant) = misspelt(name, sent.iter().map(|seen| seen.name.as_str())) {
+                let statement = format!("no sampled user has the attribute '{name}'");
+                all.push(Finding {
+                    flag: flag.to_owned(),
+                    code: "unknown-attribute",
+                    path: path.clone(),
+                    message: with_nearest(&statement, Some(meant)),
+                });
+            }
+        }
+    };
+
+    for flag in flags {
+        for (at, rule) in flag.rules.iter().enumerate() {
+            check(key_of(&flag.name), format!("rules[{at}]"), &rule.conditions);
+        }
+    }
+    for segment in segments {
+        for (at, clause) in segment.clauses.iter().enumerate() {
+            let path = format!("segments.{}.clauses[{at}]", key_of(&segment.name));
+            check("", path, &clause.conditions);
+        }
+    }
+    Ok(all)
+}
+
 pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
-    let found = match args.definitions.read(&session.settings.environment)? {
+    let in_files = args.definitions.read(&session.settings.environment)?;
+    let is_live = in_files.is_none();
+    let found = match in_files {
         Some(found) => found,
         None => definitions::fetch(session).await?,
     };
@@ -70,6 +126,9 @@ pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
             }),
     );
 
+    if is_live {
+        all.extend(misspelt_attributes(session, &found.flags, &found.segments).await?);
+    }
     all.extend(ramps::over(&found.flags, surroundings::now_ms()));
     if let Some(unknown) = args
         .keys

@@ -83,20 +83,7 @@ async fn resolved(session: &Session, arg: RuleArg) -> Result<(v1::GuardRule, boo
     for name in [&rule.per, &rule.metric].into_iter().filter(|name| {
         !name.is_empty() && rule.source() != Source::Telemetry && rule.query.is_empty()
     }) {
-        let fetched = present(calls::metric(session, name).await);
-
-        // A misspelled metric is a valid telemetry name.
-        if matches!(fetched, Ok(None))
-            && rule.source() == Source::Unspecified
-            && !name.starts_with("server_spans.")
-        {
-            progress(&format!(
-                "note: '{name}' is not a defined metric, so the guardrail reads telemetry of that name; if it is misspelled, see \
-                 'featureops metric list'"
-            ));
-        }
-
-        defined = fetched.ok().flatten();
+        defined = present(calls::metric(session, name).await).ok().flatten();
     }
 
     let unit = match defined.as_ref().map(|metric| metric.unit.as_str()) {

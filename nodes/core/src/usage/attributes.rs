@@ -18,6 +18,10 @@ const MAX_VALUES: usize = 20;
 pub struct Names(BTreeMap<String, BTreeSet<&'static str>>);
 
 impl Names {
+    pub fn is_full(&self) -> bool {
+        self.0.len() >= MAX_NAMES
+    }
+
     pub fn add(&mut self, prefix: &str, object: &Struct) {
         for (name, value) in object.fields.iter().take(MAX_NAMES) {
             if prefix.len() + name.len() > MAX_NAME_BYTES

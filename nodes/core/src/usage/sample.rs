@@ -2,7 +2,7 @@
 //!
 //! Each day keeps the users with the smallest hashes, so frequent visitors are no more likely to be in it than others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -357,6 +357,16 @@ pub struct Evaluated {
     pub users: Vec<(u64, Struct)>,
 }
 
+/// The attributes that an environment knows by name.
+pub(crate) struct KnownAttributes {
+    /// With their types, and without values.
+    pub sent: Vec<SeenAttribute>,
+    /// No name was left out of `sent` for lack of room.
+    pub is_complete: bool,
+    pub users: usize,
+    pub in_rules: BTreeSet<String>,
+}
+
 /// The samples of all environments.
 #[derive(Default)]
 pub struct Samples(ArcSwap<Environments>, Mutex<RuleAttributes>);
@@ -480,6 +490,19 @@ impl Samples {
             sampled_users,
             rule_attributes: rule_attributes.unwrap_or_default(),
             ..all.settings(environment)
+        }
+    }
+
+    pub(crate) fn attributes(&self, environment: &str) -> KnownAttributes {
+        let all = self.0.load();
+        let day = all.busier_day(environment);
+        let names = day.map(|day| day.names.lock().clone()).unwrap_or_default();
+        let in_rules = all.read_by_rules.get(environment);
+        KnownAttributes {
+            is_complete: !names.is_full(),
+            sent: names.describe(&[]),
+            users: day.map_or(0, |day| day.users.lock().len()),
+            in_rules: in_rules.cloned().unwrap_or_default(),
         }
     }
 

@@ -137,6 +137,7 @@ pub async fn dry_run(
 fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Rehearsal, Status> {
     let mut state = caller.host.replica.copy();
     let mut findings = Findings::default();
+    let mut commands = Vec::new();
     let environment = &caller.environment;
     for (at, step) in plan.steps.into_iter().enumerate() {
         let step = required(step.request, "plan.steps.request")?;
@@ -158,6 +159,7 @@ fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Rehearsa
         let Some(command) = command(&state, environment, &plan.flag, step)? else {
             continue;
         };
+        commands.push(command.clone());
         let entry = Entry {
             principal: Some(caller.principal.clone()),
             request_id: step_id(request_id, at),
@@ -186,9 +188,12 @@ fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Rehearsa
         consequences::add(&mut findings, state.findings_at(position));
     }
 
+    let mut findings = consequences::visible(findings, caller.grant());
+    let unknown = featureops_core::names::unknown_in(&caller.host, &commands, caller.grant());
+    consequences::add(&mut findings, unknown);
     Ok(Rehearsal {
         flag: state.flag(environment, &plan.flag),
-        findings: consequences::visible(findings, caller.grant()),
+        findings,
     })
 }
 

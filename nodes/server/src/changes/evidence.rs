@@ -229,16 +229,6 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
         }
     }
 
-    let seen = caller.host.usage.samples.seen(&caller.environment);
-    for draft in &drafts {
-        let held = caller.flag(key_of(&draft.name)).unwrap_or_default();
-        review
-            .warnings
-            .extend(featureops_text::internal::review::type_doubts(
-                &held, draft, &seen,
-            ));
-    }
-
     for flag in drafts
         .into_iter()
         .filter(|_| caller.may_call("ImpactService/AssessImpact").is_ok())

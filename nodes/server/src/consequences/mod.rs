@@ -8,7 +8,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use featureops_proto::v1::consequence::Code;
 use featureops_proto::v1::{Consequence, Consequences};
-use featureops_state::consequences::{Dependent, Finding, Findings, Kind, Mover};
+use featureops_state::consequences::{Dependent, Finding, Findings, Kind, Mover, NameKind};
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::internal::consequences::METADATA;
 use prost::Message as _;
@@ -89,6 +89,15 @@ fn consequence(finding: &Finding) -> Consequence {
             variant,
             experiment,
         } => message.names = vec![variant.clone(), experiment.clone()],
+        Kind::UnknownName {
+            kind,
+            name,
+            nearest,
+        } => {
+            name_kind(*kind).clone_into(&mut message.cause);
+            message.names = [name].into_iter().chain(nearest).cloned().collect();
+        }
+        Kind::WrongType { attribute, .. } => message.names = vec![attribute.clone()],
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
@@ -124,6 +133,18 @@ fn dependent_cause(dependent: &Dependent) -> (&'static str, Vec<String>) {
     }
 }
 
+const fn name_kind(kind: NameKind) -> &'static str {
+    match kind {
+        NameKind::Attribute => "attribute",
+        NameKind::Metric => "metric",
+        NameKind::Event => "event",
+        NameKind::Property => "property",
+        NameKind::Flag => "flag",
+        NameKind::Environment => "environment",
+        NameKind::Person => "person",
+    }
+}
+
 const fn code(kind: &Kind) -> Code {
     match kind {
         Kind::RolloutEnded { .. } => Code::RolloutEnded,
@@ -144,6 +165,8 @@ const fn code(kind: &Kind) -> Code {
         Kind::HoldoutReleased { .. } => Code::HoldoutReleased,
         Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
+        Kind::UnknownName { .. } => Code::UnknownName,
+        Kind::WrongType { .. } => Code::WrongType,
         Kind::ScheduleFails { .. } => Code::CannotFinish,
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
         Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,

@@ -1,6 +1,7 @@
 //! The consequences in the review of a change request.
 
-use featureops_core::consequences::{ViableSchedules, visible};
+use featureops_core::consequences::{self, ViableSchedules, visible};
+use featureops_core::names;
 use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry};
@@ -51,6 +52,8 @@ pub fn add(
     }
 
     let mut findings = visible(findings, caller.grant());
+    let unknown = names::unknown_in(&caller.host, &commands, caller.grant());
+    consequences::add(&mut findings, unknown);
     findings.cut(MAX_FINDINGS);
     if let Some(review) = &mut change.review {
         set(review, super::message(&findings), before);

@@ -4,9 +4,10 @@ use featureops_automation::insights::standing_text;
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
-use featureops_state::consequences::{Dependent, Finding, Kind, Mover};
+use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::consequences::{unknown_environment, with_nearest};
 use featureops_text::internal::dependents;
 use featureops_text::results::NEW_PHASE;
 use featureops_text::span::moment_text;
@@ -15,10 +16,52 @@ use featureops_text::words;
 /// The metrics that one sentence names. It counts the others.
 const MAX_NAMES: usize = 5;
 
+fn unknown_name(finding: &Finding, kind: NameKind, name: &str, nearest: Option<&str>) -> String {
+    let name = format!("{:.128}", name.escape_debug().to_string());
+    let statement = match kind {
+        NameKind::Attribute => format!("No sampled user has the attribute '{name}'"),
+        // A search names its environment, and a guardrail a resource within it.
+        NameKind::Metric if key_of(&finding.subject) == finding.environment() => {
+            format!("There is no metric '{name}'")
+        }
+        NameKind::Metric => format!(
+            "'{name}' is not a defined metric, and no telemetry of that name has arrived, so its guardrail cannot act"
+        ),
+        NameKind::Event => format!("No '{name}' event has been received"),
+        NameKind::Property => format!("No event has had the property '{name}'"),
+        NameKind::Flag => format!("There is no flag '{name}'"),
+        NameKind::Environment => return unknown_environment(&name, nearest),
+        NameKind::Person => format!("No token has the name '{name}'"),
+    };
+    with_nearest(&statement, nearest)
+}
+
+fn wrong_type(id: &str, attribute: &str, sent: &[String], written: &str) -> String {
+    let fix = if sent.iter().any(|sent_type| sent_type == "text") {
+        "Put the values in quotes"
+    } else {
+        "Write the values without quotes"
+    };
+    format!(
+        "{id}: clients send {attribute} as {}, but a condition has it as {written}, so no value ever matches. {fix}.",
+        sent.join(" or ")
+    )
+}
+
 pub fn sentence(finding: &Finding) -> String {
     let flag = finding.flag.as_str();
     let id = key_of(&finding.subject);
     match &finding.kind {
+        Kind::UnknownName {
+            kind,
+            name,
+            nearest,
+        } => unknown_name(finding, *kind, name, nearest.as_deref()),
+        Kind::WrongType {
+            attribute,
+            sent,
+            written,
+        } => wrong_type(id, attribute, sent, written),
         Kind::RolloutEnded { .. } => {
             format!("This ends the rollout of {flag}, and its guardrails.")
         }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::administration_service_server::AdministrationService;
+use featureops_core::access::grant::granted;
 use featureops_core::limits::TAIL_QUEUE_MAX;
+use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required, text};
 use featureops_core::sent::sent;
@@ -205,7 +207,13 @@ impl AdministrationService for Administration {
     }
 
     async fn list_audit(&self, request: Request<ListAuditRequest>) -> Reply<ListAuditResponse> {
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
+        check_flag_filter(
+            &self.0,
+            granted(&extensions),
+            featureops_state::store::CLUSTER,
+            &request.flag,
+        );
         let page = Page::of(request.page_size, &request.page_token, &["audit"])?;
         let before = page.before()?;
         super::report(&self.0, move |host| {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::change_service_server::ChangeService;
 use featureops_core::access::grant::{Grant, granted};
+use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::{Sent, sent};
@@ -322,6 +323,7 @@ impl ChangeService for Changes {
     ) -> Reply<v1::ListChangesResponse> {
         let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?;
+        check_flag_filter(&self.0, granted(&extensions), environment, &request.flag);
         let page = Page::of(
             request.page_size,
             &request.page_token,

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use featureops_api::rpc::decision_service_server::DecisionService;
 use featureops_automation::insights::attention;
 use featureops_automation::tasks::owners;
+use featureops_core::access::grant::granted;
+use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 pub use featureops_core::request::named_decision;
 use featureops_core::request::{Reply, name, text};
@@ -106,6 +108,7 @@ impl DecisionService for Decisions {
     ) -> Reply<ListDecisionsResponse> {
         let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?;
+        check_flag_filter(&self.0, granted(&extensions), environment, &request.flag);
         let status = decision::Status::try_from(request.status).map_err(|_| {
             refusal::invalid(
                 "status",

@@ -50,8 +50,13 @@ impl ImpactService for Impacts {
         &self,
         request: Request<v1::AssessImpactRequest>,
     ) -> Reply<ImpactAssessment> {
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         let (environment, flag) = current(&self.0, &request.name, request.draft.as_ref())?;
+        let draft = request.draft.as_ref().and_then(|draft| draft.flag.as_ref());
+        if let Some(draft) = draft {
+            let grant = featureops_core::access::grant::granted(&extensions);
+            featureops_core::names::check_draft(&self.0, grant, &request.name, draft);
+        }
         usage::flush(&self.0).await;
         self.0.compiled().await;
         super::report(&self.0, move |host| {

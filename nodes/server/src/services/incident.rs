@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use featureops_api::rpc::incident_service_server::IncidentService;
 use featureops_automation::learning::record_id;
+use featureops_core::access::grant::granted;
+use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, required, text};
 use featureops_core::sent::sent;
@@ -35,8 +37,9 @@ impl IncidentService for Incidents {
         request: Request<ListIncidentsRequest>,
     ) -> Reply<ListIncidentsResponse> {
         let replica = &self.0.replica;
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?;
+        check_flag_filter(&self.0, granted(&extensions), environment, &request.flag);
         let page = Page::of(
             request.page_size,
             &request.page_token,

@@ -143,6 +143,9 @@ impl LedgerService for Ledgers {
             return Err(refusal::invalid("unit", request.unit.len(), hint));
         }
 
+        let kind = featureops_state::consequences::NameKind::Attribute;
+        featureops_core::names::check_slip(&self.0, &request.parent, kind, &request.attribute);
+
         let key = self.0.unit_key()?;
         let erase = log::EraseUnit {
             parent: request.parent,

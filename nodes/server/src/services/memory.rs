@@ -24,6 +24,13 @@ use crate::services::scoped;
 
 pub struct Memories(pub Arc<Host>);
 
+impl Memories {
+    fn check_metric(&self, parent: &str, metric: &str) {
+        let kind = featureops_state::consequences::NameKind::Metric;
+        featureops_core::names::check_slip(&self.0, parent, kind, metric);
+    }
+}
+
 fn import_name(name: &str) -> Result<(&str, &str), Status> {
     scoped::<MemoryImport>(name, "must start with environments/{environment}/")
 }
@@ -40,6 +47,7 @@ fn source(environment: &str, id: &str, import: &MemoryImport) -> MemorySource {
 #[tonic::async_trait]
 impl MemoryService for Memories {
     async fn search_memory(&self, request: Request<SearchMemoryRequest>) -> Reply<MemoryMatches> {
+        self.check_metric(&request.get_ref().parent, &request.get_ref().metric);
         search::search(&self.0, request.into_inner())
             .await
             .map(Response::new)
@@ -49,6 +57,7 @@ impl MemoryService for Memories {
         &self,
         request: Request<FindSimilarExperimentsRequest>,
     ) -> Reply<MemoryMatches> {
+        self.check_metric(&request.get_ref().parent, &request.get_ref().metric);
         search::similar(&self.0, request.into_inner())
             .await
             .map(Response::new)
@@ -58,6 +67,7 @@ impl MemoryService for Memories {
         &self,
         request: Request<GetMemoryStatsRequest>,
     ) -> Reply<MemoryStats> {
+        self.check_metric(&request.get_ref().parent, &request.get_ref().metric);
         let request = request.into_inner();
         let environment = super::parent(&request.parent)?.to_owned();
         let memory = memory::current(&self.0, &environment).await?;
@@ -120,6 +130,7 @@ impl MemoryService for Memories {
         &self,
         request: Request<DesignExperimentRequest>,
     ) -> Reply<GoalDesign> {
+        self.check_metric(&request.get_ref().parent, &request.get_ref().metric);
         design::design(&self.0, request.into_inner())
             .await
             .map(Response::new)

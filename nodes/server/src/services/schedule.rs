@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use featureops_api::rpc::schedule_service_server::ScheduleService;
 use featureops_core::access::caller;
+use featureops_core::access::grant::granted;
 pub use featureops_core::definition::changed;
 use featureops_core::definition::flag as definition;
+use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
@@ -119,6 +121,7 @@ impl ScheduleService for Schedules {
     ) -> Reply<ListSchedulesResponse> {
         let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?;
+        check_flag_filter(&self.0, granted(&extensions), environment, &request.flag);
         let shown = if request.show_finished {
             "finished"
         } else {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::summary_service_server::SummaryService;
 use featureops_core::access::grant::{check, granted};
+use featureops_core::names::check_flag_filter;
 use featureops_core::request::{Reply, name};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal, store};
@@ -109,6 +110,7 @@ impl SummaryService for Summaries {
     ) -> Reply<ListExperimentSummariesResponse> {
         let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?;
+        check_flag_filter(&self.0, granted(&extensions), environment, &request.flag);
         let keep = |summary: &ExperimentSummary| {
             let flag = flag_of(summary);
             (request.flag.is_empty() || request.flag == flag) && super::sees(&extensions, flag)

@@ -33,3 +33,18 @@ pub fn warnings(consequences: &Consequences) -> Vec<String> {
     }
     lines
 }
+
+/// Ends a statement about an unknown name, with the nearest known one if there is any.
+#[must_use]
+pub fn with_nearest(statement: &str, nearest: Option<&str>) -> String {
+    match nearest {
+        Some(near) => format!("{statement}; did you mean '{}'?", near.escape_debug()),
+        None => format!("{statement}."),
+    }
+}
+
+/// A node says this of a write, and the command line of a read.
+#[must_use]
+pub fn unknown_environment(id: &str, nearest: Option<&str>) -> String {
+    with_nearest(&format!("There is no environment '{id}' yet"), nearest)
+}

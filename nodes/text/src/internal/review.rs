@@ -1,6 +1,5 @@
 //! A flag's status, and the evidence of a change's review, in words.
 
-use featureops_evaluation::Bound;
 use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::v1::bandit_settings::Algorithm;
@@ -211,75 +210,6 @@ pub fn gate_by_prerequisites(before: &Flag, after: &mut Flag) -> bool {
     after.default_variant = Some(off);
     featureops_proto::internal::targeting::serve_rest(after, &on, 0);
     true
-}
-
-/// The new conditions that compare an attribute with values of a type that clients do not send.
-#[must_use]
-pub fn type_doubts(
-    before: &Flag,
-    after: &Flag,
-    seen: &[featureops_proto::v1::SeenAttribute],
-) -> Vec<String> {
-    use prost_types::value::Kind as Value;
-    let is_new = |condition: &&featureops_proto::v1::Condition| {
-        before
-            .rules
-            .iter()
-            .all(|rule| !rule.conditions.contains(condition))
-    };
-
-    let doubt = |condition: &featureops_proto::v1::Condition| {
-        let sent = &seen
-            .iter()
-            .find(|attribute| attribute.name == condition.attribute)?
-            .types;
-
-        let written = condition
-            .values
-            .iter()
-            .filter_map(|value| match value.kind.as_ref()? {
-                Value::NumberValue(_) => Some("number"),
-                Value::BoolValue(_) => Some("boolean"),
-                // A date may be sent as a number too.
-                Value::StringValue(text) => {
-                    (!matches!(Bound::parse(text), Some(Bound::Date(..)))).then_some("text")
-                }
-                _ => None,
-            });
-
-        let written: Vec<&str> = written.collect();
-        let fits = sent.is_empty()
-            || sent
-                .iter()
-                .any(|sent_type| sent_type == "list" || written.contains(&sent_type.as_str()));
-
-        let fix = if sent.iter().any(|sent_type| sent_type == "text") {
-            "Put the values in quotes"
-        } else {
-            "Write the values without quotes"
-        };
-
-        let first = written
-            .first()
-            .filter(|_| !fits && condition.options.is_none())?;
-        Some(format!(
-            "{}: clients send {} as {}, but a condition has it as {first}, so no value ever matches. {fix}.",
-            key_of(&after.name),
-            condition.attribute,
-            sent.join(" or ")
-        ))
-    };
-
-    let mut doubts: Vec<String> = after
-        .rules
-        .iter()
-        .flat_map(|rule| &rule.conditions)
-        .filter(is_new)
-        .filter_map(doubt)
-        .collect();
-
-    doubts.dedup();
-    doubts
 }
 
 /// `None` if nothing could be predicted.

@@ -262,6 +262,12 @@ fn read(
     report.malformed = rows.malformed;
     report.layout = columns.layout(&table);
     check_dimensions(args, &table)?;
+    if args.named.is_some() && report.rows > 0 && places.1.is_none() {
+        return Err(invalid(format!(
+            "has no column of experiments for --named; it has: {:.500}; name yours with --experiment-column",
+            table.columns().join(", ")
+        )));
+    }
 
     let others = columns
         .properties()

@@ -7,6 +7,7 @@ mod generated;
 mod grants;
 mod harness;
 mod identities;
+mod inputs;
 mod matrix;
 mod operations;
 mod rollouts;

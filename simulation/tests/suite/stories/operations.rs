@@ -67,7 +67,7 @@ fn only_a_person_deletes_an_environment_and_is_warned_if_it_is_in_use() {
         admin.run("flag create till");
         assert_eq!(
             admin.attempt("environment delete japan --dry-run").stderr,
-            ""
+            "dry run: nothing was written\n"
         );
 
         let shop = admin.invite("shop", "--role evaluate --in japan");

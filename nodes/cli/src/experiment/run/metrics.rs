@@ -8,7 +8,7 @@ use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::{EventSummary, Metric};
 use featureops_terminal::failure::Failure;
 use featureops_text::format::key_of;
-use featureops_text::nearest::nearest;
+use featureops_text::nearest::misspelt;
 use featureops_text::window::{window_seconds, window_text};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -269,7 +269,7 @@ impl Catalog {
         Ok((wanted, true))
     }
 
-    /// One for each chosen metric whose event has never arrived.
+    /// One for each chosen metric whose event has never arrived. A node reports a slip itself, with the name that was meant.
     pub fn warnings(&self) -> Vec<String> {
         let read = self
             .chosen
@@ -284,17 +284,11 @@ impl Catalog {
         let mut events: Vec<&str> = read.map(Metric::event_name).filter(unseen).collect();
         events.sort_unstable();
         events.dedup();
+        events.retain(|event| misspelt(event, self.event_names()).is_none());
         let warning = |event: &str| {
-            let near = self
-                .event_names()
-                .find(|name| name.eq_ignore_ascii_case(event));
-            let hint = match near.or_else(|| nearest(event, self.event_names())) {
-                Some(near) => format!("did you mean '{}'?", near.escape_debug()),
-                None => "send it from your application, and check with: featureops event list"
-                    .to_owned(),
-            };
-
-            format!("no '{event}' event has been received; {hint}")
+            format!(
+                "no '{event}' event has been received; send it from your application, and check with: featureops event list"
+            )
         };
 
         events.into_iter().map(warning).collect()
@@ -418,18 +412,14 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_never_arrived_gets_a_near_name() {
+    fn an_event_that_never_arrived_is_named_unless_the_node_reports_it() {
         let mut catalog = catalog(Vec::new());
-        for text in ["purchase", "purchse", "purchse:count", "order completed"] {
+        for text in ["purchase", "purchse", "refund", "refund:count"] {
             catalog.choose(text, Role::Secondary).unwrap();
         }
         let expected = [
-            ("order completed", "Order Completed"),
-            ("purchse", "purchase"),
-        ]
-        .map(|(event, near)| {
-            format!("no '{event}' event has been received; did you mean '{near}'?")
-        });
+            "no 'refund' event has been received; send it from your application, and check with: featureops event list",
+        ];
         assert_eq!(catalog.warnings(), expected);
     }
 }

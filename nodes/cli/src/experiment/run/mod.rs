@@ -365,6 +365,31 @@ impl Plan<'_> {
             && (self.args.name.is_none() || other.name == self.experiment.name)
     }
 
+    /// Whether these rules hold every guardrail on telemetry that the command names.
+    fn is_guarded_by(&self, rules: &[v1::GuardRule]) -> bool {
+        let is_named = |rule: &&v1::GuardRule| {
+            let mut texts = self.args.guardrail.iter();
+            texts.any(|text| text.starts_with(&rule.metric))
+        };
+
+        // The node fills in the source, the direction, the statistic and the limit.
+        let is_same = |wanted: &v1::GuardRule, held: &v1::GuardRule| {
+            let mut filled = wanted.clone();
+            filled.source = held.source;
+            filled.higher_is_better = wanted.higher_is_better.or(held.higher_is_better);
+            if wanted.statistic.is_empty() {
+                filled.statistic.clone_from(&held.statistic);
+            }
+            if wanted.limit_basis_points == 0 && wanted.bound.is_none() {
+                filled.limit_basis_points = held.limit_basis_points;
+            }
+            filled == *held
+        };
+
+        let mut named = self.telemetry.iter().filter(is_named);
+        named.all(|wanted| rules.iter().any(|held| is_same(wanted, held)))
+    }
+
     fn record(&self, recording: &Recording, dry_run: bool) -> Result<(), Failure> {
         let metrics = self
             .catalog
@@ -407,7 +432,11 @@ impl Plan<'_> {
 
     async fn already_running(&self, session: &Session, holder: &Experiment) -> Result<(), Failure> {
         let key = key_of(&holder.name);
-        if holder.state() != State::Running || !self.made(holder) {
+        let is_repeated = holder.state() == State::Running
+            && self.made(holder)
+            && (self.is_guarded_by(&[])
+                || self.is_guarded_by(&crate::guardrail::in_force(session, &holder.flag).await?));
+        if !is_repeated {
             let message = format!(
                 "flag {} already has the experiment {key}, which is {}",
                 holder.flag,
@@ -419,6 +448,11 @@ impl Plan<'_> {
                 .note(format!(
                     "to run another, end it with: featureops experiment stop {key}"
                 )));
+        }
+
+        let hypothesis = self.args.hypothesis.as_ref();
+        if hypothesis.is_some_and(|given| *given != holder.hypothesis) {
+            progress("warning: --hypothesis has no effect, because the experiment has started");
         }
 
         let status = calls::experiment_status(session, key).await?;
@@ -452,8 +486,17 @@ impl Plan<'_> {
                     _ => None,
                 });
 
+            let guard = change
+                .operations
+                .iter()
+                .find_map(|step| match &step.request {
+                    Some(Operation::SetExperimentGuard(set)) => set.guard.as_ref(),
+                    _ => None,
+                });
+            let is_guarded = self.is_guarded_by(guard.map_or(&[], |guard| &guard.rules));
+
             match requested.filter(|experiment| experiment.flag == self.experiment.flag) {
-                Some(experiment) if self.made(experiment) => return Ok(Some(change)),
+                Some(experiment) if is_guarded && self.made(experiment) => return Ok(Some(change)),
                 Some(experiment) => {
                     let id = key_of(&change.name);
                     let message = format!(

@@ -1,0 +1,159 @@
+//! What the generated checks cannot reach: other doors, second runs and faulty files.
+
+use featureops_proto::v1;
+use featureops_simulation::story::Story;
+
+use super::super::assert_says;
+use super::options::HOME;
+use super::world::World;
+
+const MISSPELT_FILE: &str =
+    r#"{"flags": {}, "guardrails": {"checkout": {"rules": [{"metric": "purchse"}]}}}"#;
+
+#[test]
+fn every_door_gets_the_same_note_about_a_slip() {
+    World::play(&HOME, |world| {
+        let said = |line: &str| world.text(&world.attempt(line));
+        let attribute = "No sampled user has the attribute 'contry'; did you mean 'country'?";
+        let exclude = r#"flag off wallet --for 'contry = "DE"'"#;
+        let submit =
+            format!("change submit --id slip --reason Test --request-approval -- {exclude}");
+        assert_says(&said(&submit), attribute);
+        assert_says(&said("change show slip"), attribute);
+        assert_says(&said(exclude), attribute);
+        assert_says(&said("flag lint wallet"), "did you mean 'country'?");
+
+        // The note is about what a write adds.
+        let later = said("flag set wallet --update --owner web");
+        assert!(!later.contains("contry"), "{later}");
+
+        assert_says(
+            &said(r#"flag on checkout --for 'loyalty = "gold"' --dry-run"#),
+            "No sampled user has the attribute 'loyalty'.",
+        );
+        assert_says(
+            &said("flag on checkout --for 'account = 7' --dry-run"),
+            "clients send account as text",
+        );
+    });
+}
+
+#[test]
+fn a_file_and_the_api_hear_of_a_misspelt_guardrail() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create checkout");
+        operator.run("metric set purchase --kind proportion");
+        let file = story.file("flags.json", MISSPELT_FILE);
+        for command in ["plan", "apply"] {
+            let output = operator.attempt(&format!("{command} {file}"));
+            assert_says(
+                &(output.stdout + &output.stderr),
+                "did you mean 'purchase'?",
+            );
+        }
+
+        let rollout = v1::Rollout {
+            name: "environments/production/rollouts/checkout".into(),
+            guardrails: vec![v1::GuardRule {
+                metric: "purchaes".into(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let start = v1::ask_step::Request::StartRollout(v1::StartRolloutRequest {
+            rollout: Some(rollout),
+            ..Default::default()
+        });
+        let change = v1::ChangeRequest {
+            name: "environments/production/changes/launch".into(),
+            reason: "Launch".into(),
+            operations: vec![v1::AskStep {
+                request: Some(start),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let submitted = operator.call(v1::SubmitChangeRequest {
+            change: Some(change),
+            validate_only: true,
+            ..Default::default()
+        });
+        let review = submitted.unwrap().review.unwrap();
+        let findings = review.consequences.unwrap().findings;
+        let unknown = findings
+            .iter()
+            .find(|finding| finding.cause == "metric")
+            .unwrap();
+        assert_eq!(unknown.code(), v1::consequence::Code::UnknownName);
+        assert_eq!(unknown.names, ["purchaes", "purchase"]);
+    });
+}
+
+#[test]
+fn new_names_on_a_node_without_traffic_get_no_warning() {
+    Story::play(1, |story| {
+        for line in [
+            "flag create checkout",
+            r#"flag on checkout --for 'country = "DE"'"#,
+            r#"segment set staff --clause 'plan = "staff"'"#,
+            "metric set purchase --kind proportion",
+            "--environment staging flag create wallet --here",
+            "--environment staging-2 flag create wallet --here",
+            "--environment staging flag list",
+            "--environment staging token create ci --role admin --in staging --dry-run -o json",
+        ] {
+            let output = story.operator().attempt(line);
+            assert!(!output.stderr.contains("warning"), "{line}: {output:?}");
+        }
+    });
+}
+
+#[test]
+fn a_second_run_with_another_guardrail_is_refused() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let run = |flag: &str, options: &str| {
+            operator.attempt(&format!(
+                "experiment run {flag} --metric purchase {options}"
+            ))
+        };
+        let guardrail = "--guardrail server_spans.error:max=1%";
+        for (flag, first) in [("onboarding", ""), ("search", guardrail)] {
+            operator.run(&format!("flag create {flag}"));
+            assert_eq!(run(flag, first).exit_code, 0);
+            assert_says(&run(flag, first).stdout, "already running");
+        }
+
+        assert_eq!(run("onboarding", guardrail).exit_code, 4);
+        assert_eq!(
+            run("search", "--guardrail server_spans.error:max=2%").exit_code,
+            4
+        );
+    });
+}
+
+#[test]
+fn a_file_that_cannot_mean_what_it_says_is_refused() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let twice = story.file("twice.json", r#"{"flags": {"cart": {}, "cart": {}}}"#);
+        let output = operator.attempt(&format!("apply {twice}"));
+        assert_eq!(output.exit_code, 2);
+        assert_says(&output.stderr, "has the key flags.cart twice");
+
+        operator.run("metric set purchase --kind proportion");
+        let rows = "user,variant,time,test_name\n\
+            a,control,2025-12-30T10:00:00Z,checkout\n\
+            b,new,2025-12-30T10:00:00Z,checkout\n\
+            c,new,2025-12-30T10:00:00Z,search\n";
+        let table = story.file("tests.csv", rows);
+        let load = format!(
+            "exposure load {table} --experiment checkout --named checkout --metric purchase"
+        );
+        let output = operator.attempt(&load);
+        assert_eq!(output.exit_code, 2);
+        assert_says(&output.stderr, "name yours with --experiment-column");
+        operator.run(&format!("{load} --experiment-column test_name"));
+    });
+}
