@@ -66,6 +66,8 @@ pub use experiments::allocation::{
     BUCKETS, MAX_RUNS, initial_weights, move_buckets, runs_of, weights_of,
 };
 pub use experiments::campaigns;
+#[doc(hidden)]
+pub use experiments::decisions::MAX_PER_FLAG as MAX_DECISIONS_PER_FLAG;
 pub use experiments::enrollments::Enrollments;
 #[doc(hidden)]
 pub use experiments::optimizer::AUTOPILOT_LEVEL;

@@ -14,11 +14,12 @@ use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::session;
 use featureops_terminal::session::{Session, principal_text};
 use featureops_text::format::count_text;
+use featureops_text::internal::cut::Cut;
 use featureops_text::span::{moment_text, parse_moment};
 use featureops_text::stored;
 use prost_types::Timestamp;
 
-use super::listing::{parse_limit, read_pages};
+use super::listing::{note_older, parse_limit, read_pages};
 
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
@@ -105,20 +106,7 @@ fn told(record: &v1::AuditRecord) -> String {
         .iter()
         .all(|flag| record.resource.ends_with(&format!("/{flag}")));
 
-    let more = record
-        .flags
-        .len()
-        .checked_sub(MAX_FLAGS)
-        .filter(|more| *more > 0)
-        .map(|more| format!("and {more} more"));
-
-    let flags: Vec<String> = record
-        .flags
-        .iter()
-        .take(MAX_FLAGS)
-        .cloned()
-        .chain(more)
-        .collect();
+    let flags = Cut::new(&record.flags, MAX_FLAGS).lines();
 
     let flags = if is_named {
         String::new()
@@ -183,7 +171,8 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
     }
 
     session.show(&all, |page| {
-        page.table(&HEADINGS, all.records.iter().map(row).collect(), empty)
+        page.table(&HEADINGS, all.records.iter().map(row).collect(), empty);
+        note_older(page, &all.next_page_token, "records");
     })
 }
 

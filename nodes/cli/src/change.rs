@@ -16,6 +16,8 @@ use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, word_of};
 use featureops_text::results::fallback;
 use featureops_text::words;
+
+use crate::listing::{MAX_LISTED, note_older, read_pages};
 use prost_types::Timestamp;
 
 use crate::experiment::results;
@@ -200,18 +202,17 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
             }
             .into();
 
-            let parent = session.parent();
-            let flag = flag.unwrap_or_default();
-            let request = v1::ListChangesRequest {
-                parent,
-                flag,
+            let filters = v1::ListChangesRequest {
+                flag: flag.unwrap_or_default(),
                 state,
-                page_size: limit,
-                page_token: String::new(),
+                ..Default::default()
             };
 
-            let all = session.read(request).await?;
-            return session.show(&all, |page| list(page, &all.changes));
+            let all = read_pages(session, limit.unsigned_abs() as usize, limit, filters).await?;
+            return session.show(&all, |page| {
+                list(page, &all.changes);
+                note_older(page, &all.next_page_token, "changes");
+            });
         }
         ChangeCommand::Policy {
             require_approval,
@@ -336,17 +337,15 @@ fn remove_printed_warnings(session: &Session, change: &mut ChangeRequest) {
     }
 }
 
-/// The newest changes to a flag that wait for approval, with their operations.
+/// The changes to a flag that wait for approval, with their operations.
 pub async fn pending(session: &Session, flag: &str) -> Result<Vec<ChangeRequest>, Failure> {
     let request = v1::ListChangesRequest {
-        parent: session.parent(),
         flag: flag.to_owned(),
         state: State::Pending.into(),
-        page_size: 20,
-        page_token: String::new(),
+        ..Default::default()
     };
     let mut changes = Vec::new();
-    for listed in session.read(request).await?.changes {
+    for listed in read_pages(session, MAX_LISTED, 100, request).await?.changes {
         changes.push(get(session, &listed.name).await?);
     }
     Ok(changes)

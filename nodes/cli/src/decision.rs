@@ -19,7 +19,7 @@ use show::{describe, explain, headline, status_of};
 
 use super::autonomy::level_text;
 use super::experiment::results;
-use super::listing::{parse_limit, read_pages};
+use super::listing::{note_older, parse_limit, read_pages};
 
 #[derive(Debug, Subcommand)]
 pub enum DecisionCommand {
@@ -278,6 +278,7 @@ async fn list(
                 ("WHAT", Cell::new(headline(decision))),
             ]
         });
+        note_older(page, &all.next_page_token, "decisions");
     })
 }
 

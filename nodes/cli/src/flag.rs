@@ -29,7 +29,7 @@ use featureops_text::json::quote_long_ids;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
-use super::listing::{MAX_LISTED, parse_limit, read_pages};
+use super::listing::{MAX_LISTED, note_older, parse_limit, read_pages};
 
 #[derive(Debug, Subcommand)]
 pub enum FlagCommand {
@@ -690,10 +690,7 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
     };
 
     // A node of an earlier release has no change requests.
-    let requests = session
-        .read(request)
-        .await
-        .map_or(Vec::new(), |response| response.changes);
+    let requests = session.read(request).await.unwrap_or_default();
 
     session.show(&all, |page| {
         page.list(&all.versions, "no versions", |version| {
@@ -725,9 +722,22 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
             ]
         });
 
-        if !requests.is_empty() {
+        note_older(page, &all.next_page_token, "versions");
+        let oldest = all.versions.last().map_or(1, |oldest| oldest.flag_version);
+        if all.next_page_token.is_empty() && oldest > 1 {
+            page.line(
+                Tone::Plain,
+                format!(
+                    "Versions before {oldest} are not kept. See their changes with: featureops audit list --flag {}",
+                    key_of(key)
+                ),
+            );
+        }
+
+        if !requests.changes.is_empty() {
             page.heading("Change requests");
-            crate::change::list(page, &requests);
+            crate::change::list(page, &requests.changes);
+            note_older(page, &requests.next_page_token, "changes");
         }
     })
 }

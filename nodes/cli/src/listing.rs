@@ -1,9 +1,10 @@
 //! Lists that the server hands out page by page.
 
 use featureops_proto::internal::ListRpc;
-use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
+use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::Session;
+use featureops_text::internal::pages::{self, Listing};
 
 /// Most items a listing fetches: beyond it one asks for less, or pages over the API.
 pub const MAX_LISTED: usize = 100_000;
@@ -21,73 +22,7 @@ pub fn parse_limit(text: &str) -> Result<usize, String> {
     }
 }
 
-/// A page, or several put together: items, and where the next one begins.
-pub trait Listing: Default {
-    type Item;
-
-    fn parts(&mut self) -> (&mut Vec<Self::Item>, &mut String);
-}
-
-macro_rules! listings {
-    ($($page:ident . $items:ident : $item:ident),* $(,)?) => {$(
-        impl Listing for v1::$page {
-            type Item = v1::$item;
-
-            fn parts(&mut self) -> (&mut Vec<v1::$item>, &mut String) {
-                (&mut self.$items, &mut self.next_page_token)
-            }
-        }
-    )*};
-}
-
-listings!(
-    ListAuditResponse.records: AuditRecord,
-    ListChangesResponse.changes: ChangeRequest,
-    ListGuardsResponse.guards: Guard,
-    ListRolloutsResponse.rollouts: Rollout,
-    ListIncidentsResponse.incidents: Incident,
-    ListCampaignsResponse.campaigns: Campaign,
-    ListDecisionsResponse.decisions: Decision,
-    ListEnvironmentsResponse.environments: Environment,
-    ListExperimentSummariesResponse.summaries: ExperimentSummary,
-    ListExperimentsResponse.experiments: Experiment,
-    ListFlagVersionsResponse.versions: FlagVersionRecord,
-    ListFlagsResponse.flags: Flag,
-    ListHoldoutsResponse.holdouts: Holdout,
-    ListLayersResponse.layers: Layer,
-    ListMetricsResponse.metrics: Metric,
-    ListSchedulesResponse.schedules: Schedule,
-    ListSegmentsResponse.segments: Segment,
-    ListTokensResponse.tokens: Token,
-);
-
-/// All items, or the first `limit` of them; then the token says where the rest begins. `fetch` reads one page, given its size
-/// and token; no page is asked for with more than `page_max` items.
-///
-/// # Errors
-/// Those of `fetch`.
-pub async fn listed<L: Listing>(
-    limit: usize,
-    page_max: i32,
-    mut fetch: impl AsyncFnMut(i32, String) -> Result<L, Failure>,
-) -> Result<L, Failure> {
-    let limit = limit.min(MAX_LISTED);
-    let mut all = L::default();
-    loop {
-        let (items, token) = all.parts();
-        let left = i32::try_from(limit.saturating_sub(items.len())).unwrap_or(page_max);
-        let mut page = fetch(left.clamp(1, page_max), std::mem::take(token)).await?;
-        let (more, next) = page.parts();
-        items.append(more);
-        *token = std::mem::take(next);
-        if token.is_empty() || items.len() >= limit {
-            items.truncate(limit);
-            return Ok(all);
-        }
-    }
-}
-
-/// As [`listed`], for what `filters` selects in the session's environment.
+/// The first `limit` items that `filters` selects in the session's environment. If there are more, the token says where they begin.
 pub async fn read_pages<R: ListRpc<Response: Listing>>(
     session: &Session,
     limit: usize,
@@ -95,22 +30,32 @@ pub async fn read_pages<R: ListRpc<Response: Listing>>(
     mut filters: R,
 ) -> Result<R::Response, Failure> {
     filters.set_parent(session.parent());
-    let fetch = async |size, token| {
-        filters.set_page(size, token);
-        session.read(filters.clone()).await
-    };
-    listed(limit, page_max, fetch).await
+    let limit = limit.min(MAX_LISTED);
+    pages::first(filters, limit, page_max, |page| session.read(page)).await
+}
+
+/// Ends a list that `--limit` has cut, which then has a token for the rest.
+pub fn note_older(page: &mut Page, next_page_token: &str, items: &str) {
+    if !next_page_token.is_empty() {
+        page.line(
+            Tone::Plain,
+            format!("Older {items} are not shown. Raise --limit to see them."),
+        );
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use featureops_proto::v1;
+
     use super::*;
 
     /// A server of `count` flags that hands out three at most.
     async fn list(count: usize, limit: usize, asked: &mut Vec<i32>) -> v1::ListFlagsResponse {
-        let fetch = async |size: i32, token: String| {
+        let fetch = |request: v1::ListFlagsRequest| {
+            let size = request.page_size;
             asked.push(size);
-            let first = token.parse().unwrap_or(0);
+            let first = request.page_token.parse().unwrap_or(0);
             let end = count.min(first + usize::try_from(size).unwrap().min(3));
             let flags = (first..end)
                 .map(|number| v1::Flag {
@@ -125,13 +70,14 @@ mod tests {
                 String::new()
             };
 
-            Ok(v1::ListFlagsResponse {
+            std::future::ready(Ok::<_, Failure>(v1::ListFlagsResponse {
                 flags,
                 next_page_token,
-            })
+            }))
         };
 
-        listed(limit, 4, fetch).await.unwrap()
+        let request = v1::ListFlagsRequest::default();
+        pages::first(request, limit, 4, fetch).await.unwrap()
     }
 
     #[tokio::test]

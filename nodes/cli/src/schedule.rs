@@ -212,17 +212,7 @@ async fn list(session: &Session, flag: String, show_finished: bool) -> Result<()
         ..Default::default()
     };
 
-    let mut all = read_pages(session, MAX_LISTED, 200, filters.clone()).await?;
-    if !filters.flag.is_empty() {
-        all.timeline = session
-            .read(v1::ListSchedulesRequest {
-                parent: session.parent(),
-                ..filters
-            })
-            .await?
-            .timeline;
-    }
-
+    let all = read_pages(session, MAX_LISTED, 200, filters).await?;
     session.show(&all, |page| {
         let mut sorted: Vec<&v1::Schedule> = all.schedules.iter().collect();
         sorted.sort_by_key(|schedule| schedule.time.map(|time| (time.seconds, time.nanos)));

@@ -8,6 +8,7 @@ use featureops_proto::internal::{ListRpc, Rpc};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Caller, Consequences, GetChangePolicyRequest};
 use featureops_text::format::key_of;
+use featureops_text::internal::pages::{self, Listing};
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
@@ -112,6 +113,24 @@ impl Context {
     /// As [`Context::optional`], with an empty response in place of none.
     pub async fn read_or_empty<R: Rpc>(&self, request: R) -> Result<R::Response> {
         Ok(self.optional(request).await?.unwrap_or_default())
+    }
+
+    /// Every page of a list in this environment, for a page that searches or counts it.
+    pub async fn read_all<R: ListRpc<Response: Listing>>(
+        &self,
+        mut filters: R,
+    ) -> Result<R::Response> {
+        filters.set_parent(self.parent());
+        pages::all(filters, |page| self.read(page)).await
+    }
+
+    /// As [`Context::read_all`], with an empty list if the user may not see it.
+    pub async fn read_all_or_empty<R: ListRpc<Response: Listing>>(
+        &self,
+        mut filters: R,
+    ) -> Result<R::Response> {
+        filters.set_parent(self.parent());
+        pages::all(filters, |page| self.read_or_empty(page)).await
     }
 
     /// Writes, and returns to this page with a notice.

@@ -11,7 +11,6 @@ use crate::Result;
 use crate::context::Context;
 use crate::ui::text;
 
-const METRICS_MAX: i32 = 1_000;
 /// A page reads this many flags for their names. Further ones show their keys.
 const FLAGS_MAX: usize = 30;
 /// A longer text is cut where it names a variant.
@@ -165,7 +164,7 @@ fn of_metrics(metrics: &[v1::Metric]) -> BTreeMap<String, MetricLabel> {
 impl Context {
     pub async fn read_metric_names(&self) -> Result<()> {
         let listed = self
-            .read_or_empty(self.first_page::<v1::ListMetricsRequest>(METRICS_MAX))
+            .read_all_or_empty(v1::ListMetricsRequest::default())
             .await?;
         self.names.known().metrics = of_metrics(&listed.metrics);
         Ok(())

@@ -25,8 +25,6 @@ use crate::{Backend, Console, Result, assets, consequences, pages, response, sig
 
 const FORM_BYTES_MAX: usize = 8 << 20;
 const DEFAULT_ENVIRONMENT: &str = "production";
-/// As many as `GetCaller` returns.
-const LISTED_ENVIRONMENTS_MAX: usize = 100;
 /// Browsers then reconnect, which checks their token again.
 const STREAM_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -210,9 +208,7 @@ fn open_session(
 /// Refuses an environment that the caller's list lacks, and suggests a similar one.
 fn check_environment_exists(cx: &Context) -> Result<()> {
     let known = &cx.caller.environments;
-    let is_known = cx.environment == DEFAULT_ENVIRONMENT
-        || known.contains(&cx.environment)
-        || known.len() >= LISTED_ENVIRONMENTS_MAX;
+    let is_known = cx.environment == DEFAULT_ENVIRONMENT || known.contains(&cx.environment);
     if !is_known {
         let near =
             featureops_text::nearest::nearest(&cx.environment, known.iter().map(String::as_str));

@@ -223,6 +223,8 @@ pub async fn run(
         Handler::ListChanges => {
             let mut changes = call.send(request).await?;
             add_comments(server, &mut changes).await?;
+            drop_empty(&mut changes);
+            crate::shorten::changes(&mut changes);
             changes
         }
         Handler::DescribeOperations => describe(&request)?,

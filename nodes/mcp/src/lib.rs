@@ -9,6 +9,7 @@ pub mod catalogue;
 #[doc(hidden)]
 pub mod lookups;
 mod rpc;
+mod shorten;
 mod tools;
 
 use std::path::{Path, PathBuf};

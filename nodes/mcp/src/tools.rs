@@ -427,7 +427,7 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::None,
         parameters: &[],
         method: "EnvironmentService/ListEnvironments",
-        build: |_| json!({}),
+        build: |_| json!({"page_size": 1_000}),
         omits_empty_fields: true,
         ..PLAIN
     },

@@ -28,7 +28,8 @@ pub const INTENT_LEVEL: u32 = levels::INTENT;
 #[doc(hidden)]
 pub const MAX_OPERATIONS: usize = 2_000;
 /// The changes that are kept. From feature level 7, the environments that require approval keep as many of their own.
-pub(crate) const KEPT: usize = 2_000;
+#[doc(hidden)]
+pub const KEPT: usize = 2_000;
 /// The id of an environment's [`ChangePolicy`].
 pub const POLICY: &str = "approval";
 

@@ -35,7 +35,8 @@ fn check_environment(
         .any(|environment| environment == id)
         || id == featureops_proto::internal::PRODUCTION;
 
-    if exists || caller.environments.len() >= 100 || source.environments.contains(id) {
+    // A node of an earlier release lists only the first 100.
+    if exists || caller.environments.len() == 100 || source.environments.contains(id) {
         return Ok(());
     }
     if source.keeps_drift || args.file.is_dir() {

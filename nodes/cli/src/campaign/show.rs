@@ -4,6 +4,7 @@ use featureops_decision::campaign::digest::achievement;
 use featureops_proto::v1;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{count_text, key_of, part_text, share_text, value_text, word_of};
+use featureops_text::internal::cut::{Cut, more_text};
 use featureops_text::span::moment_text;
 
 use crate::autonomy::level_text;
@@ -185,28 +186,29 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
     }
 
     page.heading("Rounds");
-    page.list(
-        campaign.rounds.iter().rev().take(SHOWN_ROUNDS),
-        "",
-        |round| {
-            [
-                ("EXPERIMENT", Cell::new(&round.experiment)),
-                ("STARTED", Cell::new(moment_text(round.start_time.as_ref()))),
-                (
-                    "USERS",
-                    Cell::number(count_text(
-                        round.results.as_ref().map_or(0, |results| results.users),
-                    )),
-                ),
-                (
-                    "OUTCOME",
-                    Cell::new(word_of(round.outcome().as_str_name(), "")),
-                ),
-                ("WINNER", Cell::new(&round.winner)),
-                ("IMPROVEMENT (95%)", lift_in(round, &round.winner)),
-            ]
-        },
-    );
+    let (rounds, older) = Cut::new(campaign.rounds.iter().rev(), SHOWN_ROUNDS).into_parts();
+    page.list(rounds, "", |round| {
+        [
+            ("EXPERIMENT", Cell::new(&round.experiment)),
+            ("STARTED", Cell::new(moment_text(round.start_time.as_ref()))),
+            (
+                "USERS",
+                Cell::number(count_text(
+                    round.results.as_ref().map_or(0, |results| results.users),
+                )),
+            ),
+            (
+                "OUTCOME",
+                Cell::new(word_of(round.outcome().as_str_name(), "")),
+            ),
+            ("WINNER", Cell::new(&round.winner)),
+            ("IMPROVEMENT (95%)", lift_in(round, &round.winner)),
+        ]
+    });
+
+    if let Some(more) = more_text(older) {
+        page.line(Tone::Faint, format!("{more}; -o json lists all"));
+    }
 
     page.blank();
     page.line(Tone::Plain, achievement(campaign));

@@ -8,6 +8,7 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session;
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::pages;
 
 use super::name;
 
@@ -59,7 +60,6 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     let to = request.to.clone();
     let filters = v1::ListSchedulesRequest {
         parent: request.from.clone(),
-        page_size: 1_000,
         ..Default::default()
     };
 
@@ -74,13 +74,8 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
                 .any(|difference| difference.flag == schedule.flag)
         };
 
-        for schedule in session
-            .read(filters)
-            .await?
-            .schedules
-            .iter()
-            .filter(is_copied)
-        {
+        let pending = pages::all(filters, |page| session.read(page)).await?;
+        for schedule in pending.schedules.iter().filter(is_copied) {
             if let Some(warning) =
                 featureops_core::targeting::intent::uncopied_end(schedule, &args.from)
             {

@@ -6,7 +6,7 @@ use featureops_proto::v1::{ListFlagMatchesRequest, ListFlagsResponse};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::Session;
 
-use crate::listing::{MAX_LISTED, listed};
+use crate::listing::{MAX_LISTED, read_pages};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Status {
@@ -68,19 +68,10 @@ impl ListArgs {
         if !self.has_filter() {
             return super::fetch_all(session, self.archived).await;
         }
-        listed(MAX_LISTED, 200, async |page_size, page_token| {
-            let request = ListFlagMatchesRequest {
-                parent: session.parent(),
-                page_size,
-                page_token,
-                ..self.filters()
-            };
-            let found = session.read(request).await?;
-            Ok(ListFlagsResponse {
-                flags: found.flags,
-                next_page_token: found.next_page_token,
-            })
+        let found = read_pages(session, MAX_LISTED, 200, self.filters()).await?;
+        Ok(ListFlagsResponse {
+            flags: found.flags,
+            next_page_token: found.next_page_token,
         })
-        .await
     }
 }

@@ -102,12 +102,9 @@ fn read(args: &ImportArgs, source: &str, metrics: &[Metric]) -> Result<Vec<Memor
 }
 
 async fn metrics(session: &Session) -> Result<Vec<Metric>, Failure> {
-    let request = ListMetricsRequest {
-        parent: session.parent(),
-        page_size: 1_000,
-        ..Default::default()
-    };
-    Ok(session.read(request).await?.metrics)
+    let request = ListMetricsRequest::default();
+    let all = crate::listing::read_pages(session, usize::MAX, 1_000, request).await?;
+    Ok(all.metrics)
 }
 
 pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {

@@ -10,6 +10,7 @@ use featureops_proto::v1::{self, OnHarm, Rollout};
 
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{key_of, plural, word_of};
+use featureops_text::internal::cut::Cut;
 use featureops_text::internal::review::stages;
 use featureops_text::span::{moment_text, span_text};
 use featureops_text::words;
@@ -272,10 +273,9 @@ fn evidence(page: &mut Page, guard: &v1::GuardStatus, details: bool) {
             .is_some_and(|(a, b)| wording::is_same(a, b))
     });
 
-    abnormal
-        .into_iter()
-        .take(MAX_TOTALS)
-        .for_each(|check| page.line(Tone::Warn, notice::doubt(check)));
+    for line in Cut::new(abnormal, MAX_TOTALS).map(notice::doubt).lines() {
+        page.line(Tone::Warn, line);
+    }
 
     if guard.gate.is_empty() && harmed.is_empty() {
         guardrail::readings(page, "Readings", &guard.readings);

@@ -5,9 +5,6 @@ use v1::campaign::State;
 use super::{create_button, experiments, metrics, variations};
 use crate::pages::prelude::*;
 
-/// The form for a new campaign compares it with this many.
-pub(super) const CAMPAIGNS_MAX: i32 = 1_000;
-
 pub async fn list(cx: &Context) -> Result<Page> {
     let page = cx
         .read(cx.current_page::<v1::ListCampaignsRequest>(PAGE_SIZE))
@@ -258,7 +255,7 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
     }
 
     let existing = cx
-        .read(cx.first_page::<v1::ListCampaignsRequest>(CAMPAIGNS_MAX))
+        .read_all(v1::ListCampaignsRequest::default())
         .await?
         .campaigns;
     if let Some(current) = existing

@@ -72,7 +72,9 @@ pub async fn list(cx: &Context) -> Result<Page> {
     };
 
     let found = cx.read(request).await?;
-    let compared: Vec<&str> = others(cx).take(OTHERS_MAX).collect();
+    let mut all_others: Vec<&str> = others(cx).collect();
+    all_others.sort_by_key(|id| *id != featureops_proto::internal::PRODUCTION);
+    let (compared, not_compared) = Cut::new(all_others, OTHERS_MAX).into_parts();
     let mut rows = Vec::new();
     for flag in &found.flags {
         let key = key_of(&flag.name);
@@ -96,25 +98,21 @@ pub async fn list(cx: &Context) -> Result<Page> {
         rows.push(cells);
     }
 
+    let mut unlisted = 0;
     if cx.page_token().is_empty() {
         let all = cx
-            .read(v1::ListFlagStatusesRequest {
-                page_size: 1_000,
-                ..Default::default()
-            })
+            .read_all(v1::ListFlagStatusesRequest::default())
             .await?
             .flags;
-
         let is_elsewhere = |status_row: &&v1::list_flag_statuses_response::Row| {
             !status_row.statuses.contains_key(&cx.environment)
                 && status_row.flag.contains(&cx.form.text("q"))
         };
 
-        for status_row in all
-            .iter()
-            .filter(is_elsewhere)
-            .take(FLAGS_PER_PAGE as usize)
-        {
+        let elsewhere;
+        (elsewhere, unlisted) =
+            Cut::new(all.iter().filter(is_elsewhere), FLAGS_PER_PAGE as usize).into_parts();
+        for status_row in elsewhere {
             let absent = || html! { span.muted { "Not there" } };
             let status = |id: &&str| {
                 status_row.statuses.get(*id).map_or_else(
@@ -136,7 +134,8 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let content = html! {
         (cx.search("Search flags"))
         (card("", table(&headings, rows, ui::empty("No flags found", "Switch to another environment to copy its flags here."))))
-        @if others(cx).count() > OTHERS_MAX { p.muted { "Open a flag to see it in more environments." } }
+        @if unlisted > 0 { p.muted { "Other environments have " (text::plural(unlisted as u64, "more flag")) " that " (cx.environment) " lacks. Search to find one." } }
+        @if not_compared > 0 { p.muted { "Open a flag to see it in " (text::plural(not_compared as u64, "more environment")) "." } }
         (cx.pager(&found.next_page_token))
     };
 
@@ -204,7 +203,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         ),
     )];
 
-    for id in others(cx).take(20) {
+    for id in others(cx) {
         let there = flag_in(cx, id, key).await?;
         let has_other_overrides = flag
             .as_ref()
@@ -246,7 +245,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
 /// In place of a flag that only other environments have.
 pub async fn missing_flag(cx: &Context, status: Status) -> Result<Page> {
     let mut links = Vec::new();
-    for id in others(cx).take(20) {
+    for id in others(cx) {
         links.extend(
             flag_in(cx, id, cx.key())
                 .await?

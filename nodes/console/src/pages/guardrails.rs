@@ -18,7 +18,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let rows = page.guards.iter().map(|guard| {
         let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (cx.flag_name(&guard.name)) } };
         let inherited = guard.status.iter().flat_map(|status| status.experiment_rules.iter().chain(&status.rollout_rules));
-        let metrics = html! { @for rule in guard.rules.iter().chain(inherited).take(8) { span.tag { (rule_name(cx, rule)) } " " } };
+        let metrics = ui::first(guard.rules.iter().chain(inherited), 8, |rule| html! { span.tag { (rule_name(cx, rule)) } " " });
         let state = html! { @if let Some(status) = &guard.status { (ui::state(&status.state)) (ui::bullets(&status.notes)) } };
         row![link, state, metrics]
     });

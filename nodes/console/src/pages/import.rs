@@ -76,12 +76,12 @@ async fn read(cx: &Context) -> Result<Import> {
 }
 
 async fn review(cx: &Context) -> Result<Markup> {
-    let Import { request, mut notes } = read(cx).await?;
+    let Import { request, notes } = read(cx).await?;
     let preview = Change::new(cx, [Operation::ImportFlags(request)])?
         .preview(cx)
         .await?;
     let total = notes.len();
-    notes.truncate(NOTES_MAX);
+    let notes = Cut::new(notes, NOTES_MAX).lines();
     let more = html! { @if total > 0 { (ui::banner(Tone::Warning, &format!("{} on the file", text::plural(total as u64, "note")), ui::bullets(&notes))) } };
     Ok(change::panel(cx, &preview, false, more))
 }

@@ -40,12 +40,16 @@ pub async fn suggestions(cx: &Context) -> Result<Markup> {
         ..cx.first_page(PAGE_SIZE)
     };
 
-    let mut found = cx.read(request).await?.flags;
+    let matches = cx.read(request).await?;
+    let mut found = matches.flags;
     found.sort_by_key(|flag| !key_of(&flag.name).to_lowercase().starts_with(&query));
     let (experiments, _) = experiments::list::matching(cx, &query, 0, String::new()).await?;
     Ok(html! {
         @for flag in found.iter().take(SUGGESTIONS_MAX) {
             a href=(cx.url_of("flags", &flag.name)) { strong { (names::of_flag(flag)) } small { "Flag" } (flags::status(cx, flag)) }
+        }
+        @if matches.total > SUGGESTIONS_MAX as u64 {
+            a href=(cx.url_with("flags", &[("q", &query)])) { strong { "All " (text::plural(matches.total, "matching flag")) } small { "Search" } }
         }
         @for experiment in experiments.iter().take(SUGGESTIONS_MAX) {
             a href=(cx.url_of("experiments", &experiment.name)) { strong { (key_of(&experiment.name)) } small { "Experiment" } (experiments::status(experiment)) }

@@ -3,14 +3,12 @@
 use super::changes::submit as change;
 use crate::pages::prelude::*;
 
-const LISTED_MAX: i32 = 100;
-
 pub async fn all(cx: &Context) -> Result<(Vec<v1::Layer>, Vec<v1::Holdout>)> {
     let layers = cx
-        .read_or_empty(cx.first_page::<v1::ListLayersRequest>(LISTED_MAX))
+        .read_all_or_empty(v1::ListLayersRequest::default())
         .await?;
     let holdouts = cx
-        .read_or_empty(cx.first_page::<v1::ListHoldoutsRequest>(LISTED_MAX))
+        .read_all_or_empty(v1::ListHoldoutsRequest::default())
         .await?;
     Ok((layers.layers, holdouts.holdouts))
 }

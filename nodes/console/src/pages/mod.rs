@@ -38,6 +38,7 @@ use prelude::*;
 mod prelude {
     pub use featureops_proto::v1::token::Role;
     pub use featureops_proto::v1::{self};
+    pub use featureops_text::internal::cut::Cut;
     pub use featureops_text::words;
     pub use maud::{Markup, html};
     pub use tonic::Status;

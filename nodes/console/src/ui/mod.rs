@@ -8,6 +8,7 @@ pub mod problem;
 pub mod text;
 
 use featureops_proto::v1::experiment_result::Reading;
+use featureops_text::internal::cut::{Cut, more_text};
 use featureops_text::internal::result::reading_title;
 pub use fields::{
     area_text, field_error, file_picker, hidden, hidden_message, option_card, options, submit,
@@ -209,6 +210,16 @@ pub fn linked(text: &str) -> Markup {
 
 pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Markup {
     html! { ul.bullets { @for line in lines { li { (prose(line)) } } } }
+}
+
+/// The first `max` items, and then the number of the others.
+pub fn first<T>(
+    items: impl IntoIterator<Item = T>,
+    max: usize,
+    show: impl FnMut(T) -> Markup,
+) -> Markup {
+    let (shown, left_out) = Cut::new(items, max).map(show).into_parts();
+    html! { @for item in shown { (item) } @if let Some(more) = more_text(left_out) { " " small { (more) } } }
 }
 
 /// Lines that start with `+`, `-` or a space.

@@ -1,6 +1,7 @@
 //! A sample of evaluation contexts per environment. It stays in this node's memory.
 //!
 //! Each day keeps the users with the smallest hashes, so frequent visitors are no more likely to be in it than others.
+//! All environments share one budget of users. Past it, the largest samples shrink to one size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use arc_swap::ArcSwap;
 use featureops_evaluation::{Context, TARGETING_KEY_ATTRIBUTE};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{ContextSample, SeenAttribute};
+use featureops_state::MAX_ENVIRONMENTS;
 use parking_lot::Mutex;
 use prost::Message as _;
 use prost_types::value::Kind;
@@ -29,14 +31,17 @@ use crate::store::AggregateWriter;
 
 /// Gives shares a standard error of at most 0.55 points.
 const MAX_USERS: usize = 8_192;
-const MAX_ENVIRONMENTS: usize = 16;
+/// The sampled users of one day, in all environments together.
+const USER_BUDGET: usize = 16 * MAX_USERS;
+/// The budget is divided again after this many new users, so the samples exceed it by about that many.
+const USERS_BETWEEN_DIVISIONS: usize = 1_024;
 const MAX_CONTEXT_BYTES: usize = 1_024;
 /// A user who requests more flags counts as a user of all flags.
 const MAX_FLAGS_PER_USER: usize = 128;
 const MAX_RULE_ATTRIBUTES: usize = 32;
 const KEYLESS_FIRST: u64 = 4_096;
 const KEYLESS_ONE_IN: u64 = 64;
-const SEEN_SLOTS: usize = 1 << 15;
+const SEEN_SLOTS_PER_USER: usize = 4;
 const DEFAULT_ATTRIBUTES: [&str; 12] = [
     "country",
     "region",
@@ -81,14 +86,16 @@ struct Day {
 }
 
 impl Day {
-    fn new(day: i64, attributes: Vec<String>) -> Arc<Self> {
+    /// `environments` counts those that are sampled on this day, including this one. It only sizes a cache.
+    fn new(day: i64, attributes: Vec<String>, environments: usize) -> Arc<Self> {
+        let even_share = MAX_USERS.min(USER_BUDGET / environments);
         Arc::new(Self {
             day,
             attributes,
             rule_attributes: ArcSwap::default(),
             rule_attribute_count: AtomicUsize::new(0),
             threshold: AtomicU64::new(u64::MAX),
-            seen: RecentHashes::new(SEEN_SLOTS),
+            seen: RecentHashes::new(SEEN_SLOTS_PER_USER * even_share),
             users: Mutex::default(),
             registers: Registers::new(),
             names: Mutex::default(),
@@ -180,10 +187,15 @@ impl Day {
         );
 
         user.context = with_attributes(kept, &self.attributes, context);
-        if users.len() > MAX_USERS
+        self.shrink(&mut users, MAX_USERS);
+    }
+
+    /// Drops the users with the largest hashes, so that the others remain a uniform sample.
+    fn shrink(&self, users: &mut BTreeMap<u64, User>, size: usize) {
+        while users.len() > size
             && let Some((largest, _)) = users.pop_last()
         {
-            self.threshold.fetch_min(largest - 1, Relaxed);
+            self.threshold.fetch_min(largest.saturating_sub(1), Relaxed);
         }
     }
 
@@ -209,6 +221,33 @@ impl Day {
     /// How many users this node has seen.
     fn population(&self) -> f64 {
         self.users.lock().len() as f64 * (u64::MAX as f64 / self.threshold.load(Relaxed) as f64)
+    }
+}
+
+/// The largest size to which samples can be cut so that all fit the budget. What a small one leaves goes to the others.
+fn fair_size(mut sizes: Vec<usize>, budget: usize) -> usize {
+    sizes.sort_unstable();
+    let mut left = budget;
+    for (index, size) in sizes.iter().enumerate() {
+        let even_share = left / (sizes.len() - index);
+        if *size > even_share {
+            return even_share;
+        }
+        left -= size;
+    }
+    usize::MAX
+}
+
+/// An evaluation never waits, so a sample that is in use shrinks at the next division.
+fn divide_budget(days: &BTreeMap<String, Arc<Day>>, budget: usize) {
+    let sizes = days
+        .values()
+        .filter_map(|day| Some(day.users.try_lock()?.len()));
+    let size = fair_size(sizes.collect(), budget);
+    for day in days.values().filter(|_| size < MAX_USERS) {
+        if let Some(mut users) = day.users.try_lock() {
+            day.shrink(&mut users, size);
+        }
     }
 }
 
@@ -268,6 +307,8 @@ struct Environments {
     read_by_rules: Arc<ByEnvironment>,
     today: BTreeMap<String, Arc<Day>>,
     yesterday: BTreeMap<String, Arc<Day>>,
+    /// Counts the users who were added to any sample.
+    added_users: Arc<AtomicUsize>,
 }
 
 impl Environments {
@@ -307,6 +348,13 @@ impl Environments {
                 .settings
                 .get(environment)
                 .is_none_or(|set| !set.disabled)
+    }
+
+    fn count_new_user(&self) {
+        let added = self.added_users.fetch_add(1, Relaxed) + 1;
+        if added.is_multiple_of(USERS_BETWEEN_DIVISIONS) {
+            divide_budget(&self.today, USER_BUDGET);
+        }
     }
 
     fn days(&self) -> impl Iterator<Item = (&String, &Arc<Day>)> {
@@ -386,7 +434,14 @@ impl Samples {
                 return day.offer_keyless(flag, context);
             };
             let hash = xxh3_64_with_seed(unit.as_bytes(), view.cluster_seed());
-            day.offer(hash, flag, context, || key.hash(unit.as_bytes()));
+            let mut is_new = false;
+            day.offer(hash, flag, context, || {
+                is_new = true;
+                key.hash(unit.as_bytes())
+            });
+            if is_new {
+                all.count_new_user();
+            }
         } else if all.can_start(environment) {
             self.0.rcu(|all| {
                 let mut next = Environments::clone(all);
@@ -395,6 +450,7 @@ impl Samples {
                         Day::new(
                             day_of(view.stamp_ms()),
                             all.settings(environment).attributes,
+                            all.today.len() + 1,
                         )
                     };
 
@@ -425,6 +481,7 @@ impl Samples {
             let mut next = Environments {
                 settings,
                 read_by_rules: Arc::clone(&read_by_rules),
+                added_users: Arc::clone(&all.added_users),
                 ..Environments::default()
             };
 
@@ -660,7 +717,11 @@ impl Samples {
         let total = sample.len().max(1) as f64;
         let whole_environment = sample.iter().all(|user| !user.0);
         sample.retain(|user| user.0 || whole_environment);
-        let users = users.max(total);
+
+        // The cluster counts the users of 64 environments. In a further one, this node's own estimate is the better one.
+        let population = day.population();
+        let is_counted = users > population / 2.0;
+        let users = if is_counted { users } else { population }.max(total);
         let share = sample.len() as f64 / total;
         let share_variance = (1.0 - share) * (1.0 - total / users) / sample.len().max(1) as f64;
         let paths = [day.attributes.as_slice(), rule_attributes].concat();
@@ -719,7 +780,7 @@ mod tests {
 
     #[test]
     fn only_allowed_attributes_are_kept() {
-        let day = Day::new(0, ["org.plan", "os", "large"].map(String::from).into());
+        let day = Day::new(0, ["org.plan", "os", "large"].map(String::from).into(), 1);
         let first = json!({"targetingKey": "u", "email": "e", "org": {"plan": "pro", "name": "n"}});
         let second = json!({"targetingKey": "u", "os": "linux", "large": "x".repeat(2_000)});
         day.offer(1, Some("a"), &Context::new(&object(&first)), || 1);
@@ -732,8 +793,28 @@ mod tests {
     }
 
     #[test]
+    fn a_budget_is_divided_by_need_and_not_by_arrival() {
+        let sample = |users: u64| {
+            let day = Day::new(0, Vec::new(), 1);
+            for user in 0..users {
+                let hash = xxh3_64(&user.to_le_bytes());
+                day.offer(hash, None, &Context::empty(), || user);
+            }
+            (users.to_string(), day)
+        };
+        let days = BTreeMap::from([7_000, 10, 5_000, 390].map(sample));
+        let sizes = || ["7000", "10", "5000", "390"].map(|name| days[name].users.lock().len());
+
+        divide_budget(&days, 12_400);
+        assert_eq!(sizes(), [7_000, 10, 5_000, 390]);
+        divide_budget(&days, 4_400);
+        assert_eq!(sizes(), [2_000, 10, 2_000, 390]);
+        assert!((days["7000"].population() / 7_000.0 - 1.0).abs() < 0.06);
+    }
+
+    #[test]
     fn the_sample_is_bounded_and_does_not_favor_frequent_users() {
-        let day = Day::new(0, Vec::new());
+        let day = Day::new(0, Vec::new(), 1);
         for user in (0..40_000_u64).chain((0..100_000).map(|visit| visit % 4_000)) {
             day.offer(
                 xxh3_64(&user.to_le_bytes()),

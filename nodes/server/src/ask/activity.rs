@@ -12,20 +12,22 @@ use featureops_proto::internal::audit::detail;
 use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::cut::{Cut, more_text};
 use featureops_text::span::moment_text;
 use featureops_text::words;
 use prost_types::Timestamp;
 use tonic::Status;
 
 use super::describe::{self, Setup};
-use super::reports::{self, MAX_ITEMS, PAGE_SIZE, counted, list};
+use super::kept::{self, Shortened};
+use super::reports::{self, MAX_ITEMS, counted, list};
 use super::search::{author, in_period, period_text, versions};
 use super::{Caller, answer, experiments};
 use crate::services::administration::Administration;
 
 const DIGEST_SECONDS: i64 = 7 * 86_400;
 const DIGEST_CHANGES: usize = 10;
-const MAX_RECORDS: usize = 10_000;
+const PAGE_SIZE: i32 = 1_000;
 
 /// The wanted audit records of a period that took effect and whose resource starts with this, newest first.
 /// `None`: the caller may not read the log.
@@ -63,7 +65,7 @@ pub async fn audit(
             .filter(|record| record.refused.is_empty() && record.resource.starts_with(resource));
 
         found.extend(applied.filter(&is_wanted));
-        if page.next_page_token.is_empty() || found.len() >= MAX_RECORDS {
+        if page.next_page_token.is_empty() {
             return Ok(Some(found));
         }
         request.page_token = page.next_page_token;
@@ -163,19 +165,37 @@ fn edits(
     })
 }
 
-pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, Status> {
-    let key = &intent.flag;
-    let versions = versions(caller, &intent.flag);
-    let records = records(caller, &caller.name("flags", key)).await?;
-    let mut lines = vec![format!(
-        "Changes to {key}{}, newest first:",
-        period_text(intent)
-    )];
+/// A change whose version is gone, as the audit log has it.
+fn older_edit_text(record: &AuditRecord) -> String {
+    let what = match AuditAction::of(record) {
+        Some(AuditAction::FlagTrip) => "killed",
+        Some(AuditAction::FlagResume) => "resumed",
+        Some(AuditAction::FlagArchive) => "archived",
+        _ => "edited",
+    };
+    format!(
+        "{what} by {}{}",
+        principal(record),
+        reason_text(&record.detail)
+    )
+}
 
-    for (version, describe) in edits(&versions)
-        .filter(|(version, _)| in_period(intent, version.time))
-        .take(MAX_ITEMS)
-    {
+fn reason_text(reason: &str) -> String {
+    match reason {
+        "" => String::new(),
+        reason => format!(" ({})", reason.replace(char::is_control, " ")),
+    }
+}
+
+/// The newest changes of a flag in the period, with what each did to its definition.
+fn timeline(
+    intent: &Intent,
+    versions: &[FlagVersionRecord],
+    records: &[AuditRecord],
+    older: &kept::Older,
+) -> Vec<String> {
+    let in_time = edits(versions).filter(|(version, _)| in_period(intent, version.time));
+    let recent = Cut::new(in_time, MAX_ITEMS).map(|(version, describe)| {
         let (what, changed) = describe();
         let is_reason = |record: &&AuditRecord| {
             record.time == version.time
@@ -183,23 +203,49 @@ pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, St
                 && detail::gives_reason(&record.detail)
         };
 
-        let reason = records
-            .iter()
-            .find(is_reason)
-            .map(|record| format!(": {}", record.detail.replace(char::is_control, " ")));
+        let reason = Some(&version.description)
+            .filter(|description| !description.is_empty())
+            .or_else(|| Some(&records.iter().find(is_reason)?.detail))
+            .map(|reason| format!(": {}", reason.replace(char::is_control, " ")));
 
-        lines.push(format!(
-            "  {}: {what}{}",
-            moment_text(version.time.as_ref()),
-            reason.unwrap_or_default()
-        ));
-
+        let time = moment_text(version.time.as_ref());
+        let mut lines = vec![format!("  {time}: {what}{}", reason.unwrap_or_default())];
         lines.extend(changed.iter().map(|line| format!("    {line}")));
-    }
+        lines
+    });
 
-    if lines.len() == 1 {
+    let from_audit = Cut::new(&older.edits, MAX_ITEMS).map(|(_, record)| {
+        let time = moment_text(record.time.as_ref());
+        vec![format!("  {time}: {}", older_edit_text(record))]
+    });
+
+    let (changes, left_out) = recent.followed_by(from_audit, MAX_ITEMS).into_parts();
+    let mut lines = changes.concat();
+    lines.extend(more_text(left_out).map(|more| format!("  {more}")));
+    if lines.is_empty() {
         lines.push("  none".to_owned());
     }
+    lines
+}
+
+pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, Status> {
+    let key = &intent.flag;
+    let versions = versions(caller, &intent.flag);
+    let records = records(caller, &caller.name("flags", key)).await?;
+    let mut shortened = Shortened::default();
+    shortened.add(key, &versions, intent);
+    let older = shortened.read_older(caller, intent, |_| true).await?;
+
+    let mut lines = vec![format!(
+        "Changes to {key}{}, newest first:",
+        period_text(intent)
+    )];
+    lines.extend(timeline(intent, &versions, &records, &older));
+    lines.extend(older.note.clone());
+    if !shortened.is_empty() {
+        lines.extend(kept::audit_note(caller, intent));
+    }
+
     if let Some(since) = intent.since {
         let earlier = versions
             .iter()
@@ -230,12 +276,24 @@ pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, St
             .map(|flag| format!("Now: {}", describe::serving(&flag))),
     );
 
-    let kills = versions
+    let recent_kills = versions
         .iter()
         .filter(|version| version.change == "trip" && in_period(intent, version.time))
-        .count();
+        .map(|version| version.time);
+    let older_kills = older
+        .edits
+        .iter()
+        .filter(|(_, record)| AuditAction::FlagTrip.is_in(record))
+        .map(|(_, record)| record.time);
+    let kills: Vec<_> = recent_kills.chain(older_kills).collect();
+    lines.extend(kills.first().map(|last| {
+        format!(
+            "It was killed {}. The last kill was at {}.",
+            plural(kills.len() as u64, "time"),
+            moment_text(last.as_ref())
+        )
+    }));
 
-    lines.extend((kills > 0).then(|| format!("It was killed {}.", plural(kills as u64, "time"))));
     let reasons = reports::change_requests(caller, key, v1::change_request::State::Applied).await?;
     let reasons: Vec<_> = reasons
         .iter()
@@ -250,61 +308,68 @@ pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, St
         ],
         false => counted("change request", "", reasons),
     });
+    lines.extend(kept::requests_note(caller));
 
     Ok(lines)
 }
 
-/// The newest changes to flags, with their keys, and how many there are.
+/// One line of a list of changes.
+struct Changed {
+    time: Option<Timestamp>,
+    text: String,
+    /// Empty if it is about something else.
+    flag: String,
+}
+
+/// The newest of the kept versions that a question asks for, and the flags that have lost older ones.
 fn flag_changes(
     caller: &Caller,
     intent: &Intent,
     is_by: impl Fn(&str) -> bool,
-) -> (Vec<(Option<Timestamp>, String, String)>, usize) {
+) -> (Cut<Changed>, Shortened) {
     let since = intent.since.unwrap_or(i64::MIN);
     let flags = caller
         .flags(true)
         .into_iter()
         .filter(|flag| flag.update_time.unwrap_or_default().seconds >= since);
 
+    let mut shortened = Shortened::default();
     let mut found: Vec<(Option<Timestamp>, String, u64)> = Vec::new();
     for flag in flags {
         let key = key_of(&flag.name);
-        let flag_versions = versions(caller, key)
+        let flag_versions = versions(caller, key);
+        shortened.add(key, &flag_versions, intent);
+        let wanted = flag_versions
             .into_iter()
             .filter(|version| in_period(intent, version.time) && is_by(author(version)));
-        found.extend(
-            flag_versions.map(|version| (version.time, key.to_owned(), version.flag_version)),
-        );
+        found.extend(wanted.map(|version| (version.time, key.to_owned(), version.flag_version)));
     }
 
     found.sort_by_key(|(time, _, version)| {
         std::cmp::Reverse((time.as_ref().map(featureops_proto::unix_ms), *version))
     });
-    let line = |(time, key, number): &(Option<Timestamp>, String, u64)| {
-        let versions = versions(caller, key);
-        let (what, changed) = edits(&versions)
-            .find(|(version, _)| version.flag_version == *number)?
-            .1();
-        let changed = if changed.is_empty() {
-            String::new()
-        } else {
-            format!(": {}", changed.join("; "))
-        };
+    let line = |(time, key, number): (Option<Timestamp>, String, u64)| {
+        let versions = versions(caller, &key);
+        let edit = edits(&versions).find(|(version, _)| version.flag_version == number);
+        let what = edit.map(|(version, describe)| {
+            let (what, changed) = describe();
+            let reason = reason_text(&version.description);
+            match changed.is_empty() {
+                true => format!("{what}{reason}"),
+                false => format!("{what}{reason}: {}", changed.join("; ")),
+            }
+        });
 
-        Some((
-            *time,
-            format!(
-                "{}: flag {key}: {what}{changed}",
-                moment_text(time.as_ref())
-            ),
-            key.clone(),
-        ))
+        // A write may have dropped the version since it was found.
+        let what = what.unwrap_or_else(|| format!("version {number}"));
+        Changed {
+            time,
+            text: format!("{}: flag {key}: {what}", moment_text(time.as_ref())),
+            flag: key,
+        }
     };
 
-    (
-        found.iter().take(MAX_ITEMS).filter_map(line).collect(),
-        found.len(),
-    )
+    (Cut::new(found, MAX_ITEMS).map(line), shortened)
 }
 
 /// Changes to flags, experiments, segments and metrics, newest first.
@@ -327,30 +392,45 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
     let owned = caller.clone();
     let filter = intent.clone();
     let is_author = is_by.clone();
-    let (mut all, mut total) = offload(&caller.host, move |_| {
+    let (newest, shortened) = offload(&caller.host, move |_| {
         Ok(flag_changes(&owned, &filter, is_author))
     })
     .await?;
 
-    let mut notes = Vec::new();
+    let is_wanted = |record: &AuditRecord| is_by(principal(record));
+    let older = shortened.read_older(caller, intent, is_wanted).await?;
+    let mut notes = Vec::from_iter(older.note);
+    let (mut all, unseen_versions) = newest.into_parts();
+    all.extend(older.edits.into_iter().map(|(flag, record)| Changed {
+        time: record.time,
+        text: format!(
+            "{}: flag {flag}: {}",
+            moment_text(record.time.as_ref()),
+            older_edit_text(&record)
+        ),
+        flag,
+    }));
+
     for collection in ["experiments", "segments", "metrics"] {
-        let Some(records) = audit(caller, &caller.name(collection, ""), intent, |record| {
-            is_by(principal(record))
-        })
-        .await?
-        else {
+        let resource = caller.name(collection, "");
+        let Some(records) = audit(caller, &resource, intent, is_wanted).await? else {
             notes
                 .push("Only flags are covered, because you may not read the audit log.".to_owned());
             break;
         };
 
-        for record in &records {
-            all.push((record.time, record_text(record), String::new()));
-            total += 1;
-        }
+        all.extend(records.iter().map(|record| Changed {
+            time: record.time,
+            text: record_text(record),
+            flag: String::new(),
+        }));
     }
+    notes.extend(kept::audit_note(caller, intent));
 
-    all.sort_by_key(|(time, ..)| std::cmp::Reverse(time.as_ref().map(featureops_proto::unix_ms)));
+    all.sort_by_key(|changed| {
+        std::cmp::Reverse(changed.time.as_ref().map(featureops_proto::unix_ms))
+    });
+    let total = all.len() + unseen_versions;
     all.truncate(intent.count.unwrap_or(MAX_ITEMS).min(MAX_ITEMS));
     let by = intent
         .author
@@ -373,7 +453,7 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
     let mut seen = std::collections::BTreeSet::new();
     let flags = all
         .iter()
-        .map(|(.., key)| key.clone())
+        .map(|changed| changed.flag.clone())
         .filter(|key| !key.is_empty() && seen.insert(key.clone()))
         .collect();
 
@@ -382,7 +462,7 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
         notes,
         ..answer(&list(
             heading,
-            all.into_iter().map(|(_, line, _)| line).collect(),
+            all.into_iter().map(|changed| changed.text).collect(),
         ))
     })
 }
@@ -414,10 +494,9 @@ pub async fn decided_by_people(caller: &Caller, intent: &Intent) -> Result<Vec<S
     )
     .await?;
 
-    Ok(section(
-        "Kills, reviews and ends of experiments by people",
-        records,
-    ))
+    let mut lines = section("Kills, reviews and ends of experiments by people", records);
+    lines.extend(kept::audit_note(caller, intent));
+    Ok(lines)
 }
 
 pub fn schedules(caller: &Caller) -> Vec<String> {

@@ -5,6 +5,7 @@ use featureops_automation::memory;
 use featureops_language::Intent;
 use featureops_proto::v1::{self, AskResponse};
 use featureops_text::format::shell_word;
+use featureops_text::internal::cut::Cut;
 use featureops_text::internal::proposal;
 use tonic::Status;
 
@@ -202,10 +203,10 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
         .replica
         .read(|state| state.experiments(&caller.environment, "", usize::MAX));
 
+    let mut related = Vec::new();
     for experiment in current
         .iter()
         .filter(|experiment| experiment.end_time.is_none())
-        .take(super::reports::MAX_ITEMS)
     {
         let key = featureops_text::format::key_of(&experiment.name);
         let known = featureops_language::words(&format!("{key} {}", experiment.flag));
@@ -215,7 +216,7 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
                 .any(|known_word| known_word.len() > 2 && word.starts_with(known_word))
         });
 
-        lines.extend(is_related.then(|| {
+        related.extend(is_related.then(|| {
             format!(
                 "Not ended yet: {key} on {} ({}).",
                 experiment.flag,
@@ -224,5 +225,6 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
         }));
     }
 
+    lines.extend(Cut::new(related, super::reports::MAX_ITEMS).lines());
     Ok(answer(&lines))
 }

@@ -13,6 +13,7 @@ use featureops_proto::v1::{self, AskResponse};
 use featureops_serving::host;
 use featureops_serving::services::evaluation::Evaluations;
 use featureops_text::format::key_of;
+use featureops_text::internal::cut::Cut;
 use prost_types::Struct;
 use tonic::Status;
 
@@ -77,7 +78,8 @@ pub async fn give(
         Action::Search => search::find(caller, intent).await,
         Action::Explain if users.len() > 1 && !intent.flag.is_empty() => {
             let mut response = answer(&[]);
-            for user in users.into_iter().take(MAX_USERS) {
+            let (users, left_out) = Cut::new(users, MAX_USERS).into_parts();
+            for user in users {
                 let mut one = intent.clone();
                 one.audience.retain(|condition| condition.attribute != USER);
                 one.audience.push(Condition {
@@ -93,6 +95,9 @@ pub async fn give(
                 response.notes = explanation.notes;
             }
 
+            response.notes.extend((left_out > 0).then(|| {
+                format!("Only the first {MAX_USERS} users are explained. Ask again for the other {left_out}.")
+            }));
             Ok(response)
         }
         Action::Explain if intent.flag.is_empty() => {

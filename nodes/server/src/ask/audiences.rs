@@ -9,12 +9,13 @@ use featureops_language::{Intent, USER};
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::{self, Condition, Flag, Rule};
 use featureops_text::format::key_of;
+use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 use tonic::Status;
 
 use super::catalog::Values;
 use super::reports::list;
-use super::search::is_setting;
+use super::search::{MAX_RESULTS, is_setting};
 use super::{Caller, activity, answers, describe};
 use crate::services::segment::Segments;
 
@@ -173,43 +174,63 @@ pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<St
     groups(intent, values).iter().flat_map(lines).collect()
 }
 
-/// Whether the question's user is in the segment, if it names one.
-pub async fn membership(
+fn named_users(intent: &Intent) -> Vec<&String> {
+    let named = intent
+        .audience
+        .iter()
+        .filter(|condition| condition.attribute == USER);
+    named.flat_map(|condition| &condition.values).collect()
+}
+
+/// Which of these segments hold the users whom the question names. Empty if it names none.
+pub async fn memberships(
     caller: &Caller,
-    key: &str,
+    keys: &[&str],
     intent: &Intent,
     values: &Values,
 ) -> Result<Vec<String>, Status> {
     caller.may_call("SegmentService/TestSegment")?;
     let mut lines = Vec::new();
-    let users: Vec<&String> = intent
-        .audience
-        .iter()
-        .filter(|condition| condition.attribute == USER)
-        .flat_map(|condition| &condition.values)
-        .collect();
-
-    for user in users {
+    for user in named_users(intent) {
         let mut one = intent.clone();
         one.audience
             .iter_mut()
             .filter(|condition| condition.attribute == USER)
             .for_each(|condition| condition.values = vec![user.clone()]);
+        let context = answers::context(&one, values);
 
-        let request = v1::TestSegmentRequest {
-            name: caller.name("segments", key),
-            context: Some(answers::context(&one, values)),
+        let mut inside = Vec::new();
+        let mut outside = Vec::new();
+        for key in keys {
+            let request = v1::TestSegmentRequest {
+                name: caller.name("segments", key),
+                context: Some(context.clone()),
+            };
+            let found = Segments(Arc::clone(&caller.host))
+                .test_segment(caller.request(request))
+                .await?;
+            match found.into_inner().contained {
+                true => inside.push(*key),
+                false => outside.push(*key),
+            }
+        }
+
+        let others = match outside.as_slice() {
+            [] if inside.is_empty() => "any segment".to_owned(),
+            [] => String::new(),
+            [only] => (*only).to_owned(),
+            _ if inside.is_empty() => format!("any of the {} segments", outside.len()),
+            _ => format!("the {} other segments", outside.len()),
         };
-
-        let found = Segments(Arc::clone(&caller.host))
-            .test_segment(caller.request(request))
-            .await?
-            .into_inner();
-
-        lines.push(match found.contained {
-            true => format!("{user} is in {key}."),
-            false => format!("{user} is not in {key}, going by the attributes in the question."),
-        });
+        if !inside.is_empty() {
+            let names = Cut::new(inside, MAX_RESULTS).joined(", ");
+            lines.push(format!("{user} is in {names}."));
+        }
+        if !others.is_empty() {
+            lines.push(format!(
+                "{user} is not in {others}, going by the attributes in the question."
+            ));
+        }
     }
 
     Ok(lines)
@@ -259,15 +280,11 @@ pub async fn segment(caller: &Caller, step: &Step, values: &Values) -> Result<Ve
             .then(|| "No flag's rules name it.".to_owned()),
     );
 
-    items.extend(
-        activity::records(caller, &segment.name)
-            .await?
-            .iter()
-            .take(MAX_EVENTS)
-            .map(activity::record_text),
-    );
+    let records = activity::records(caller, &segment.name).await?;
+    let events = Cut::new(&records, MAX_EVENTS).map(activity::record_text);
+    items.extend(events.lines());
 
-    let mut lines = membership(caller, key, &step.intent, values).await?;
+    let mut lines = memberships(caller, &[key.as_str()], &step.intent, values).await?;
     lines.extend(list(
         format!("The segment {key}"),
         items.into_iter().chain(users).collect(),

@@ -10,6 +10,7 @@ use featureops_language::request::Step;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits, key_of};
+use featureops_text::internal::cut::Cut;
 use featureops_text::internal::result;
 use featureops_text::results::fallback;
 use featureops_text::words;
@@ -315,21 +316,16 @@ pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
     };
 
     items.splice(at..at, setup(caller, &experiment));
-    items.extend(
-        activity::records(caller, &experiment.name)
-            .await?
-            .iter()
-            .take(MAX_EVENTS)
-            .map(activity::record_text),
-    );
+    let records = activity::records(caller, &experiment.name).await?;
+    let events = Cut::new(&records, MAX_EVENTS).map(activity::record_text);
+    items.extend(events.lines());
 
-    if caller.may_call("DecisionService/ListDecisions").is_ok() {
-        items.extend(
-            reports::decisions(caller, step, v1::decision::Status::Unspecified)
-                .await?
-                .into_iter()
-                .take(MAX_EVENTS),
-        );
+    if !experiment.flag.is_empty() && caller.may_call("DecisionService/ListDecisions").is_ok() {
+        let mut on_flag = step.clone();
+        on_flag.intent.flag.clone_from(&experiment.flag);
+        let decided =
+            reports::decisions(caller, &on_flag, v1::decision::Status::Unspecified).await?;
+        items.extend(decided.lines.shortened(MAX_EVENTS).lines());
     }
 
     lines.extend(

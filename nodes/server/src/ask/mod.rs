@@ -14,6 +14,7 @@ mod describe;
 pub mod everywhere;
 mod experiments;
 mod imported;
+mod kept;
 mod operations;
 mod outcomes;
 mod plan;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use featureops_api::rpc::campaign_service_server::CampaignService as _;
 use featureops_api::rpc::change_service_server::ChangeService as _;
-use featureops_api::rpc::decision_service_server::DecisionService as _;
 use featureops_api::rpc::incident_service_server::IncidentService as _;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagService as _;
 use featureops_automation::memory::embeddings;
@@ -16,43 +15,44 @@ use featureops_proto::timestamp;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, AskResponse};
 use featureops_text::format::{count_text, key_of, plural, word_of};
+use featureops_text::internal::cut::Cut;
+use featureops_text::internal::pages;
 use featureops_text::span::moment_text;
 use featureops_text::words;
 use tonic::Status;
 
 use super::catalog::Values;
 use super::search::{in_period, period_text};
-use super::{Caller, activity, advice, answer, audiences, causes, experiments};
+use super::{Caller, activity, advice, answer, audiences, causes, experiments, kept};
 use crate::services::campaign::Campaigns;
 use crate::services::change::Changes;
-use crate::services::decision::Decisions;
 use crate::services::incident::Incidents;
 use crate::services::stale::StaleFlags;
 
 pub const MAX_ITEMS: usize = 20;
-/// The newest records that are searched.
-pub const PAGE_SIZE: i32 = 500;
+const MAX_SUSPECTS: usize = 3;
+const MAX_SUMMARY_WORDS: usize = 100;
 const USAGE_DAYS: i64 = 30;
 
 pub fn list(heading: String, items: Vec<String>) -> Vec<String> {
-    let more = (items.len() > MAX_ITEMS).then(|| format!("and {} more", items.len() - MAX_ITEMS));
+    cut_list(heading, &Cut::new(items, MAX_ITEMS))
+}
+
+fn cut_list(heading: String, items: &Cut<String>) -> Vec<String> {
+    let indented = |item: String| format!("  {}", item.replace(char::is_control, " "));
     [heading]
         .into_iter()
-        .chain(
-            items
-                .into_iter()
-                .take(MAX_ITEMS)
-                .chain(more)
-                .map(|item| format!("  {}", item.replace(char::is_control, " "))),
-        )
+        .chain(items.lines().into_iter().map(indented))
         .collect()
 }
 
 pub fn counted(noun: &str, qualifier: &str, items: Vec<String>) -> Vec<String> {
-    list(
-        format!("{}{qualifier}", plural(items.len() as u64, noun)),
-        items,
-    )
+    counted_cut(noun, qualifier, &Cut::new(items, MAX_ITEMS))
+}
+
+fn counted_cut(noun: &str, qualifier: &str, items: &Cut<String>) -> Vec<String> {
+    let count = plural(items.total() as u64, noun);
+    cut_list(format!("{count}{qualifier}"), items)
 }
 
 pub fn word(name: &str) -> String {
@@ -146,19 +146,13 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
             };
 
             let all = replica.read(|state| state.segments(environment, "", usize::MAX));
-            let mut lines = Vec::new();
-            for segment in all.iter().take(MAX_ITEMS) {
-                lines.extend(
-                    audiences::membership(caller, key_of(&segment.name), &step.intent, values)
-                        .await?,
-                );
+            let keys: Vec<&str> = all.iter().map(|segment| key_of(&segment.name)).collect();
+            match Box::pin(audiences::memberships(caller, &keys, &step.intent, values)).await? {
+                lines if lines.is_empty() => {
+                    counted_cut("segment", "", &Cut::new(&all, MAX_ITEMS).map(line))
+                }
+                lines => lines,
             }
-
-            [
-                lines,
-                counted("segment", "", all.iter().map(line).collect()),
-            ]
-            .concat()
         }
         Verb::Metrics => {
             caller.may_call("MetricService/ListMetrics")?;
@@ -182,9 +176,9 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
                 let users = tests
                     .iter()
                     .filter(|test| experiments::measures(test, &key))
-                    .take(MAX_ITEMS);
+                    .map(|test| format!("used by {}", key_of(&test.name)));
 
-                parts.extend(users.map(|test| format!("used by {}", key_of(&test.name))));
+                parts.extend(Cut::new(users, MAX_ITEMS).lines());
                 format!("{key}: {}", parts.join(", "))
             };
 
@@ -206,15 +200,16 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
     caller.may_call("IncidentService/ListIncidents")?;
     let request = v1::ListIncidentsRequest {
         parent: caller.parent(),
-        page_size: PAGE_SIZE,
+        flag: step.intent.flag.clone(),
         ..Default::default()
     };
 
-    let mut all = Incidents(Arc::clone(&caller.host))
-        .list_incidents(caller.request(request))
-        .await?
-        .into_inner()
-        .incidents;
+    let service = &Incidents(Arc::clone(&caller.host));
+    let read = |page| async move {
+        let reply = service.list_incidents(caller.request(page)).await;
+        reply.map(tonic::Response::into_inner)
+    };
+    let mut all = pages::all(request, read).await?.incidents;
 
     let is_open = step.value == "open";
     all.retain(|incident| {
@@ -266,8 +261,10 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
         all.iter().map(line).collect(),
     );
 
+    lines.extend(kept::incidents_note(caller).filter(|_| !is_open));
+
     if let Some(first) = all.first() {
-        let suspects = first.suspects.iter().take(3).map(|suspect| {
+        let suspects = Cut::new(&first.suspects, MAX_SUSPECTS).map(|suspect| {
             format!(
                 "Suspect: {} = {}, {}",
                 suspect.flag,
@@ -284,7 +281,7 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
 
         lines.extend(list(
             format!("About incident {}:", key_of(&first.name)),
-            suspects.chain(next).collect(),
+            suspects.lines().into_iter().chain(next).collect(),
         ));
     }
 
@@ -301,15 +298,7 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
     }
 
     if !is_open && step.intent.flag.is_empty() {
-        let is_kill = |record: &v1::AuditRecord| {
-            AuditAction::FlagTrip.is_in(record) || AuditAction::FlagResume.is_in(record)
-        };
-        let kills =
-            activity::audit(caller, &caller.name("flags", ""), &step.intent, is_kill).await?;
-        lines.extend(activity::section(
-            &format!("Kills and resumes{}", scope(step)),
-            kills,
-        ));
+        lines.extend(kills(caller, step).await?);
     }
 
     // A flag without guardrails opens no incident either.
@@ -328,6 +317,16 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
         lines.splice(..0, causes::findings(&recent, &caller.environment));
     }
 
+    Ok(lines)
+}
+
+async fn kills(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let is_kill = |record: &v1::AuditRecord| {
+        AuditAction::FlagTrip.is_in(record) || AuditAction::FlagResume.is_in(record)
+    };
+    let kills = activity::audit(caller, &caller.name("flags", ""), &step.intent, is_kill).await?;
+    let mut lines = activity::section(&format!("Kills and resumes{}", scope(step)), kills);
+    lines.extend(kept::audit_note(caller, &step.intent));
     Ok(lines)
 }
 
@@ -351,44 +350,70 @@ fn killed_flags(caller: &Caller, step: &Step) -> Vec<String> {
     killed.collect()
 }
 
+/// The automatic decisions that a question asks for.
+pub struct Decided {
+    /// Newest first.
+    pub lines: Cut<String>,
+    /// Says that older ones are no longer kept.
+    pub note: Option<String>,
+}
+
+impl Decided {
+    fn counted(self, noun: &str, step: &Step) -> Vec<String> {
+        let mut lines = counted_cut(noun, &scope(step), &self.lines);
+        lines.extend(self.note);
+        lines
+    }
+}
+
+fn decision_text(decision: &v1::Decision) -> String {
+    let action = word(decision.action().as_str_name());
+    let status = word(decision.status().as_str_name());
+    format!(
+        "decision {} ({status}, {}): {action} {}: {}",
+        key_of(&decision.name),
+        moment_text(decision.time.as_ref()),
+        key_of(&decision.flag),
+        decision.reason
+    )
+}
+
+/// Reads the state, because the API's pages would copy the inputs of every decision that is only counted.
 pub async fn decisions(
     caller: &Caller,
     step: &Step,
     status: v1::decision::Status,
-) -> Result<Vec<String>, Status> {
+) -> Result<Decided, Status> {
     caller.may_call("DecisionService/ListDecisions")?;
-    let request = v1::ListDecisionsRequest {
-        parent: caller.parent(),
-        page_size: PAGE_SIZE,
-        status: status.into(),
-        ..Default::default()
-    };
+    let owned = caller.clone();
+    let step = step.clone();
+    featureops_core::offload(&caller.host, move |host| {
+        let state = host.replica.copy();
+        let environment = &owned.environment;
+        let flags: Vec<&str> = state
+            .environment_flags(environment)
+            .map(|record| record.flag.as_str())
+            .filter(|key| sees(&owned, &step, key))
+            .collect();
 
-    let all = Decisions(Arc::clone(&caller.host))
-        .list_decisions(caller.request(request))
-        .await?
-        .into_inner()
-        .decisions;
+        let mut found: Vec<&v1::Decision> = flags
+            .iter()
+            .flat_map(|key| state.flag_decisions(environment, key))
+            .filter(|decision| {
+                (status == v1::decision::Status::Unspecified || decision.status() == status)
+                    && in_period(&step.intent, decision.time)
+            })
+            .collect();
+        found.sort_by_cached_key(|decision| {
+            std::cmp::Reverse(key_of(&decision.name).parse::<u64>().ok())
+        });
 
-    let line = |decision: &v1::Decision| {
-        let action = word(decision.action().as_str_name());
-        let status = word(decision.status().as_str_name());
-        format!(
-            "decision {} ({status}, {}): {action} {}: {}",
-            key_of(&decision.name),
-            moment_text(decision.time.as_ref()),
-            key_of(&decision.flag),
-            decision.reason
-        )
-    };
-
-    Ok(all
-        .iter()
-        .filter(|decision| {
-            sees(caller, step, &decision.flag) && in_period(&step.intent, decision.time)
+        Ok(Decided {
+            lines: Cut::new(found, MAX_ITEMS).map(decision_text),
+            note: kept::decisions_note(&state, environment, flags.into_iter(), &step.intent),
         })
-        .map(line)
-        .collect())
+    })
+    .await
 }
 
 async fn campaigns(caller: &Caller, step: &Step) -> Result<Vec<v1::Campaign>, Status> {
@@ -397,11 +422,12 @@ async fn campaigns(caller: &Caller, step: &Step) -> Result<Vec<v1::Campaign>, St
         parent: caller.parent(),
         ..Default::default()
     };
-    let all = Campaigns(Arc::clone(&caller.host))
-        .list_campaigns(caller.request(request))
-        .await?
-        .into_inner()
-        .campaigns;
+    let service = &Campaigns(Arc::clone(&caller.host));
+    let read = |page| async move {
+        let reply = service.list_campaigns(caller.request(page)).await;
+        reply.map(tonic::Response::into_inner)
+    };
+    let all = pages::all(request, read).await?.campaigns;
     Ok(all
         .into_iter()
         .filter(|campaign| sees(caller, step, &campaign.flag))
@@ -417,14 +443,14 @@ pub async fn change_requests(
         parent: caller.parent(),
         flag: flag.to_owned(),
         state: state.into(),
-        page_size: PAGE_SIZE,
         ..Default::default()
     };
-    Ok(Changes(Arc::clone(&caller.host))
-        .list_changes(caller.request(request))
-        .await?
-        .into_inner()
-        .changes)
+    let service = &Changes(Arc::clone(&caller.host));
+    let read = |page| async move {
+        let reply = service.list_changes(caller.request(page)).await;
+        reply.map(tonic::Response::into_inner)
+    };
+    Ok(pages::all(request, read).await?.changes)
 }
 
 pub fn change_text(change: &v1::ChangeRequest) -> String {
@@ -435,14 +461,17 @@ pub fn change_text(change: &v1::ChangeRequest) -> String {
         .map(|by| format!(", reviewed by {}", id(by)))
         .unwrap_or_default();
 
-    let texts = [
-        change
-            .review
-            .as_ref()
-            .map_or("", |change_review| &change_review.summary),
-        &change.reason,
-        &change.comment,
-    ];
+    // The summary of a large change names each of its operations.
+    let summary = change.review.as_ref().map_or("", |review| &review.summary);
+    let summary = match Cut::new(summary.split(' '), MAX_SUMMARY_WORDS).into_parts() {
+        (_, 0) => summary.to_owned(),
+        (words, left_out) => format!(
+            "{}… ({})",
+            words.join(" "),
+            plural(left_out as u64, "more word")
+        ),
+    };
+    let texts = [summary.as_str(), &change.reason, &change.comment];
 
     format!(
         "change {} by {} ({}, {}{review}): {}",
@@ -481,13 +510,10 @@ pub async fn approvals(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
         let mut all = change_requests(caller, &step.intent.flag, state).await?;
         all.retain(|change| in_period(&step.intent, change.review_time.or(change.create_time)));
         let mut lines = counted(noun, &scope(step), all.iter().map(change_text).collect());
+        lines.extend(kept::requests_note(caller));
         if state == State::Rejected {
             let rejected = decisions(caller, step, v1::decision::Status::Rejected).await?;
-            lines.extend(counted(
-                "rejected automatic decision",
-                &scope(step),
-                rejected,
-            ));
+            lines.extend(rejected.counted("rejected automatic decision", step));
         }
 
         return Ok(lines.into_iter().chain([policy(caller)]).collect());
@@ -497,36 +523,29 @@ pub async fn approvals(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
     let mut step = step.clone();
     step.intent.since = None;
     step.intent.until = None;
-    let mut items: Vec<String> = change_requests(caller, &step.intent.flag, State::Pending)
-        .await?
-        .iter()
-        .map(change_text)
-        .collect();
-
-    items.extend(decisions(caller, &step, v1::decision::Status::Proposed).await?);
+    let requests = change_requests(caller, &step.intent.flag, State::Pending).await?;
+    let proposed = decisions(caller, &step, v1::decision::Status::Proposed).await?;
     let campaigns = campaigns(caller, &step).await?;
     let waiting = campaigns.iter().filter(|campaign| campaign.needs_approval);
-    items.extend(waiting.map(|campaign| {
+    let waiting = Cut::new(waiting, MAX_ITEMS).map(|campaign| {
         format!(
             "campaign {}: new variants for {}",
             key_of(&campaign.name),
             campaign.flag
         )
-    }));
+    });
 
-    Ok(counted(
-        "item",
-        &format!(" waiting for approval{}", scope(&step)),
-        items,
-    ))
+    let items = Cut::new(&requests, MAX_ITEMS)
+        .map(change_text)
+        .followed_by(proposed.lines, MAX_ITEMS)
+        .followed_by(waiting, MAX_ITEMS);
+    let qualifier = format!(" waiting for approval{}", scope(&step));
+    Ok(counted_cut("item", &qualifier, &items))
 }
 
 pub async fn automatic_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
-    Ok(counted(
-        "automatic decision",
-        &scope(step),
-        decisions(caller, step, v1::decision::Status::Unspecified).await?,
-    ))
+    let decided = decisions(caller, step, v1::decision::Status::Unspecified).await?;
+    Ok(decided.counted("automatic decision", step))
 }
 
 async fn all_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
@@ -581,11 +600,7 @@ fn owners(caller: &Caller) -> Vec<String> {
         format!(
             "{owner} ({}): {}",
             keys.len(),
-            keys.iter()
-                .take(MAX_ITEMS)
-                .cloned()
-                .collect::<Vec<_>>()
-                .join(", ")
+            Cut::new(keys, MAX_ITEMS).joined(", ")
         )
     };
 

@@ -473,6 +473,9 @@ pub fn unused(caller: &Caller, since: i64) -> AskResponse {
             }),
     );
 
+    let more = featureops_text::internal::cut::more_text(found.len().saturating_sub(MAX_RESULTS));
+    lines.extend(more.map(|more| format!("  {more}")));
+
     AskResponse {
         flags: found.iter().take(MAX_RESULTS).map(|(flag, _)| key_of(&flag.name).to_owned()).collect(),
         notes: vec!["Clients that evaluate in bulk or in process may not be counted. \"Which flags are stale?\" also weighs the code.".to_owned()],

@@ -15,6 +15,7 @@ use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::{self, AutonomyLevel, ChangeReview, Experiment, ExperimentReview, Flag};
 use featureops_state::State;
 use featureops_text::format::key_of;
+use featureops_text::internal::cut::Cut;
 
 use crate::caller::Caller;
 use crate::services::experiment::Experiments;
@@ -182,9 +183,10 @@ pub fn add(
         }
     }
 
-    review.dependent_flags = dependents.into_iter().take(MAX_FLAGS).collect();
+    let dependents = Cut::new(dependents, MAX_FLAGS);
+    let names = dependents.joined(", ");
+    (review.dependent_flags, _) = dependents.into_parts();
     if !review.dependent_flags.is_empty() {
-        let names = review.dependent_flags.join(", ");
         review.warnings.push(format!(
             "Check the flags that require it, because their users change too: {names}."
         ));

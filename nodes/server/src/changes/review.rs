@@ -17,6 +17,7 @@ use featureops_proto::v1::{
 use featureops_state::store::parse_record_name;
 use featureops_state::{Shards, State};
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 
 use super::action::{action, guardrails, segment_of};
@@ -345,10 +346,11 @@ fn rollout_warnings(environment: &str, before: &State, state: &State, flag: &Fla
     let earlier = flag
         .rules
         .iter()
-        .filter(|rule| rollout.earlier_rules.contains(&rule.id))
-        .take(5);
+        .filter(|rule| rollout.earlier_rules.contains(&rule.id));
+    let (earlier, unnamed) = Cut::new(earlier, 5).into_parts();
 
     let mut warnings: Vec<String> = earlier
+        .into_iter()
         .map(|rule| {
             format!(
                 "{key}: the rollout does not reach the users of this earlier rule: {}.",
@@ -356,6 +358,10 @@ fn rollout_warnings(environment: &str, before: &State, state: &State, flag: &Fla
             )
         })
         .collect();
+    warnings.extend((unnamed > 0).then(|| {
+        let rules = plural(unnamed as u64, "more earlier rule");
+        format!("{key}: the rollout does not reach the users of {rules}.")
+    }));
 
     if !plan.rules.is_empty() && plan.autonomy < AutonomyLevel::A3Guarded {
         warnings.push(format!(
@@ -422,16 +428,11 @@ fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
     let dropped: Vec<&Rule> = old.rules.iter().filter(is_dropped).collect();
     let mut warnings = Vec::new();
     if !dropped.is_empty() {
-        let named: Vec<String> = dropped
-            .iter()
-            .take(5)
-            .map(|rule| words::rule(rule))
-            .collect();
-
+        let named = Cut::new(&dropped, 5).map(|rule| words::rule(rule));
         warnings.push(format!(
             "{key} is off, and this removes {} that it kept: {}. To keep the rules, turn the flag on first, with 'flag on {key} --restore'.",
             plural(dropped.len() as u64, "rule"),
-            named.join("; ")
+            named.joined("; ")
         ));
     }
 

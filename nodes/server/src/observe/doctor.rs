@@ -33,6 +33,7 @@ use featureops_serving::fronts::in_process;
 use featureops_serving::host::Host;
 use featureops_state::{LEAST_HISTORY, LedgerUsage, MAX_HISTORY, MAX_HISTORY_BYTES};
 use featureops_text::format::count_text;
+use featureops_text::internal::cut::Cut;
 
 pub(super) use self::capacity::disk_bytes;
 use self::log::{OUTSIDE, is_outside};
@@ -170,10 +171,12 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
         findings.push(Finding::note("in-process clients", detail));
     }
 
-    for (flag, warning) in in_process::mismatches(host).into_iter().take(3) {
+    let mismatches = Cut::new(in_process::mismatches(host), 3)
+        .map(|(flag, warning)| format!("{flag}: {warning}"));
+    for line in mismatches.lines() {
         findings.push(Finding::note(
             "reported variants",
-            format!("warning: {flag}: {warning}"),
+            format!("warning: {line}"),
         ));
     }
 

@@ -26,7 +26,6 @@ use tonic::{Request, Response};
 use crate::services::{flag_search, inbox};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
-const ENVIRONMENTS_MAX: usize = 100;
 const WEEKLY_DECISIONS_MAX: usize = 10;
 const POINTS_MAX: usize = 1_000;
 
@@ -42,13 +41,10 @@ impl OverviewService for Overviews {
         let grant = granted(request.extensions());
         let all = [Evaluate, Track, View, Edit, Approve, Operate, Admin];
         let roles = grant.map_or(all.as_slice(), |grant| grant.roles());
-        let environments = match grant.and_then(|grant| grant.environments()) {
-            Some(scope) => scope.to_vec(),
-            None => self
-                .0
-                .replica
-                .read(|state| inbox::environments(state, "", ENVIRONMENTS_MAX)),
-        };
+        let environments = self
+            .0
+            .replica
+            .read(|state| inbox::visible(state, grant.map(Arc::as_ref)));
 
         let me = self.0.principal_of(grant, request.metadata())?;
         let token = grant

@@ -3,8 +3,10 @@
 pub mod automation;
 pub mod cap;
 pub mod consequences;
+pub mod cut;
 pub mod dependents;
 pub mod effects;
+pub mod pages;
 pub mod pause;
 pub mod proposal;
 pub mod result;

@@ -103,15 +103,7 @@ impl Display for Conflict {
 /// The first few items, and the number of the others.
 #[must_use]
 pub fn listed(items: &[impl Display], separator: &str) -> String {
-    let mut named: Vec<String> = items
-        .iter()
-        .take(MAX_NAMED)
-        .map(ToString::to_string)
-        .collect();
-    if items.len() > MAX_NAMED {
-        named.push(format!("and {} more", items.len() - MAX_NAMED));
-    }
-    named.join(separator)
+    crate::internal::cut::Cut::new(items, MAX_NAMED).joined(separator)
 }
 
 /// Why an edit cannot be applied, and what to do. `Ok` without conflicts.

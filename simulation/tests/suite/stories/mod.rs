@@ -5,6 +5,7 @@ mod automation;
 mod changes;
 mod generated;
 mod grants;
+mod growth;
 mod harness;
 mod identities;
 mod inputs;

@@ -135,10 +135,7 @@ fn flags(record: &v1::AuditRecord) -> Markup {
         .iter()
         .filter(|flag| *flag != key_of(&record.resource))
         .collect();
-    html! {
-        @for flag in others.iter().take(FLAGS_MAX) { " " (ui::chip(flag)) }
-        @if others.len() > FLAGS_MAX { " and " (others.len() - FLAGS_MAX) " more" }
-    }
+    ui::first(others, FLAGS_MAX, |flag| html! { " " (ui::chip(flag)) })
 }
 
 fn detail(record: &v1::AuditRecord) -> Markup {

@@ -88,9 +88,9 @@ async fn later_steps(cx: &Context, change: &v1::ChangeRequest) -> Result<Vec<v1:
     };
     let start = |request: &v1::ChangeRequest| request.apply_time.map(|time| time.seconds);
     let mut later = cx
-        .read(v1::ListChangesRequest {
+        .read_all(v1::ListChangesRequest {
             flag: flag.clone(),
-            ..cx.first_page(PAGE_SIZE)
+            ..Default::default()
         })
         .await?
         .changes;

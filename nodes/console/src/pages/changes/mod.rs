@@ -77,18 +77,18 @@ pub async fn pending(cx: &Context, flag: &str) -> Result<Vec<v1::ChangeRequest>>
     let request = v1::ListChangesRequest {
         flag: flag.to_owned(),
         state: State::Pending.into(),
-        ..cx.first_page(PAGE_SIZE)
+        ..Default::default()
     };
-    Ok(cx.read_or_empty(request).await?.changes)
+    Ok(cx.read_all_or_empty(request).await?.changes)
 }
 
 /// The pending schedules of one flag, or of all if the key is empty. The earliest comes first.
 pub async fn schedules(cx: &Context, flag: &str) -> Result<Vec<v1::Schedule>> {
     let request = v1::ListSchedulesRequest {
         flag: flag.to_owned(),
-        ..cx.first_page(1_000)
+        ..Default::default()
     };
-    let mut schedules = cx.read_or_empty(request).await?.schedules;
+    let mut schedules = cx.read_all_or_empty(request).await?.schedules;
     schedules.sort_by_key(|schedule| schedule.time.map(|time| time.seconds));
     Ok(schedules)
 }
@@ -118,7 +118,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                     (fact(verb, html! { (text::author(change.reviewer.as_ref())) ", " (cx.time(change.review_time)) }))
                     (fact("Comment", &change.comment))
                 }
-                (fact("Flags", html! { @for flag in change.flags.iter().take(20) { p { (cx.link("flags", flag)) } } }))
+                (fact("Flags", ui::first(&change.flags, 20, |flag| html! { p { (cx.link("flags", flag)) } })))
             } }))
         }
     };

@@ -64,8 +64,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
         };
 
         let metrics = html! {
-            @for key in event.metrics.iter().take(5) { p { (cx.link("metrics", key)) } }
-            @for key in event.guarded_flags.iter().take(5) { small { "Guardrail of " (cx.link("flags", key)) } }
+            (ui::first(&event.metrics, 5, |key| html! { p { (cx.link("metrics", key)) } }))
+            (ui::first(&event.guarded_flags, 5, |key| html! { small { "Guardrail of " (cx.link("flags", key)) } }))
             @if event.metrics.is_empty() && !event.name.starts_with('(') && cx.may(Role::Edit) { a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" } }
         };
 

@@ -8,19 +8,28 @@ use featureops_proto::internal::levels;
 use super::tokens;
 use crate::pages::prelude::*;
 
-const FLAGS_MAX: i32 = 200;
+const FLAGS_PER_PAGE: i32 = 500;
 
+/// The usage of the first flags, up to one that an application has used, or else of all.
 pub async fn usage(cx: &Context) -> Result<v1::ListFlagUsageResponse> {
-    cx.read_or_empty(cx.first_page::<v1::ListFlagUsageRequest>(FLAGS_MAX))
-        .await
+    let read =
+        |token| cx.read_or_empty(cx.page_at::<v1::ListFlagUsageRequest>(FLAGS_PER_PAGE, token));
+    let mut usage = read(String::new()).await?;
+    while !usage.next_page_token.is_empty() && used_flag(&usage).is_none() {
+        let page = read(usage.next_page_token.clone()).await?;
+        usage.flags.extend(page.flags);
+        usage.next_page_token = page.next_page_token;
+    }
+    Ok(usage)
+}
+
+fn used_flag(usage: &v1::ListFlagUsageResponse) -> Option<&v1::FlagUsage> {
+    let is_used = |flag: &&v1::FlagUsage| flag.last_use_time.is_some() || flag.hidden_clients;
+    usage.flags.iter().find(is_used)
 }
 
 pub fn is_connected(usage: &v1::ListFlagUsageResponse) -> bool {
-    !usage.unknown_keys.is_empty()
-        || usage
-            .flags
-            .iter()
-            .any(|flag| flag.last_use_time.is_some() || flag.hidden_clients)
+    !usage.unknown_keys.is_empty() || used_flag(usage).is_some()
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
@@ -28,7 +37,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let key = cx
         .form
         .get("flag")
-        .or_else(|| usage.flags.first().map(|first| key_of(&first.flag)))
+        .or_else(|| Some(key_of(&used_flag(&usage).or(usage.flags.first())?.flag)))
         .unwrap_or("my-flag");
 
     let flag = cx
@@ -69,7 +78,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             } @else {
                 (ui::banner(Tone::Neutral, "Waiting for the first evaluation", html! { "Of " (ui::chip(key)) ". It can take a minute to show here." }))
             }
-            @for unknown in usage.unknown_keys.iter().take(3) { p.muted { "Clients also ask for " (ui::chip(&unknown.key)) ", which is no flag in " (cx.environment) "." } }
+            (ui::first(&usage.unknown_keys, 3, |unknown| html! { p.muted { "Clients also ask for " (ui::chip(&unknown.key)) ", which is no flag in " (cx.environment) "." } }))
             @if flag.is_none() { p { a href=(cx.url("new/flags")) { "Create a flag" } " for the code to read." } }
         }))
     };

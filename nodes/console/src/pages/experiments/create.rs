@@ -250,7 +250,7 @@ pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     let found = flags::list::matches(cx).await?;
     let rows = found.flags.iter().map(|flag| {
         let link = html! { a.key href=(cx.url_with(&cx.path, &[("flag", key_of(&flag.name))])) { (names::of_flag(flag)) } };
-        row![ui::titled(link, &flag.description), html! { @for name in flag.variants.keys().take(6) { span.tag { (names::of_variant(flag, name)) } " " } }]
+        row![ui::titled(link, &flag.description), ui::first(flag.variants.keys(), 6, |name| html! { span.tag { (names::of_variant(flag, name)) } " " })]
     });
     let empty = ui::empty("No flags found", create_button(cx, "flags", "Create flag"));
     Ok(

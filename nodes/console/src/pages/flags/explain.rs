@@ -97,10 +97,10 @@ fn cause(flag: &v1::Flag, steps: &[v1::ExplainStep], evaluation: &v1::EvaluateRe
             "The flag has no rules, so everyone gets its default.".to_owned()
         }
         None => {
-            let rules: Vec<String> = flag.rules.iter().take(RULES_MAX).map(words::rule).collect();
+            let rules = Cut::new(&flag.rules, RULES_MAX).map(words::rule);
             format!(
                 "No rule matches. Values must be written as in the rules, capitals too: {}.",
-                rules.join("; ")
+                rules.joined("; ")
             )
         }
     }

@@ -4,16 +4,15 @@ use super::review::diff;
 use crate::pages::changes;
 use crate::pages::prelude::*;
 
-/// The API keeps no more.
-const VERSIONS_MAX: i32 = 100;
+const REQUESTS_MAX: usize = 100;
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let request = v1::ListFlagVersionsRequest {
         name: cx.resource(),
-        ..cx.first_page(VERSIONS_MAX)
+        ..Default::default()
     };
 
-    let versions = cx.read(request).await?.versions;
+    let versions = cx.read_all(request).await?.versions;
     let before = |index: usize| {
         versions
             .iter()
@@ -23,17 +22,21 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 
     let request = v1::ListChangesRequest {
         flag: cx.key().to_owned(),
-        ..cx.first_page(VERSIONS_MAX)
+        ..Default::default()
     };
 
-    let requests = cx.read_or_empty(request).await?.changes;
-    let rows = requests.iter().filter(|change| change.needs_approval || change.apply_time.is_some() || !change.reason.is_empty()).map(|change| {
+    let requests = cx.read_all_or_empty(request).await?.changes;
+    let notable = requests.iter().filter(|change| {
+        change.needs_approval || change.apply_time.is_some() || !change.reason.is_empty()
+    });
+    let rows = Cut::new(notable, REQUESTS_MAX).map(|change| {
         let reviewer = html! { @if change.reviewer.is_some() { (ui::titled(text::author(change.reviewer.as_ref()), &change.comment)) } };
         let author = ui::titled(text::author(change.author.as_ref()), cx.time(change.create_time));
         row![ui::titled(changes::link(cx, change), &change.reason), changes::badge(change), author, reviewer]
     });
 
-    let rows: Vec<_> = rows.collect();
+    let (rows, older_requests) = rows.into_parts();
+    let oldest = versions.last().map_or(1, |version| version.flag_version);
     let timeline = card(
         "",
         html! { ol.timeline { @for (index, version) in versions.iter().enumerate() { li {
@@ -55,7 +58,12 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 
     Ok(html! {
         (timeline)
+        @if oldest > 1 { p.muted {
+            "Versions before " (oldest) " are not kept. "
+            a href=(cx.url_with("activity/all", &[("q", cx.key())])) { "The audit log" } " has their changes."
+        } }
         @if !rows.is_empty() { (card("Change requests", table(&["Change", "Status", "Requested by", "Reviewed by"], rows, ""))) }
+        @if older_requests > 0 { p.muted { "The table leaves out " (text::plural(older_requests as u64, "older change request")) "." } }
     })
 }
 

@@ -259,8 +259,8 @@ fn resume_dialog(
 }
 
 async fn has_campaign(cx: &Context) -> Result<bool> {
-    let request = cx.first_page::<v1::ListCampaignsRequest>(super::campaigns::CAMPAIGNS_MAX);
-    let campaigns = cx.read_or_empty(request).await?.campaigns;
+    let request = v1::ListCampaignsRequest::default();
+    let campaigns = cx.read_all_or_empty(request).await?.campaigns;
     Ok(campaigns.iter().any(|campaign| {
         campaign.flag == cx.key() && campaign.state() == v1::campaign::State::Active
     }))

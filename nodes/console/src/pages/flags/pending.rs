@@ -13,14 +13,14 @@ pub async fn show(cx: &Context) -> Result<Markup> {
     let request = v1::ListSchedulesRequest {
         flag: cx.key().to_owned(),
         show_finished: true,
-        ..cx.first_page(1_000)
+        ..Default::default()
     };
 
     let v1::ListSchedulesResponse {
         schedules,
         timeline,
         ..
-    } = cx.read_or_empty(request).await?;
+    } = cx.read_all_or_empty(request).await?;
 
     let is_recent = |schedule: &v1::Schedule| {
         schedule

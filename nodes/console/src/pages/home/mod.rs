@@ -14,8 +14,6 @@ use crate::pages::prelude::*;
 
 /// Of each kind.
 const ITEMS_MAX: usize = 6;
-const EXPERIMENTS_PER_PAGE: i32 = 200;
-const EXPERIMENT_PAGES_MAX: usize = 25;
 
 /// The paths of the pages that an earlier card links to, so that each item appears once.
 type Shown = BTreeSet<String>;
@@ -27,7 +25,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
         })
         .await?;
     let is_connected = connect::is_connected(&connect::usage(cx).await?);
-    let experiments = all_experiments(cx).await?;
+    let experiments = cx
+        .read_all(v1::ListExperimentsRequest::default())
+        .await?
+        .experiments;
     let inbox = cx.read(v1::GetInboxRequest {}).await?;
     let mut shown = Shown::new();
 
@@ -48,22 +49,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .summary(format!("{counts} in {}.", cx.environment))
         .actions(create_button(cx, "flags", "Create flag"))
         .live())
-}
-
-async fn all_experiments(cx: &Context) -> Result<Vec<v1::Experiment>> {
-    let mut experiments = Vec::new();
-    let mut token = String::new();
-    for _ in 0..EXPERIMENT_PAGES_MAX {
-        let page = cx
-            .read(cx.page_at::<v1::ListExperimentsRequest>(EXPERIMENTS_PER_PAGE, token))
-            .await?;
-        experiments.extend(page.experiments);
-        token = page.next_page_token;
-        if token.is_empty() {
-            break;
-        }
-    }
-    Ok(experiments)
 }
 
 /// An item of the inbox. An experiment shows the figures on which a person must decide.

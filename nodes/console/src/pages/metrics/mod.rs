@@ -8,16 +8,10 @@ use v1::metric::Direction;
 use super::create_button;
 use crate::pages::prelude::*;
 
-const CHOICES_MAX: i32 = 1_000;
-
 /// For pickers.
 pub async fn all(cx: &Context) -> Result<Vec<v1::Metric>> {
     Ok(cx
-        .read(v1::ListMetricsRequest {
-            parent: cx.parent(),
-            page_size: CHOICES_MAX,
-            ..Default::default()
-        })
+        .read_all(v1::ListMetricsRequest::default())
         .await?
         .metrics)
 }

@@ -12,18 +12,13 @@ use super::flags::rule_form::prefix;
 use crate::form::edited_meanwhile;
 use crate::pages::prelude::*;
 
-const CHOICES_MAX: i32 = 1_000;
 /// As many as one `UpdateSegmentUnits` takes.
 const CHUNK: usize = 10_000;
 
 /// For pickers.
 pub async fn all(cx: &Context) -> Result<Vec<v1::Segment>> {
-    let request = v1::ListSegmentsRequest {
-        parent: cx.parent(),
-        page_size: CHOICES_MAX,
-        ..Default::default()
-    };
-    Ok(cx.optional(request).await?.unwrap_or_default().segments)
+    let request = v1::ListSegmentsRequest::default();
+    Ok(cx.read_all_or_empty(request).await?.segments)
 }
 
 pub async fn list(cx: &Context) -> Result<Page> {
@@ -31,7 +26,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .read(cx.current_page::<v1::ListSegmentsRequest>(PAGE_SIZE))
         .await?;
     let rows = page.segments.iter().map(|segment| {
-        let groups = html! { @for clause in segment.clauses.iter().take(3) { p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) } } };
+        let groups = ui::first(&segment.clauses, 3, |clause| html! { p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) } });
         row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, named::count(segment), used_by(cx, segment, 3), cx.time(segment.update_time)]
     });
     let empty = ui::empty(
@@ -58,10 +53,7 @@ fn used_by(cx: &Context, segment: &v1::Segment, most: usize) -> Markup {
                 .map(|key| cx.link("segments", key)),
         )
         .collect();
-    html! {
-        @for link in links.iter().take(most) { p { (link) } }
-        @if links.len() > most { small { "and " (links.len() - most) " more" } }
-    }
+    ui::first(links, most, |link| html! { p { (link) } })
 }
 
 /// A segment without a name is a new one.

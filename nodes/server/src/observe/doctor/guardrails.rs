@@ -4,6 +4,7 @@ use featureops_automation::guard::health;
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_text::format::plural;
+use featureops_text::internal::cut::Cut;
 
 use super::Finding;
 
@@ -49,7 +50,7 @@ fn telemetry(state: &State) -> Option<Finding> {
             health::dropped_telemetry(state, name)?
         ))
     });
-    let faults: Vec<String> = dropped.take(MAX_NAMED).collect();
+    let faults = Cut::new(dropped, MAX_NAMED).lines();
     let remedy = "series that a guardrail names have their own room; send fewer metric and span names, or fix the senders' \
                   clocks (featureops telemetry show)";
     (!faults.is_empty())

@@ -6,7 +6,7 @@ mod cells;
 mod checks;
 mod completeness;
 mod crowd;
-mod doors;
+pub mod doors;
 mod operations;
 mod planted;
 mod report;

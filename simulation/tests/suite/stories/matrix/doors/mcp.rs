@@ -1,6 +1,6 @@
 //! A coding agent's call of the tool `apply_change`, through `featureops mcp --http`.
 
-use featureops_simulation::story::SECOND;
+use featureops_simulation::story::{Person, SECOND, Story};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -9,14 +9,10 @@ use crate::stories::matrix::operations::REASON;
 use crate::stories::matrix::world::World;
 
 /// Returns the server's address.
-fn start_server(world: &World<'_>) -> String {
-    let stderr = world
-        .person
-        .start("mcp --http 127.0.0.1:0 --allow-writes --apply-in production");
-    world.story.jump(SECOND / 10);
-    world
-        .story
-        .wait_until(10 * SECOND, || stderr.text().contains("/mcp"));
+pub fn start_server(story: &Story, person: &Person<'_>) -> String {
+    let stderr = person.start("mcp --http 127.0.0.1:0 --allow-writes --apply-in production");
+    story.jump(SECOND / 10);
+    story.wait_until(10 * SECOND, || stderr.text().contains("/mcp"));
     let text = stderr.text();
     let (_, url) = text.split_once("http://").unwrap();
     url.split_once("/mcp").unwrap().0.to_owned()
@@ -35,28 +31,44 @@ async fn post(address: &str, secret: &str, body: &str) -> String {
     response
 }
 
+/// Returns the call's result.
+pub fn call_tool(
+    story: &Story,
+    person: &Person<'_>,
+    address: &str,
+    tool: &str,
+    arguments: &Value,
+) -> Value {
+    let call = json!({
+        "jsonrpc": "2.0",
+        "id": 1,
+        "method": "tools/call",
+        "params": {"name": tool, "arguments": arguments},
+    });
+
+    let response = story.block_on(post(address, person.secret().unwrap(), &call.to_string()));
+    let (_, body) = response.split_once("\r\n\r\n").unwrap();
+    let reply: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("{response}"));
+    assert!(reply["result"].is_object(), "{reply}");
+    reply["result"].clone()
+}
+
 pub fn apply_change(world: &World<'_>, sentence: &str) -> Answer {
-    let address = world.mcp_address.get_or_init(|| start_server(world));
+    let address = world
+        .mcp_address
+        .get_or_init(|| start_server(world.story, &world.person));
     let arguments = json!({"text": sentence, "reason": REASON});
     world.note(&format!(
         "{}: MCP apply_change {arguments}",
         world.actor.name()
     ));
-    let call = json!({
-        "jsonrpc": "2.0",
-        "id": 1,
-        "method": "tools/call",
-        "params": {"name": "apply_change", "arguments": arguments},
-    });
-
-    let secret = world.person.secret().unwrap();
-    let response = world
-        .story
-        .block_on(post(address, secret, &call.to_string()));
-    let (_, body) = response.split_once("\r\n\r\n").unwrap();
-    let reply: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("{response}"));
-    let result = &reply["result"];
-    assert!(result.is_object(), "{reply}");
+    let result = call_tool(
+        world.story,
+        &world.person,
+        address,
+        "apply_change",
+        &arguments,
+    );
     let content = &result["structuredContent"];
     let is_waiting = content["pendingChange"]
         .as_str()

@@ -1,7 +1,7 @@
 //! The ways in which an operation reaches the node.
 
 mod browser;
-mod mcp;
+pub mod mcp;
 
 use featureops_proto::v1;
 use featureops_simulation::story::{Output, SECOND};
