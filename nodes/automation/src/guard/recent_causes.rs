@@ -7,6 +7,7 @@ use featureops_guard::diagnosis::FlagEvidence;
 
 use featureops_guard::{quantile_of, suggest, suspects};
 use featureops_proto::v1::{GuardReading, GuardRule};
+use featureops_text::internal::cut::Cut;
 
 use super::read::Window;
 use super::routes::MAX_OTHER_FLAGS;
@@ -21,6 +22,8 @@ const HOUR_PERIODS: i64 = 60;
 pub struct RecentCauses {
     /// The flags whose variants could be compared, because they split their users and traces name their variants.
     pub compared_flags: BTreeSet<String>,
+    /// How many more flags split their users, for which the comparison had no room.
+    pub left_out_flags: usize,
     /// For errors and for mean latency: the flag that is to blame, if one is, and its variant's reading.
     pub findings: Vec<(String, GuardReading)>,
     /// How far back the comparison went.
@@ -35,12 +38,13 @@ pub fn find(core: &Core, environment: &str, is_wanted: &dyn Fn(&str) -> bool) ->
         .replica
         .read(|state| state.split_flags(environment, usize::MAX));
     flags.retain(|flag| is_wanted(flag));
-    flags.truncate(8 * MAX_OTHER_FLAGS);
+    let (flags, left_out_flags) = Cut::new(flags, 8 * MAX_OTHER_FLAGS).into_parts();
 
     let whole = window.first..=window.complete();
     let latest = window.complete() - LATEST_PERIODS + 1..=window.complete();
     let mut causes = RecentCauses {
         seconds: HOUR_PERIODS * window.period_ms / 1_000,
+        left_out_flags,
         ..RecentCauses::default()
     };
 

@@ -37,6 +37,12 @@ pub fn findings(causes: &RecentCauses, environment: &str) -> Vec<String> {
             "  To stop it: featureops trip {flag} --environment {environment} --reason TEXT"
         ));
     }
+    lines.extend((causes.left_out_flags > 0).then(|| {
+        format!(
+            "The search for a cause left out {}. Name a flag to include it.",
+            plural(causes.left_out_flags as u64, "more flag")
+        )
+    }));
     lines
 }
 

@@ -9,6 +9,8 @@ use crate::pages::{changes, create_button};
 
 /// Columns, the current environment's included.
 const ENVIRONMENTS_MAX: usize = 3;
+/// The API names no more flags of other environments.
+const ELSEWHERE_MAX: usize = 20;
 // No team's id has a star.
 const ANY_TEAM: &str = "*";
 const MY_TEAMS: &str = "*mine";
@@ -103,6 +105,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @if !found.elsewhere.is_empty() { p.muted {
             "Only in other environments: "
             @for (index, key) in found.elsewhere.iter().enumerate() { @if index > 0 { ", " } (cx.link("flags", key)) }
+            @if found.elsewhere.len() >= ELSEWHERE_MAX { ". There may be more, so narrow the search." }
         } }
     };
 
