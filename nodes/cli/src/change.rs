@@ -17,7 +17,7 @@ use featureops_text::format::{key_of, word_of};
 use featureops_text::results::fallback;
 use featureops_text::words;
 
-use crate::listing::{MAX_LISTED, note_older, read_pages};
+use crate::listing::{MAX_LISTED, note_older_changes, read_pages};
 use prost_types::Timestamp;
 
 use crate::experiment::results;
@@ -211,7 +211,7 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
             let all = read_pages(session, limit.unsigned_abs() as usize, limit, filters).await?;
             return session.show(&all, |page| {
                 list(page, &all.changes);
-                note_older(page, &all.next_page_token, "changes");
+                note_older_changes(page, &all);
             });
         }
         ChangeCommand::Policy {

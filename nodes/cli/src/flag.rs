@@ -29,7 +29,7 @@ use featureops_text::json::quote_long_ids;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
-use super::listing::{MAX_LISTED, note_older, parse_limit, read_pages};
+use super::listing::{MAX_LISTED, note_older, note_older_changes, parse_limit, read_pages};
 
 #[derive(Debug, Subcommand)]
 pub enum FlagCommand {
@@ -737,7 +737,7 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
         if !requests.changes.is_empty() {
             page.heading("Change requests");
             crate::change::list(page, &requests.changes);
-            note_older(page, &requests.next_page_token, "changes");
         }
+        note_older_changes(page, &requests);
     })
 }

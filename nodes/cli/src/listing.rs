@@ -1,6 +1,7 @@
 //! Lists that the server hands out page by page.
 
 use featureops_proto::internal::ListRpc;
+use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::Session;
@@ -44,10 +45,16 @@ pub fn note_older(page: &mut Page, next_page_token: &str, items: &str) {
     }
 }
 
+/// Ends a list of change requests that `--limit` has cut, or whose oldest the cluster may have dropped.
+pub fn note_older_changes(page: &mut Page, list: &v1::ListChangesResponse) {
+    note_older(page, &list.next_page_token, "changes");
+    if let Some(note) = pages::dropped_changes_note(list) {
+        page.line(Tone::Plain, note);
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use featureops_proto::v1;
-
     use super::*;
 
     /// A server of `count` flags that hands out three at most.

@@ -367,6 +367,11 @@ impl ChangeService for Changes {
         Ok(Response::new(v1::ListChangesResponse {
             changes,
             next_page_token,
+            drops_oldest: !matches!(
+                request.state(),
+                change_request::State::Pending | change_request::State::Scheduled
+            ) && state.stored_count::<ChangeRecord>()
+                >= featureops_state::changes::KEPT,
         }))
     }
 

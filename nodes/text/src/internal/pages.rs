@@ -50,6 +50,13 @@ listings!(
     ListTokensResponse.tokens: v1::Token,
 );
 
+/// What to say below the last page of change requests, if the cluster may have dropped older ones.
+#[must_use]
+pub fn dropped_changes_note(list: &v1::ListChangesResponse) -> Option<&'static str> {
+    let note = "Older change requests may be missing, because only the newest are kept. The audit log has them.";
+    (list.drops_oldest && list.next_page_token.is_empty()).then_some(note)
+}
+
 /// The whole list. Its other fields are those of the first page.
 pub async fn all<R, E, F>(request: R, fetch: impl FnMut(R) -> F) -> Result<R::Response, E>
 where

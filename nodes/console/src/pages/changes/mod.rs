@@ -48,7 +48,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         (State::Applied, "Applied"),
     ];
 
-    Ok(Page::new("All changes", html! { (card("", table(&["Change", "Status", "By", "Submitted"], rows, empty))) (cx.pager(&page.next_page_token)) })
+    Ok(Page::new("All changes", html! { (card("", table(&["Change", "Status", "By", "Submitted"], rows, empty))) @if let Some(note) = featureops_text::internal::pages::dropped_changes_note(&page) { p.muted { (note) } } (cx.pager(&page.next_page_token)) })
         .summary(html! { "Changes to " (cx.environment) " " a href=(cx.url("settings")) { (policy) } "." })
         .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
         .live())

@@ -1,5 +1,7 @@
 //! A flag's versions, with what each changed.
 
+use featureops_text::internal::pages::dropped_changes_note;
+
 use super::review::diff;
 use crate::pages::changes;
 use crate::pages::prelude::*;
@@ -25,8 +27,8 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         ..Default::default()
     };
 
-    let requests = cx.read_all_or_empty(request).await?.changes;
-    let notable = requests.iter().filter(|change| {
+    let requests = cx.read_all_or_empty(request).await?;
+    let notable = requests.changes.iter().filter(|change| {
         change.needs_approval || change.apply_time.is_some() || !change.reason.is_empty()
     });
     let rows = Cut::new(notable, REQUESTS_MAX).map(|change| {
@@ -64,6 +66,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         } }
         @if !rows.is_empty() { (card("Change requests", table(&["Change", "Status", "Requested by", "Reviewed by"], rows, ""))) }
         @if older_requests > 0 { p.muted { "The table leaves out " (text::plural(older_requests as u64, "older change request")) "." } }
+        @if let Some(note) = dropped_changes_note(&requests) { p.muted { (note) } }
     })
 }
 

@@ -48,6 +48,8 @@ fn fault(question: &Question, small: &str, grown: &str) -> Option<&'static str> 
     }
     match question.expected {
         Expected::Same => (small != grown).then_some("the answer has changed"),
+        Expected::SameOrNotice => (small != grown && !has_notice(grown))
+            .then_some("the answer has changed without a notice"),
         Expected::Facts => (!has_facts(question, grown)).then_some("the facts have changed"),
         Expected::FactsOrNotice => (!has_facts(question, grown) && !has_notice(grown))
             .then_some("the facts have changed without a notice"),

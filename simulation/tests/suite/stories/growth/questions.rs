@@ -16,6 +16,8 @@ pub enum Door {
 pub enum Expected {
     /// Nothing.
     Same,
+    /// Nothing, unless the answer says that it may lack something.
+    SameOrNotice,
     /// It may add to the answer, but the facts stay.
     Facts,
     /// It may push the facts out of a list that says so.
@@ -80,7 +82,9 @@ fn of_commands() -> Vec<Question> {
     vec![
         run("flag list").says(&["banner", "early", "wallet"]),
         run("flag list --owner payments").says(&["wallet"]),
-        run("flag history wallet").says(&["VERSION"]).same(),
+        run("flag history wallet")
+            .says(&["New flag"])
+            .expects(Expected::SameOrNotice),
         run("flag history banner").says(&["outage"]).is_cut(),
         run("flag history banner --limit 500")
             .says(&["outage"])
