@@ -62,6 +62,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             ("write_runbook", {"flag": "checkout"}, "# Runbook: checkout"),
             ("find_stale_flags", {}, "'totals': {'HEALTHY': 1}"),
             ("list_experiments", {}, "'experiments': []"),
+            ("find_experiments", {"outcome": "better", "metric": "refunds"}, "No experiment measures"),
             ("list_incidents", {}, "'incidents': []"),
             ("list_metrics", {}, "refunds"),
             ("list_teams", {}, "{}"),

@@ -16,7 +16,6 @@ fn covered_by(step: &Step) -> Option<&'static str> {
         (Verb::Flag, Action::Recall) => "answers_recall",
         (Verb::Results, _) => "answers_results",
         (Verb::Breakdown, _) => "answers_breakdown",
-        (Verb::Experiments, _) => "answers_experiments",
         (Verb::Incidents, _) => "answers_incidents",
         (Verb::Decisions, _) => "answers_decisions",
         (Verb::Approvals, _) => "answers_approvals",
@@ -114,6 +113,11 @@ impl Parser {
             return Ok(request);
         };
 
+        if first.verb == Verb::Experiments {
+            request.unused = first.selection.unused_words()?;
+            return Ok(request);
+        }
+
         // A runbook cannot answer a question about what happened.
         if first.intent.action == Action::Runbook
             && self.subjects(text, names).is_ok_and(|about| {
@@ -201,8 +205,8 @@ impl Parser {
             _ if tokens.has("ask_event_count") && (is_about_flag || rule == "answers_history") && !tokens.has("change_word") => {
                 Some("I do not count events by period. `featureops event list` has their totals.".to_owned())
             }
-            _ if tokens.has("ask_started_by") && matches!(rule, "answers_experiments" | "answers_recall") => {
-                Some("I cannot filter experiments by person. Ask what that person changed, or who started one experiment.".to_owned())
+            _ if tokens.has("ask_started_by") && rule == "answers_recall" => {
+                Some("To select experiments by person, ask as in \"which experiments did NAME start?\"".to_owned())
             }
             _ if tokens.has("ask_negated_audience") && !tokens.has("ask_negated_verb") && !first.intent.audience.is_empty() => {
                 Some("Whom do you mean? Name what these users are, as in \"for free users\", and not what they are not.".to_owned())

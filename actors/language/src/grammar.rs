@@ -14,13 +14,14 @@ use crate::token::Token;
 
 /// Bounds the time of a parse. Every position must fit in a `u128`.
 pub const MAX_TOKENS: usize = 64;
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
     include_str!("../grammar/words.txt"),
     include_str!("../grammar/changes.txt"),
     include_str!("../grammar/reasons.txt"),
     include_str!("../grammar/questions.txt"),
     include_str!("../grammar/tasks.txt"),
     include_str!("../grammar/inquiries.txt"),
+    include_str!("../grammar/lists.txt"),
 ];
 
 enum Pattern {

@@ -6,7 +6,7 @@
 use crate::chat::{parts, sentence};
 use crate::grammar::{ASKED_SPELLING, Match, VOCABULARY, remove, take};
 use crate::lookup::{is_slip, runs};
-use crate::request::{Direction, Names, Step, Verb};
+use crate::request::{Names, Step, Verb};
 use crate::token::{self, Kind, Token, merge};
 use crate::{Action, Condition, Intent, Parser, SEGMENT, USER};
 
@@ -61,7 +61,7 @@ fn unique(all: impl Iterator<Item = String>) -> Vec<String> {
         .collect()
 }
 
-fn without_opening(tokens: &[Token]) -> Vec<Token> {
+pub(crate) fn without_opening(tokens: &[Token]) -> Vec<Token> {
     let mut tokens = tokens.to_vec();
     remove(&mut tokens, "courtesy");
     take(&mut tokens, "opening");
@@ -94,7 +94,7 @@ fn about_flag(action: Action, audience: Vec<Condition>) -> Step {
 }
 
 impl Parser {
-    fn respelled(&self, text: &str) -> Vec<Token> {
+    pub(crate) fn respelled(&self, text: &str) -> Vec<Token> {
         let mut tokens = token::split(text);
         for token in tokens
             .iter_mut()
@@ -239,6 +239,18 @@ impl Parser {
 
         let (asked, others): (Vec<_>, Vec<_>) =
             parts.iter().partition(|part| is_asked(part.tokens));
+
+        // A list of experiments may also be asked for without a verb, as in "top 5 wins this year".
+        let has_command = others.iter().any(|part| part.is_command()) || tokens.has("task_review");
+        let is_question = !asked.is_empty() || text.contains('?');
+        if !has_command
+            && let Some(step) = self.selected_experiments(text, names)
+            && (is_question
+                || (step.selection.unused.is_empty() && !tokens.has("ask_list_statement")))
+        {
+            return Ok(Some(vec![step]));
+        }
+
         let is_short_question =
             text.contains('?') && tokens.numbers().is_empty() && !tokens.has("polite_request");
         if (asked.is_empty() && !is_short_question && !asks(&tokens))
@@ -264,8 +276,18 @@ impl Parser {
         self.classify(text, names)
     }
 
-    /// Finds the steps that answer a question. The kinds of question are tried in order, and the first that fits wins.
+    /// Finds the steps that answer a question.
     fn classify(&self, text: &str, names: &Names) -> Found {
+        match self.kind_of_answer(text, names)? {
+            Some(steps) if steps.iter().any(|step| step.verb == Verb::Experiments) => {
+                Ok(Some(vec![self.experiment_list(text)?]))
+            }
+            steps => Ok(steps),
+        }
+    }
+
+    /// The kinds of question are tried in order, and the first that fits wins. A list of experiments gets no conditions here.
+    fn kind_of_answer(&self, text: &str, names: &Names) -> Found {
         let mut about = self.subjects(text, names)?;
         let is_named = !about.experiments.is_empty();
         let is_forecast = about.has("ask_forecast")
@@ -355,7 +377,7 @@ impl Parser {
             && !about.has_user()
             && asks_for_list(&about)
         {
-            return dated(about.on_flags(&experiment_list(&about)));
+            return Ok(Some(vec![Step::of(Verb::Experiments, "")]));
         }
 
         if about.has("recall") || about.has("ask_tested") {
@@ -663,7 +685,7 @@ impl Parser {
         } else if about.has("ask_did_do") && !about.has("ask_flag_filter") {
             self.changes(about)
         } else if about.has("task_test_noun") && !about.has("advice") {
-            experiment_list(about)
+            Step::of(Verb::Experiments, "")
         } else {
             return None;
         })
@@ -766,7 +788,7 @@ fn asks_for_list(about: &Subjects) -> bool {
         token.kind != Kind::Word
             || !token.is_name()
             || token.is("answers_any")
-            || token.is("answers_experiments")
+            || token.is("ask_plain_list")
     });
 
     is_plain || !about.has("recall") || about.has("ask_running")
@@ -784,51 +806,6 @@ fn recall(original: &[Token]) -> Step {
 
 fn asks_anywhere(tokens: &[Token]) -> bool {
     parts(tokens).iter().any(|part| asks(part.tokens))
-}
-
-fn experiment_list(about: &Subjects) -> Step {
-    let states = [
-        ("ask_draft", "draft"),
-        ("ask_paused", "paused"),
-        ("ask_ended", "stopped"),
-        ("ask_running", "running"),
-    ];
-
-    let named: Vec<_> = states
-        .into_iter()
-        .filter(|(rule, _)| about.has(rule))
-        .map(|(_, state)| state)
-        .collect();
-
-    // "Ready to ship" is not "shipped", and "which are not running" names no single state.
-    let state = match named.as_slice() {
-        _ if about.has("ask_judging") && !about.has("ask_draft") => "",
-        ["draft"] => "draft",
-        [state] if !about.has("negation") => state,
-        _ => "",
-    };
-
-    let excluded_outcomes = match (about.has("ask_not_won"), about.has("ask_not_lost")) {
-        _ if about.has("ask_flat") => vec![Direction::Up, Direction::Down],
-        (true, false) => vec![Direction::Up],
-        (false, true) => vec![Direction::Down],
-        _ => Vec::new(),
-    };
-
-    let direction = |up: &str, down: &str| match (about.has(up), about.has(down)) {
-        _ if about.has("negation") => None,
-        (true, false) => Some(Direction::Up),
-        (false, true) => Some(Direction::Down),
-        _ => None,
-    };
-
-    Step {
-        metrics: about.metrics.clone(),
-        outcome: direction("ask_won", "ask_lost"),
-        movement: direction("ask_raised", "ask_lowered"),
-        excluded_outcomes,
-        ..valued(Verb::Experiments, state)
-    }
 }
 
 /// `amount` is the relative lift in percent, and the intent's `percent` the baseline.

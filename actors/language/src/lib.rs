@@ -23,6 +23,8 @@ mod questions;
 mod reasons;
 pub mod request;
 mod rewriting;
+#[doc(hidden)]
+pub mod selection;
 mod tagging;
 mod tasks;
 #[cfg(test)]

@@ -93,15 +93,9 @@ pub struct Step {
     /// Percentage points, or a factor.
     pub amount: f64,
     pub direction: Option<Direction>,
-    /// It asks for the experiments with a better variant, or with a worse one.
+    /// The conditions of a list of experiments.
     #[doc(hidden)]
-    pub outcome: Option<Direction>,
-    /// It asks for the experiments that have no variant with these outcomes.
-    #[doc(hidden)]
-    pub excluded_outcomes: Vec<Direction>,
-    /// It asks for the experiments that raised or lowered its metric, whether or not that is good.
-    #[doc(hidden)]
-    pub movement: Option<Direction>,
+    pub selection: crate::selection::Selection,
     /// It is undone after this many hours.
     pub lasts_hours: Option<f64>,
     /// It asks for the flag to be as it was before it was turned off.

@@ -9,8 +9,8 @@ use featureops_decision::analysis::winners_curse::planning_lift;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
-    ContrastStatus, EffectResult, ExperimentAnalysis, ExperimentResult, ExperimentSummary,
-    MemoryEffect, MemoryEntry, MemoryEstimate, PhaseResult,
+    ContrastStatus, EffectResult, Experiment, ExperimentAnalysis, ExperimentResult,
+    ExperimentSummary, MemoryEffect, MemoryEntry, MemoryEstimate, PhaseResult,
 };
 use featureops_proto::{Collection, id_of};
 
@@ -28,6 +28,10 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
         .as_ref()
         .filter(|experiment| experiment.start_time.is_some())?;
 
+    Some(of_experiment(summary, experiment))
+}
+
+pub(crate) fn of_experiment(summary: &ExperimentSummary, experiment: &Experiment) -> MemoryEntry {
     let analysis = summary
         .analysis
         .iter()
@@ -109,7 +113,7 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
     texts.dedup();
     let written = summary.conclusion.clone().unwrap_or_default();
 
-    Some(MemoryEntry {
+    MemoryEntry {
         conclusion: written.conclusion,
         learned: written.learned,
         id: id_of(&experiment.name, Collection::Experiments).to_owned(),
@@ -119,7 +123,7 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
         tags: summary.flag_tags.clone(),
         end_time: experiment.end_time,
         effects,
-        shipped_variant: summary.served_variant.clone(),
+        shipped_variant: experiment.shipped_variant.clone(),
         guardrails: experiment
             .guardrails
             .iter()
@@ -130,7 +134,7 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
             .first()
             .and_then(|arm| summary.variant_values.get(&arm.variant))
             .cloned(),
-    })
+    }
 }
 
 /// The effect with the lift and the reading of the result message, which summaries of older releases lack.
@@ -174,6 +178,8 @@ fn as_judged(effect: MemoryEffect, result: Option<&ExperimentResult>) -> Option<
         measured: Some(measured),
         verdict: verdict.to_owned(),
         early: effect.early || variant.reading() == Reading::Early,
+        reading: cell.reading,
+        variant_reading: variant.reading,
         ..effect
     })
 }
@@ -306,6 +312,14 @@ pub fn check_import(entries: &[MemoryEntry]) -> Result<(), Error> {
         )?;
 
         require(
+            entry
+                .effects
+                .iter()
+                .all(|effect| effect.reading == 0 && effect.variant_reading == 0),
+            "featureops works out the readings; leave them out",
+        )?;
+
+        require(
             entry.effects.iter().all(is_usable),
             "an effect must be a relative lift above -1 (0.05 is +5%) with a positive standard error",
         )
@@ -332,6 +346,14 @@ pub fn text(entry: &MemoryEntry) -> String {
     let mut seen = BTreeSet::new();
     parts.retain(|part| !part.is_empty() && seen.insert(*part));
     parts.join(" ").chars().take(4 * MAX_TEXT_BYTES).collect()
+}
+
+/// The text that says what an experiment is about, without what the team concluded.
+pub(crate) fn subject(entry: &MemoryEntry) -> String {
+    let mut parts = vec![entry.id.as_str(), &entry.flag, &entry.description];
+    parts.extend(entry.tags.iter().map(String::as_str));
+    parts.extend(entry.effects.iter().map(copy));
+    parts.join(" ")
 }
 
 fn copy(effect: &MemoryEffect) -> &str {

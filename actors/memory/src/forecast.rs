@@ -88,10 +88,13 @@ pub fn features(text: &str, vectors: Option<Vectors>) -> Option<Vec<f64>> {
 
 /// The matches' complete primary results, and the wins among them.
 pub fn record(matches: &[MemoryMatch]) -> (u32, u32) {
-    let all = matches
-        .iter()
-        .flat_map(|found| &found.entry)
-        .flat_map(results);
+    record_of(matches.iter().flat_map(|found| &found.entry))
+}
+
+/// As [`record`], for entries.
+#[doc(hidden)]
+pub fn record_of<'a>(entries: impl Iterator<Item = &'a MemoryEntry>) -> (u32, u32) {
+    let all = entries.flat_map(results);
     all.fold((0, 0), |(results, wins), effect| {
         (results + 1, wins + u32::from(is_win(effect)))
     })

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bm25::{Embedder, EmbedderBuilder, Scorer, Tokenizer};
-use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryForecast, MemoryMatch};
+use featureops_proto::v1::{
+    ExperimentOutcome, MemoryEffect, MemoryEntry, MemoryForecast, MemoryMatch,
+};
 
 use crate::forecast::OwnModel;
 use crate::prior::{Prior, count_experiments, group_by, observations, overstates};
@@ -18,6 +20,10 @@ const MAX_QUERY_TERMS: usize = 32;
 const MIN_COSINE: f64 = 0.2;
 /// The weight of keywords beside the cosine. They decide between near ties, and find keys and rare words.
 const KEYWORD_WEIGHT: f64 = 0.15;
+/// Added to a score of at most 1, so that an experiment with every word of the query precedes all that only resemble it.
+const ALL_WORDS_BONUS: f64 = 1.0;
+/// The same for the experiment whose id is the query.
+const SAME_ID_BONUS: f64 = 3.0;
 
 /// Reads text that is already stemmed.
 #[derive(Default)]
@@ -32,6 +38,8 @@ impl Tokenizer for Stemmed {
 struct TextIndex {
     embedder: Embedder<u64, Stemmed>,
     scorer: Scorer<usize, u64>,
+    /// Each entry's stems.
+    documents: Vec<Vec<String>>,
 }
 
 impl TextIndex {
@@ -47,7 +55,11 @@ impl TextIndex {
         for (at, document) in documents.iter().enumerate() {
             scorer.upsert(&at, embedder.embed(&document.join(" ")));
         }
-        Self { embedder, scorer }
+        Self {
+            embedder,
+            scorer,
+            documents,
+        }
     }
 }
 
@@ -69,6 +81,8 @@ pub struct Query<'a> {
 #[derive(Default)]
 pub struct Memory {
     entries: Vec<MemoryEntry>,
+    /// By id, for the experiments that ran here. Their entries are in `entries`.
+    outcomes: BTreeMap<String, ExperimentOutcome>,
     primary: Option<Prior>,
     by_metric: BTreeMap<String, Prior>,
     /// Built by the first search.
@@ -156,6 +170,32 @@ impl Memory {
         }
 
         Self { entries, ..memory }
+    }
+
+    /// As [`Memory::new`], from the descriptions of the experiments that ran here, and the imported entries.
+    #[doc(hidden)]
+    pub fn described(ended: Vec<ExperimentOutcome>, imported: Vec<MemoryEntry>) -> Self {
+        let mut entries = Vec::new();
+        let mut outcomes = BTreeMap::new();
+        for mut outcome in ended {
+            let entry = outcome.entry.take().unwrap_or_default();
+            outcomes.insert(entry.id.clone(), outcome);
+            entries.push(entry);
+        }
+
+        entries.extend(imported);
+        Self {
+            outcomes,
+            ..Self::new(entries)
+        }
+    }
+
+    /// The rest of an entry's description. `None` for an import.
+    #[doc(hidden)]
+    pub fn outcome(&self, entry: &MemoryEntry) -> Option<&ExperimentOutcome> {
+        self.outcomes
+            .get(&entry.id)
+            .filter(|_| entry.source.is_empty())
     }
 
     /// Oldest first.
@@ -264,6 +304,33 @@ impl Memory {
         })
     }
 
+    /// The positions and scores of all experiments that match the text, best first.
+    #[doc(hidden)]
+    pub fn rank(&self, query: &Query) -> Vec<(usize, f64)> {
+        self.ranking(self.relevance(query.text), query, &|_| true)
+    }
+
+    /// What each entry gains by matching the text exactly.
+    fn exactness(&self, text: &str) -> Vec<f64> {
+        let index = self.text.get_or_init(|| TextIndex::new(&self.entries));
+        let terms = stems(text);
+        let bonus = |(entry, document): (&MemoryEntry, &Vec<String>)| {
+            if entry.id.eq_ignore_ascii_case(text.trim()) {
+                SAME_ID_BONUS
+            } else if !terms.is_empty() && terms.iter().all(|term| document.contains(term)) {
+                ALL_WORDS_BONUS
+            } else {
+                0.0
+            }
+        };
+
+        self.entries
+            .iter()
+            .zip(&index.documents)
+            .map(bonus)
+            .collect()
+    }
+
     /// Experiments ranked by text, kind of change and primary metric.
     pub fn similar(&self, query: &Query) -> Vec<MemoryMatch> {
         let mut scores = self.relevance(query.text);
@@ -278,12 +345,12 @@ impl Memory {
         self.best(scores, query, &|_| true)
     }
 
-    fn best(
+    fn ranking(
         &self,
         scores: Vec<f64>,
         query: &Query,
         keep: &dyn Fn(&MemoryEntry) -> bool,
-    ) -> Vec<MemoryMatch> {
+    ) -> Vec<(usize, f64)> {
         let ranked = |mut ranking: Vec<(usize, f64)>| {
             let is_kept = |entry: &MemoryEntry| {
                 (query.except.is_empty() || entry.id != query.except) && keep(entry)
@@ -308,7 +375,30 @@ impl Memory {
             ranking = ranked(fused.into_iter().collect());
         }
 
-        let found = ranking.into_iter().take(query.limit);
+        if query.text.trim().is_empty() {
+            return ranking;
+        }
+
+        let mut scores = self.exactness(query.text);
+        for (at, score) in ranking {
+            scores
+                .get_mut(at)
+                .into_iter()
+                .for_each(|exact| *exact += score);
+        }
+        ranked(scores.into_iter().enumerate().collect())
+    }
+
+    fn best(
+        &self,
+        scores: Vec<f64>,
+        query: &Query,
+        keep: &dyn Fn(&MemoryEntry) -> bool,
+    ) -> Vec<MemoryMatch> {
+        let found = self
+            .ranking(scores, query, keep)
+            .into_iter()
+            .take(query.limit);
         found
             .map(|(at, score)| MemoryMatch {
                 entry: self.entries.get(at).cloned(),

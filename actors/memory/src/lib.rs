@@ -12,8 +12,12 @@ pub mod headlines;
 mod index;
 pub mod meta;
 pub mod opportunities;
+#[doc(hidden)]
+pub mod outcome;
 pub mod patterns;
 mod prior;
+#[doc(hidden)]
+pub mod query;
 pub mod stats;
 mod text;
 pub mod variations;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use featureops_decision::special::normal_cdf;
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryEstimate, MemoryForecast};
 
 use crate::entry::is_evidence;
@@ -45,8 +46,13 @@ pub fn study(effect: &MemoryEffect) -> Study {
     }
 }
 
-/// By its verdict if the experiment ran here, and otherwise by a fixed-horizon test.
+/// By its reading if the experiment ran here, or by its verdict if an older release summarized it. An import gets a
+/// fixed-horizon test.
 pub fn is_win(effect: &MemoryEffect) -> bool {
+    if effect.variant_reading() != Reading::Unspecified {
+        return !effect.early && crate::outcome::judgement(effect) == Reading::Better;
+    }
+
     match effect.verdict.as_str() {
         _ if effect.early => false,
         "" => sign(effect) * effect.lift > Z_95 * effect.standard_error,
@@ -56,6 +62,11 @@ pub fn is_win(effect: &MemoryEffect) -> bool {
 
 /// As [`is_win`]. A variant that beat control did not lose on this metric, even if it was killed for another reason.
 pub fn is_loss(effect: &MemoryEffect) -> bool {
+    if effect.variant_reading() != Reading::Unspecified {
+        let is_worse = crate::outcome::judgement(effect) == Reading::Worse;
+        return !effect.early && is_worse && effect.reading() != Reading::Better;
+    }
+
     match effect.verdict.as_str() {
         _ if effect.early => false,
         "" => sign(effect) * effect.lift < -Z_95 * effect.standard_error,

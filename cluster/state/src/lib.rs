@@ -76,6 +76,8 @@ pub use experiments::policies::{ContextLog, LoggedUser};
 #[doc(hidden)]
 pub use experiments::results;
 pub use experiments::summaries::DueSummary;
+#[doc(hidden)]
+pub use experiments::summaries::ExperimentPeople;
 pub use experiments::view::{ArmTotals, ExperimentView, OwnerView};
 pub use feature_levels::{
     FEATURE_LEVEL, FEATURE_LEVELS, FIRST_FEATURE_LEVEL, check_known as check_feature_level,

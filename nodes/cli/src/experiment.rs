@@ -9,6 +9,7 @@ mod conclusion;
 mod definition;
 mod draft;
 mod end;
+mod find;
 pub mod phases;
 pub mod policy;
 pub mod ramp;
@@ -47,6 +48,11 @@ pub enum ExperimentCommand {
     Get { key: String },
     /// List the environment's experiments.
     List,
+    /// Select experiments and imported results by topic, period, author, result or shipping.
+    #[command(
+        after_help = "Example:\n  featureops experiment find checkout --outcome won --since 2026-01-01 --sort best"
+    )]
+    Find(Box<find::FindArgs>),
     /// Create a draft experiment on a flag.
     Create(Box<draft::CreateArgs>),
     /// Change a draft. Options that are left out keep their value.
@@ -173,6 +179,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
         }
         ExperimentCommand::Run(args) => Box::pin(run::run(session, &args)).await,
         ExperimentCommand::List => list(session).await,
+        ExperimentCommand::Find(args) => find::run(session, *args).await,
         ExperimentCommand::Create(args) => draft::create(session, &args).await,
         ExperimentCommand::Edit(args) => draft::edit(session, *args).await,
         ExperimentCommand::Discard { key, change } => draft::discard(session, &key, change).await,

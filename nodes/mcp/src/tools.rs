@@ -98,6 +98,31 @@ impl Arguments {
         format!("{}/{name}s/{}", self.parent, self.text(name))
     }
 
+    /// The request of `find_experiments`. A value that is no date or no choice is passed on, so that its error names it.
+    fn experiment_query(&self) -> Value {
+        let choice = |name| self.get(name).map(|_| self.text(name).to_uppercase());
+        let time = |name| {
+            let text = self.get(name).map(|_| self.text(name))?;
+            let moment = featureops_text::span::parse_moment(text);
+            Some(moment.map_or_else(|_| text.to_owned(), |moment| moment.to_string()))
+        };
+
+        let has_metric = self.get("metric").or(self.get("direction")).is_some();
+        let metric = json!({"metric": self.text("metric"), "direction": choice("direction")});
+        let filter = json!({
+            "topic": self.text("topic"),
+            "start_time": time("since"),
+            "end_time": time("until"),
+            "moment": "ENDED",
+            "author": self.text("author"),
+            "metrics": Vec::from_iter(has_metric.then_some(metric)),
+            "outcomes": Vec::from_iter(choice("outcome")),
+            "shipped": self.get("shipped"),
+        });
+
+        json!({"parent": self.parent, "filter": filter, "order": choice("order"), "offset": self.get("offset")})
+    }
+
     /// For a request whose fields are the arguments.
     fn with_parent(&self) -> Value {
         let mut fields = self.values.clone();
@@ -441,6 +466,31 @@ pub const TOOLS: &[Tool] = &[
         ..PLAIN
     },
     Tool {
+        name: "find_experiments",
+        description: "Count, filter and rank experiments and imported results.",
+        effect: Effect::None,
+        parameters: &[
+            optional("topic", "string", ""),
+            optional("since", "string", "A date. Bounds the end, as does until."),
+            optional("until", "string", ""),
+            optional("author", "string", ""),
+            optional("metric", "string", ""),
+            optional(
+                "direction",
+                "string",
+                "improved, worsened, raised or lowered",
+            ),
+            optional("outcome", "string", "better, worse, inconclusive or mixed"),
+            optional("shipped", "boolean", ""),
+            optional("order", "string", "best, worst or oldest"),
+            optional("offset", "integer", ""),
+        ],
+        method: "SummaryService/FindExperiments",
+        build: Arguments::experiment_query,
+        omits_empty_fields: true,
+        ..PLAIN
+    },
+    Tool {
         name: "analyze_experiment",
         description: "Get an experiment's `result`: its reading, headline, action and warnings, every metric with its lift and interval, and \
                       notable segments. Valid at any time. Report the headline as it is. MIXED is no win, and EARLY and BLOCKED are no verdicts.",
@@ -465,7 +515,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "search_past_experiments",
-        description: "Find past experiments that resemble a change, and forecast its result from them. `verdict` and \
+        description: "Find past experiments that resemble a change, and forecast its result from them. `reading` and \
                       `measured` are what an experiment found, unless it is marked `early`. `shrunken` is a model's estimate, never a verdict.",
         effect: Effect::None,
         parameters: &[required("query", "string", "")],
@@ -741,6 +791,7 @@ mod tests {
                 "create_flag",
                 "check_removal",
                 "assess_impact",
+                "find_experiments",
             ]
             .contains(&tool.name)
         }) {

@@ -47,7 +47,7 @@ pub fn digest<'a>(
         .collect();
 
     digest.summary.push(format!(
-        "Decisions applied: {}. Reverted: {}. Rejected: {}. Waiting for approval: {}.",
+        "Decisions applied: {}. Reverted: {}. Rejected: {}. Decisions and campaigns waiting for approval: {}, not counting change requests.",
         if applied.is_empty() {
             "none".to_owned()
         } else {

@@ -3,11 +3,14 @@
 //! An experiment is archived by its final summary. It keeps its definition and moments, so every read still answers, but
 //! ticks and checks no longer visit it and it does not count against the limit on experiments.
 
+use std::collections::BTreeMap;
+
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::levels;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::principal::Kind;
-use featureops_proto::v1::{ExperimentConclusion, ExperimentSummary};
+use featureops_proto::v1::{Experiment, ExperimentConclusion, ExperimentSummary};
 
 use crate::State;
 use crate::apply::{not_permitted, wrong_state};
@@ -66,7 +69,82 @@ pub struct DueSummary {
     pub is_final: bool,
 }
 
+/// Who ran an experiment. A name is empty if the audit log does not have it.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ExperimentPeople {
+    /// Who first started it, or else who created it.
+    pub author: String,
+    pub ended_by: String,
+    has_started: bool,
+}
+
 impl State {
+    /// By experiment id, from the audit log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn experiment_people(&self, environment: &str) -> BTreeMap<String, ExperimentPeople> {
+        let prefix = format!("environments/{environment}/experiments/");
+        let mut all = BTreeMap::<String, ExperimentPeople>::new();
+        for record in self
+            .audit
+            .records()
+            .filter(|record| record.refused.is_empty())
+        {
+            let (Some(id), Some(principal)) =
+                (record.resource.strip_prefix(&prefix), &record.principal)
+            else {
+                continue;
+            };
+
+            let people = all.entry(id.to_owned()).or_default();
+            if AuditAction::ExperimentCreate.is_in(record) {
+                people.author.clone_from(&principal.id);
+            } else if AuditAction::ExperimentStart.is_in(record) && !people.has_started {
+                people.author.clone_from(&principal.id);
+                people.has_started = true;
+            } else if AuditAction::ExperimentStop.is_in(record) {
+                people.ended_by.clone_from(&principal.id);
+            }
+        }
+        all
+    }
+
+    /// How many of an environment's experiments have ended, and how many of those are shipped. A stop or a revert changes it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ended_and_shipped(&self, environment: &str) -> (usize, usize) {
+        let ended = self.experiments.values().filter(|record| {
+            record.environment == environment
+                && record.state() == Phase::Stopped
+                && super::is_listed(record)
+        });
+
+        ended.fold((0, 0), |(ended, shipped), record| {
+            let definition = record.definition.as_ref();
+            let has_shipped = definition.is_some_and(|design| !design.shipped_variant.is_empty());
+            (ended + 1, shipped + usize::from(has_shipped))
+        })
+    }
+
+    /// The experiments that have started and have no summary, whether or not they have ended.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unsummarized_experiments(&self, environment: &str) -> Vec<Experiment> {
+        let lacks_summary = |record: &&ExperimentRecord| {
+            let id = key(environment, &record.experiment);
+            record.environment == environment
+                && self.store.get(ExperimentSummary::COLLECTION, &id).is_none()
+        };
+
+        self.unarchived_experiments()
+            .filter(lacks_summary)
+            .map(|record| self.experiment_message(record))
+            .filter(|experiment| experiment.start_time.is_some())
+            .collect()
+    }
+
     /// What people wrote about an experiment, if they wrote anything.
     #[doc(hidden)]
     #[must_use]
@@ -98,7 +176,7 @@ impl State {
     }
 
     /// Experiments that shipped a variant and whose results can still change, because they are not archived.
-    pub fn shipped_experiments(&self) -> impl Iterator<Item = featureops_proto::v1::Experiment> {
+    pub fn shipped_experiments(&self) -> impl Iterator<Item = Experiment> {
         let has_shipped = |record: &&ExperimentRecord| {
             record
                 .definition

@@ -2,10 +2,13 @@
 
 pub mod design;
 pub mod embeddings;
+#[doc(hidden)]
+pub mod query;
 pub mod search;
 #[doc(hidden)]
 pub mod search_model;
-pub(crate) mod summary;
+#[doc(hidden)]
+pub mod summary;
 pub mod text;
 pub mod variations;
 mod vectors;
@@ -14,7 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_core::{offload, refusal};
-use featureops_memory::{Memory, entry, patterns};
+use featureops_memory::query::letters;
+use featureops_memory::{Memory, patterns};
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::{
     Experiment, ExperimentSummary, LiftPrior, MemoryEntry, MemoryForecast, MemoryImport,
@@ -28,8 +32,8 @@ use crate::Automation;
 /// Environments whose memory a node keeps built.
 const MAX_CACHED: usize = 8;
 
-/// Of the summaries, imports and conclusions, with the environment's metrics.
-type Revision = ([(usize, u64); 3], Directions);
+/// Of the summaries, imports and conclusions, with the counts of ended and shipped experiments, and the environment's metrics.
+type Revision = ([(usize, u64); 3], (usize, usize), Directions);
 
 /// For each metric's key, whether lower is better.
 type Directions = BTreeMap<String, bool>;
@@ -71,23 +75,25 @@ fn directions(state: &State, environment: &str) -> Directions {
         .collect()
 }
 
-/// What the spellings of a metric's name have in common, such as "Bounce rate" and `bounce-rate`.
-fn letters(name: &str) -> String {
-    name.to_lowercase().replace([' ', '-', '_'], "")
-}
-
-/// Builds an environment's memory from its summaries and imports. Benchmarks are left out.
+/// Builds an environment's memory from its ended experiments and its imports. Benchmarks are left out.
 pub fn load(state: &State, environment: &str) -> Memory {
-    let summaries = state.stored_in::<ExperimentSummary>(environment, "");
-    let mut entries: Vec<_> = summaries
-        .filter_map(|summary| {
-            entry::from_summary(&ExperimentSummary {
-                conclusion: state.conclusion(environment, &summary.id),
-                ..summary.value
-            })
-        })
+    let stored = state
+        .stored_in::<ExperimentSummary>(environment, "")
+        .map(|stored| summary::up_to_date(state, environment, stored.value));
+
+    let just_ended = state
+        .unsummarized_experiments(environment)
+        .into_iter()
+        .filter(|experiment| experiment.state() == featureops_proto::v1::experiment::State::Stopped)
+        .map(|experiment| summary::of_now(state, environment, experiment, true));
+
+    let ended = stored
+        .chain(just_ended)
+        .map(|summary| summary::describe(&summary))
+        .filter(|outcome| outcome.start_time.is_some())
         .collect();
 
+    let mut entries = Vec::new();
     let directions = directions(state, environment);
     let keys: BTreeMap<String, &String> =
         directions.keys().map(|key| (letters(key), key)).collect();
@@ -114,10 +120,10 @@ pub fn load(state: &State, environment: &str) -> Memory {
         }
     }
 
-    Memory::new(entries)
+    Memory::described(ended, entries)
 }
 
-/// The environment's memory, rebuilt off the event loop if a summary or an import changed.
+/// The environment's memory, rebuilt off the event loop if an experiment ended, or a summary or an import changed.
 ///
 /// # Errors
 /// Building it crashed.
@@ -132,13 +138,18 @@ pub async fn current(
             state.stored_revision::<featureops_proto::v1::ExperimentConclusion>(),
         ];
 
-        (stored, directions(state, environment))
+        (
+            stored,
+            state.ended_and_shipped(environment),
+            directions(state, environment),
+        )
     };
 
     let latest = automation
         .replica
         .read(|state| revision(state, environment));
-    if latest.0.iter().all(|(records, _)| *records == 0) {
+    let (stored, (ended, _), _) = &latest;
+    if *ended == 0 && stored.iter().all(|(records, _)| *records == 0) {
         return Ok(Arc::default());
     }
     let cached = automation.memory.memories.lock().get(environment).cloned();

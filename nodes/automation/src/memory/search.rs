@@ -6,12 +6,14 @@ use std::sync::Arc;
 use featureops_core::{offload, refusal};
 use featureops_memory::{MAX_TEXT_BYTES, Memory, Query, entry, forecast, headlines};
 use featureops_proto::environment_of;
+use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::{
-    FindSimilarExperimentsRequest, MemoryEntry, MemoryMatch, MemoryMatches, SearchMemoryRequest,
+    ExperimentFilter, ExperimentOutcome, FindExperimentsRequest, FindSimilarExperimentsRequest,
+    MemoryEntry, MemoryMatch, MemoryMatches, MetricCondition, SearchMemoryRequest,
 };
 use tonic::Status;
 
-use super::{current, describe, embeddings};
+use super::{current, describe, embeddings, query};
 use crate::Automation;
 
 fn checked_limit(query: &str, limit: u32) -> Result<usize, Status> {
@@ -48,38 +50,38 @@ async fn rank_entries(
     Ok((nearest.collect(), note))
 }
 
-/// The response without its matches, and the semantic ranking if an embedding model gave one.
-async fn prepare(
+/// What an embedding model adds to a search.
+#[derive(Default)]
+pub(super) struct Meaning {
+    pub ranking: Vec<(usize, f64)>,
+    pub is_used: bool,
+    pub note: Option<String>,
+}
+
+pub(super) async fn by_meaning(
     automation: &Arc<Automation>,
-    memory: &Arc<Memory>,
+    memory: &Memory,
     text: &str,
-) -> (MemoryMatches, Vec<(usize, f64)>) {
-    let mut response = MemoryMatches {
-        searched: memory.entries().len() as u32,
-        ..MemoryMatches::default()
+) -> Meaning {
+    let without = |note| Meaning {
+        note,
+        ..Meaning::default()
     };
-
-    response.notes.extend(memory.history_note());
     if text.trim().is_empty() || memory.entries().is_empty() {
-        return (response, Vec::new());
+        return without(None);
     }
-
     if let Some(reason) = embeddings::why_unavailable(automation) {
-        response.notes.push(reason);
-        return (response, Vec::new());
+        return without(Some(reason));
     }
 
-    let ranked = Box::pin(rank_entries(automation, memory, text)).await;
-    response.used_embeddings = ranked.is_ok();
-    let (semantic, note) = ranked.unwrap_or_else(|error| {
-        (
-            Vec::new(),
-            Some(format!("Matched by keyword only: {error}.")),
-        )
-    });
-
-    response.notes.extend(note);
-    (response, semantic)
+    match Box::pin(rank_entries(automation, memory, text)).await {
+        Ok((ranking, note)) => Meaning {
+            ranking,
+            is_used: true,
+            note,
+        },
+        Err(error) => without(Some(format!("Matched by keyword only: {error}."))),
+    }
 }
 
 /// # Errors
@@ -89,40 +91,60 @@ pub async fn search(
     request: SearchMemoryRequest,
 ) -> Result<MemoryMatches, Status> {
     let limit = checked_limit(&request.query, request.limit)?;
-    let memory = current(
-        automation,
-        environment_of(&request.parent).map_err(refusal::bad_name("parent"))?,
-    )
-    .await?;
+    let metric = (!request.metric.is_empty()).then(|| MetricCondition {
+        metric: request.metric,
+        ..MetricCondition::default()
+    });
 
-    let (response, semantic) = prepare(automation, &memory, &request.query).await;
-    let run = move |_: &Automation| {
-        let SearchMemoryRequest {
-            query: text,
-            metric,
-            pattern,
-            ..
-        } = &request;
-
-        let matches = memory.search(&Query {
-            text,
-            metric,
-            pattern,
-            except: "",
-            semantic: &semantic,
-            limit,
-        });
-
-        let (results, wins) = forecast::record(&matches);
-        Ok(MemoryMatches {
-            matches,
-            results,
-            wins,
-            ..response
-        })
+    let request = FindExperimentsRequest {
+        parent: request.parent,
+        filter: Some(ExperimentFilter {
+            states: vec![State::Stopped.into()],
+            started: true,
+            metrics: Vec::from_iter(metric),
+            pattern: request.pattern,
+            ..ExperimentFilter::default()
+        }),
+        search: request.query,
+        limit: limit as u32,
+        ..FindExperimentsRequest::default()
     };
 
-    offload(automation, run).await
+    let everything = query::Reader {
+        id: String::new(),
+        sees: None,
+    };
+    let found = Box::pin(query::run(automation, request, everything)).await?;
+    let as_match = |outcome: ExperimentOutcome| MemoryMatch {
+        entry: outcome.entry,
+        score: if outcome.score > 0.0 {
+            outcome.score
+        } else {
+            1.0
+        },
+        similarity: 0.0,
+    };
+
+    let (results, wins) = found.record;
+    Ok(MemoryMatches {
+        matches: found
+            .response
+            .experiments
+            .into_iter()
+            .map(as_match)
+            .collect(),
+        omitted: found.response.omitted,
+        searched: found.remembered,
+        used_embeddings: found.used_embeddings,
+        results,
+        wins,
+        notes: found
+            .history_note
+            .into_iter()
+            .chain(found.response.notes)
+            .collect(),
+        forecast: None,
+    })
 }
 
 /// What a query for similar experiments is about.
@@ -263,7 +285,19 @@ pub async fn similar(
         subject.metric.clone_from(&request.metric);
     }
 
-    let (mut response, semantic) = prepare(automation, &memory, &subject.text).await;
+    let meaning = by_meaning(automation, &memory, &subject.text).await;
+    let semantic = meaning.ranking;
+    let mut response = MemoryMatches {
+        searched: memory.entries().len() as u32,
+        used_embeddings: meaning.is_used,
+        notes: memory
+            .history_note()
+            .into_iter()
+            .chain(meaning.note)
+            .collect(),
+        ..MemoryMatches::default()
+    };
+
     let base_rate = memory.forecast_pattern(&subject.pattern, &subject.metric);
     let texts = vec![(subject.text.clone(), base_rate)];
     let (forecasts, note) = Box::pin(embeddings::forecast_texts(

@@ -1,12 +1,19 @@
-//! What memory needs from an experiment before its flag changes and its sample is dropped.
+//! Summaries as they stand now, and what memory needs from an experiment before its flag changes and its sample is dropped.
 
 use featureops_core::ingest::fixed_point::one;
 use featureops_core::replication::replica::Replica;
-use featureops_memory::opportunities;
+use featureops_memory::{opportunities, outcome};
 use featureops_proto::v1::metric::Kind;
-use featureops_proto::v1::{Experiment, ExperimentSummary, MetricInput, SegmentBaseline};
+use featureops_proto::v1::{
+    AnalyzeExperimentRequest, Experiment, ExperimentOutcome, ExperimentSummary, MetricInput,
+    SegmentBaseline,
+};
 use featureops_state::{DueSummary, State};
+use featureops_text::format::key_of;
+use featureops_text::results::fallback;
 use prost::Message as _;
+
+use crate::insights::{Material, question};
 
 const MAX_VALUE_BYTES: usize = 2 << 10;
 
@@ -50,22 +57,10 @@ pub(crate) fn context(
 ) -> ExperimentSummary {
     let provisional =
         replica.read(|state| state.stored::<ExperimentSummary>(&due.environment, &due.experiment));
-    let mut summary = provisional.map(|stored| stored.value).unwrap_or_else(|| {
-        let mut flag = replica
-            .read(|state| state.flag(&due.environment, &experiment.flag))
-            .unwrap_or_default();
-        flag.variants.retain(|variant, value| {
-            value.encoded_len() <= MAX_VALUE_BYTES
-                && experiment.arms.iter().any(|arm| arm.variant == *variant)
-        });
-
-        ExperimentSummary {
-            flag_description: flag.description,
-            flag_tags: flag.tags,
-            variant_values: flag.variants,
-            ..ExperimentSummary::default()
-        }
-    });
+    let mut summary = provisional.map_or_else(
+        || replica.read(|state| of_flag(state, &due.environment, experiment)),
+        |stored| stored.value,
+    );
 
     if !experiment.dimensions.is_empty() {
         summary.segment_baselines = segment_baselines(
@@ -77,4 +72,72 @@ pub(crate) fn context(
     }
 
     summary
+}
+
+/// A summary with only the fields that come from the flag.
+fn of_flag(state: &State, environment: &str, experiment: &Experiment) -> ExperimentSummary {
+    let mut flag = state
+        .flag(environment, &experiment.flag)
+        .unwrap_or_default();
+    flag.variants.retain(|variant, value| {
+        value.encoded_len() <= MAX_VALUE_BYTES
+            && experiment.arms.iter().any(|arm| arm.variant == *variant)
+    });
+
+    ExperimentSummary {
+        flag_description: flag.description,
+        flag_tags: flag.tags,
+        variant_values: flag.variants,
+        ..ExperimentSummary::default()
+    }
+}
+
+/// What the summary of an experiment that has none would say now.
+pub(super) fn of_now(
+    state: &State,
+    environment: &str,
+    experiment: Experiment,
+    with_result: bool,
+) -> ExperimentSummary {
+    let id = key_of(&experiment.name);
+    let analyze = || {
+        let question = question(&AnalyzeExperimentRequest::default()).ok()?;
+        Material::of(state, environment, id)?
+            .analysis(&question, None)
+            .ok()
+    };
+
+    let mut summary = of_flag(state, environment, &experiment);
+    summary.conclusion = state.conclusion(environment, id);
+    if with_result && experiment.start_time.is_some() {
+        summary.analysis = analyze();
+    }
+
+    summary.experiment = Some(experiment);
+    summary
+}
+
+/// A stored summary with what can change after it is final: the conclusion, and a revert of the ship.
+pub fn up_to_date(
+    state: &State,
+    environment: &str,
+    mut summary: ExperimentSummary,
+) -> ExperimentSummary {
+    let id = key_of(&summary.name);
+    summary.conclusion = state.conclusion(environment, id);
+
+    let now = state.experiment(environment, id);
+    if let Some((then, now)) = summary.experiment.as_mut().zip(now)
+        && then.shipped_variant != now.shipped_variant
+    {
+        summary.served_variant.clone_from(&now.shipped_variant);
+        then.shipped_variant = now.shipped_variant;
+    }
+
+    summary
+}
+
+pub(super) fn describe(summary: &ExperimentSummary) -> ExperimentOutcome {
+    let result = summary.analysis.as_ref().map(fallback::of_analysis);
+    outcome::of_summary(summary, &result.unwrap_or_default())
 }

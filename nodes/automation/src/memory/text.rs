@@ -1,5 +1,6 @@
 //! Plain-text renderings of matches, designs and variations, for the command line and `ask`.
 
+use featureops_memory::outcome::judgement;
 use featureops_memory::{forecast, patterns};
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
@@ -94,6 +95,14 @@ fn effect(effect: &MemoryEffect) -> String {
                 verdict => verdict,
             };
 
+            // A runner-up is better than control, although the recommendation is not to ship it.
+            let is_runner_up = judgement(effect) == Reading::Better && verdict == "iterate";
+            let verdict = if is_runner_up {
+                reading_text(Reading::Better).to_owned()
+            } else {
+                verdict
+            };
+
             let label = if effect.secondary || effect.early {
                 ""
             } else {
@@ -165,11 +174,16 @@ pub fn matches(found: &MemoryMatches) -> String {
         ));
     }
 
+    if found.omitted > 0 {
+        lines.push(format!("and {} more", found.omitted));
+    }
+
     if found.results > 1 {
+        let which = if found.omitted > 0 { "all" } else { "these" };
         lines.extend([
             String::new(),
             format!(
-                "{} of these {} results were significant wins.",
+                "{} of {which} {} results were significant wins.",
                 found.wins, found.results
             ),
         ]);

@@ -70,7 +70,7 @@ async fn list(session: &Session, flag: String) -> Result<(), Failure> {
             "ENDED",
             "USERS",
             "RESULTS",
-            "SERVED",
+            "SHIPPED",
             "SUMMARY",
         ];
 
@@ -109,7 +109,7 @@ fn row(summary: &v1::ExperimentSummary) -> Vec<Cell> {
         Cell::new(moment_text(experiment.end_time.as_ref())),
         Cell::number(count_text(analysis.arms.iter().map(|arm| arm.units).sum())),
         Cell::new(readings),
-        Cell::new(&summary.served_variant),
+        Cell::new(&experiment.shipped_variant),
         Cell::new(if summary.archived {
             "final"
         } else {

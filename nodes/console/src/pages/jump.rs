@@ -43,7 +43,7 @@ pub async fn suggestions(cx: &Context) -> Result<Markup> {
     let matches = cx.read(request).await?;
     let mut found = matches.flags;
     found.sort_by_key(|flag| !key_of(&flag.name).to_lowercase().starts_with(&query));
-    let (experiments, _) = experiments::list::matching(cx, &query, 0, String::new()).await?;
+    let experiments = experiments::list::matching(cx, &query).await?;
     Ok(html! {
         @for flag in found.iter().take(SUGGESTIONS_MAX) {
             a href=(cx.url_of("flags", &flag.name)) { strong { (names::of_flag(flag)) } small { "Flag" } (flags::status(cx, flag)) }

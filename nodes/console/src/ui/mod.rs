@@ -257,7 +257,18 @@ impl Context {
 
     /// Links that set the `filter` parameter to an enum's number.
     pub fn filters(&self, filters: &[(i32, &str)]) -> Markup {
-        let kept = ["q", "team", "owner", "tag", "sort"].map(|name| (name, self.form.raw(name)));
+        let kept = [
+            "q",
+            "team",
+            "owner",
+            "tag",
+            "sort",
+            "outcome",
+            "shipped",
+            "metric",
+            "direction",
+        ]
+        .map(|name| (name, self.form.raw(name)));
         html! { nav.tabs aria-label="Filters" { @for (value, label) in filters {
             a href=(self.url_with(&self.path, &[&kept[..], &[("filter", &value.to_string())]].concat()))
                 aria-current=[(self.form.choice("filter") == *value).then_some("page")] { (label) }
@@ -270,7 +281,19 @@ impl Context {
 
     pub fn pager(&self, next: &str) -> Markup {
         let kept = [
-            "q", "filter", "owner", "tag", "sort", "person", "from", "until", "period",
+            "q",
+            "filter",
+            "owner",
+            "tag",
+            "sort",
+            "person",
+            "from",
+            "until",
+            "period",
+            "outcome",
+            "shipped",
+            "metric",
+            "direction",
         ]
         .map(|name| (name, self.form.raw(name)));
         let url = |page| self.url_with(&self.path, &[&kept[..], &[("page", page)]].concat());

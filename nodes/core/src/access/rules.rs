@@ -562,6 +562,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         "featureops.v1.SummaryService",
         &[
             ("ConcludeExperiment", edit(Names(&["name"]), ByName)),
+            ("FindExperiments", view(Names(&["parent"]), Flags::Left)),
             ("GetExperimentSummary", view(Names(&["name"]), Flags::Left)),
             (
                 "ListExperimentSummaries",

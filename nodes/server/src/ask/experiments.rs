@@ -1,4 +1,4 @@
-//! Answers questions about experiments: one in full, a list, a breakdown, and sample sizes.
+//! Answers questions about experiments: one in full, a breakdown, and sample sizes.
 
 use std::sync::Arc;
 
@@ -7,9 +7,8 @@ use featureops_api::rpc::history_service_server::HistoryService as _;
 use featureops_api::rpc::insights_server::Insights as _;
 use featureops_api::rpc::overview_service_server::OverviewService as _;
 use featureops_language::request::Step;
-use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{self, Experiment};
-use featureops_text::format::{count_text, digits, key_of};
+use featureops_text::format::{count_text, digits};
 use featureops_text::internal::cut::Cut;
 use featureops_text::internal::result;
 use featureops_text::results::fallback;
@@ -17,9 +16,9 @@ use featureops_text::words;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
-use super::reports::{self, MAX_ITEMS, counted, list, sees, word};
-use super::search::{in_period, period_text};
-use super::{Caller, activity, describe, outcomes};
+pub use super::outcomes::listing;
+use super::reports::{self, list, word};
+use super::{Caller, activity, describe};
 use crate::services::experiment::Experiments;
 use crate::services::history::Histories;
 use crate::services::insights::Analyses;
@@ -31,18 +30,10 @@ const MAX_EVENTS: usize = 5;
 
 /// With its segments, which can turn a flat result into a mixed one.
 pub async fn analysis(caller: &Caller, key: &str) -> Result<v1::ExperimentAnalysis, Status> {
-    analyzed(caller, key, true).await
-}
-
-pub(super) async fn analyzed(
-    caller: &Caller,
-    key: &str,
-    segments: bool,
-) -> Result<v1::ExperimentAnalysis, Status> {
     caller.may_call("Insights/AnalyzeExperiment")?;
     let request = v1::AnalyzeExperimentRequest {
         name: caller.name("experiments", key),
-        segments,
+        segments: true,
         ..Default::default()
     };
 
@@ -354,164 +345,6 @@ pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
     }
 
     Ok(lines)
-}
-
-pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
-    let step = &outcomes::resolved(caller, step);
-    let mut all = caller
-        .host
-        .replica
-        .read(|state| state.experiments(&caller.environment, "", usize::MAX));
-
-    let (event, time): (_, fn(&Experiment) -> _) = match step.value.as_str() {
-        "stopped" => ("ended", |experiment| experiment.end_time),
-        "draft" => ("created", |experiment| experiment.create_time),
-        _ => ("started", |experiment| experiment.start_time),
-    };
-
-    // What runs now also ran "this week", whenever it started.
-    let period = if step.value == "running" {
-        String::new()
-    } else {
-        period_text(&step.intent)
-    };
-
-    all.retain(|experiment| {
-        sees(caller, step, &experiment.flag)
-            && (step.value.is_empty()
-                || experiment
-                    .state()
-                    .as_str_name()
-                    .eq_ignore_ascii_case(&step.value))
-            && (step.metrics.is_empty()
-                || step
-                    .metrics
-                    .iter()
-                    .any(|metric| measures(experiment, metric)))
-            && (period.is_empty()
-                || (time(experiment).is_some() && in_period(&step.intent, time(experiment))))
-    });
-
-    let wanted = step.outcome.map(outcomes::reading);
-    all = Box::pin(outcomes::matching(caller, all, step)).await?;
-    all.sort_by_key(|experiment| experiment.end_time.is_some());
-    let mut items = Vec::new();
-    let mut decided = Vec::new();
-    let mut mismatched = Vec::new();
-    for (at, experiment) in all.iter().enumerate() {
-        let key = key_of(&experiment.name);
-        let mut parts = vec![heading(experiment)];
-        parts.extend(background(caller, step, experiment));
-
-        if at < MAX_ITEMS
-            && experiment.start_time.is_some()
-            && caller.may_call("Insights/AnalyzeExperiment").is_ok()
-        {
-            let analysis = analyzed(caller, key, false).await?;
-            let users = analysis.arms.iter().map(|arm| arm.units).sum();
-            let whole = fallback::of_analysis(&analysis);
-            let variants = &whole.variants;
-            let is_final = |variant_result: &v1::VariantResult| {
-                variant_result.reading() == Reading::Mixed
-                    || matches!(variant_result.verdict.as_str(), "ship" | "kill" | "iterate")
-            };
-
-            decided.extend(
-                (experiment.end_time.is_none() && variants.iter().any(is_final))
-                    .then(|| key.to_owned()),
-            );
-
-            let is_mismatched = users > 0
-                && analysis
-                    .sample_ratio_p
-                    .is_some_and(|p_value| p_value < analysis.sample_ratio_threshold);
-
-            mismatched.extend(is_mismatched.then(|| key.to_owned()));
-            parts.extend(
-                (!analysis.arms.is_empty()).then(|| format!("{} users", count_text(users))),
-            );
-            let reading = |variant_result: &v1::VariantResult| {
-                format!(
-                    "result of \"{}\": {}",
-                    variant_result.variant,
-                    result::reading_text(variant_result.reading())
-                )
-            };
-
-            parts.extend(variants.iter().map(reading));
-            parts.extend(wanted.map(|_| whole.headline.clone()));
-        }
-
-        items.push(format!("{key}: {}", parts.join("; ")));
-    }
-
-    items.extend(Box::pin(super::imported::listing(caller, step)).await?);
-
-    let filters = [
-        ("on", step.intent.flag.clone()),
-        (
-            "with a variant that is",
-            wanted
-                .map(|reading| reading.as_str_name().to_lowercase())
-                .unwrap_or_default(),
-        ),
-        ("with no variant that is", outcomes::excluded_text(step)),
-        ("measuring", step.metrics.join(" or ")),
-        (event, period.trim().to_owned()),
-    ];
-
-    let qualifier: String = filters
-        .iter()
-        .filter(|(_, text)| !text.is_empty())
-        .flat_map(|(word, text)| [" ", word, " ", text])
-        .collect();
-
-    let mut lines = counted(
-        format!("{} experiment", step.value).trim_start(),
-        &qualifier,
-        items,
-    );
-
-    if all.iter().any(|experiment| experiment.start_time.is_some())
-        && caller.may_call("Insights/AnalyzeExperiment").is_ok()
-    {
-        lines.push(format!(
-            "Of those listed, ready for a decision: {}",
-            or_none(&decided)
-        ));
-
-        lines.push(format!(
-            "With a sample ratio mismatch: {}",
-            or_none(&mismatched)
-        ));
-    }
-
-    Ok(lines)
-}
-
-/// What a list says of an experiment besides its result: other metrics that were asked for, its dates and its lesson.
-fn background(caller: &Caller, step: &Step, experiment: &Experiment) -> Vec<String> {
-    let key = key_of(&experiment.name);
-    let mut parts = Vec::new();
-    let secondary = step
-        .metrics
-        .iter()
-        .filter(|metric| **metric != experiment.primary_metric && measures(experiment, metric));
-
-    parts.extend(secondary.map(|metric| format!("also measures {metric}")));
-    parts.extend(
-        experiment
-            .start_time
-            .map(|time| format!("started {}", describe::ago(time, caller.now()))),
-    );
-
-    parts.extend(
-        experiment
-            .end_time
-            .map(|time| format!("ended {}", describe::ago(time, caller.now()))),
-    );
-    parts.extend(lesson(caller, key).map(|learned| format!("learned: {learned:.200}")));
-    parts
 }
 
 /// Results from the event history: by an attribute, or for a metric that was not declared.

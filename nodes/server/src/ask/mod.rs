@@ -13,7 +13,6 @@ mod conversation;
 mod describe;
 pub mod everywhere;
 mod experiments;
-mod imported;
 mod kept;
 mod operations;
 mod outcomes;

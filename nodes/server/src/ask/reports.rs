@@ -402,6 +402,8 @@ pub async fn decisions(
             .filter(|decision| {
                 (status == v1::decision::Status::Unspecified || decision.status() == status)
                     && in_period(&step.intent, decision.time)
+                    && (step.verb != Verb::Results
+                        || ["", step.key.as_str()].contains(&key_of(&decision.experiment)))
             })
             .collect();
         found.sort_by_cached_key(|decision| {

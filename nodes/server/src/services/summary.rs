@@ -1,21 +1,23 @@
-//! The summaries of ended experiments, and the conclusions that people write.
+//! The summaries of ended experiments, the query over all experiments, and the conclusions that people write.
 
 use std::sync::Arc;
 
 use featureops_api::rpc::summary_service_server::SummaryService;
+use featureops_automation::memory;
+use featureops_automation::memory::query::{self, Reader, Sees};
 use featureops_core::access::grant::{check, granted};
 use featureops_core::names::check_flag_filter;
 use featureops_core::request::{Reply, name};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal, store};
 use featureops_proto::v1::{
-    ConcludeExperimentRequest, ExperimentConclusion, ExperimentSummary,
-    GetExperimentSummaryRequest, ListExperimentSummariesRequest, ListExperimentSummariesResponse,
+    ConcludeExperimentRequest, ExperimentConclusion, ExperimentSummary, FindExperimentsRequest,
+    FindExperimentsResponse, GetExperimentSummaryRequest, ListExperimentSummariesRequest,
+    ListExperimentSummariesResponse,
 };
 use featureops_proto::{Collection, ErrorCode};
 use featureops_serving::host::Host;
 use featureops_state::store::{ABSENT, put_record};
-use featureops_text::format::key_of;
 use tonic::{Request, Response};
 
 const MAX_TEXT_BYTES: usize = 2_000;
@@ -24,17 +26,9 @@ const MAX_TEXT_BYTES: usize = 2_000;
 pub struct Summaries(pub Arc<Host>);
 
 impl Summaries {
-    /// A conclusion is stored apart, because a final summary never changes.
-    fn with_conclusion(&self, environment: &str, summary: ExperimentSummary) -> ExperimentSummary {
-        let conclusion = self
-            .0
-            .replica
-            .read(|state| state.conclusion(environment, key_of(&summary.name)));
-
-        ExperimentSummary {
-            conclusion,
-            ..summary
-        }
+    fn up_to_date(&self, environment: &str, summary: ExperimentSummary) -> ExperimentSummary {
+        let replica = &self.0.replica;
+        replica.read(|state| memory::summary::up_to_date(state, environment, summary))
     }
 }
 
@@ -51,8 +45,27 @@ impl SummaryService for Summaries {
             flag_of(&summary.value),
         )?;
         Ok(Response::new(
-            self.with_conclusion(&summary.environment, summary.value),
+            self.up_to_date(&summary.environment, summary.value),
         ))
+    }
+
+    async fn find_experiments(
+        &self,
+        request: Request<FindExperimentsRequest>,
+    ) -> Reply<FindExperimentsResponse> {
+        let sees = granted(request.extensions())
+            .filter(|grant| grant.check_all_flags().is_err())
+            .cloned()
+            .map(|grant| -> Sees { Box::new(move |flag: &str| grant.covers_flag(flag)) });
+
+        let caller = self
+            .0
+            .principal_of(granted(request.extensions()), request.metadata());
+        let id = caller.map(|principal| principal.id).unwrap_or_default();
+        let reader = Reader { id, sees };
+        query::find(&self.0, request.into_inner(), reader)
+            .await
+            .map(Response::new)
     }
 
     async fn conclude_experiment(
@@ -127,7 +140,7 @@ impl SummaryService for Summaries {
         Ok(Response::new(ListExperimentSummariesResponse {
             summaries: summaries
                 .into_iter()
-                .map(|summary| self.with_conclusion(environment, summary))
+                .map(|summary| self.up_to_date(environment, summary))
                 .collect(),
             next_page_token,
         }))

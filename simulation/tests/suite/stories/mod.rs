@@ -7,6 +7,7 @@ mod generated;
 mod grants;
 mod growth;
 mod harness;
+mod history;
 mod identities;
 mod inputs;
 mod matrix;

@@ -3,13 +3,13 @@
 use featureops_text::results::fallback;
 use v1::experiment::State;
 
-use super::{headline, shipping};
+use super::{headline, query, shipping};
 use crate::pages::create_button;
 use crate::pages::prelude::*;
 
 /// Each row costs a result.
 const ROWS: i32 = 20;
-/// A filtered list reads at most this many pages of the API before it offers the next page.
+/// Suggestions read at most this many pages of the API.
 const PAGES_MAX: usize = 100;
 const FILTERS: [(State, &str); 6] = [
     (State::Unspecified, "All"),
@@ -20,13 +20,9 @@ const FILTERS: [(State, &str); 6] = [
     (State::Stopped, "Ended"),
 ];
 
-/// About a page of the experiments that contain the lowercase text and have the state, if it is not 0. Then the next page's token.
-pub async fn matching(
-    cx: &Context,
-    query: &str,
-    state: i32,
-    mut page_token: String,
-) -> Result<(Vec<v1::Experiment>, String)> {
+/// About a page of the experiments that contain the lowercase text, for suggestions while someone types.
+pub async fn matching(cx: &Context, query: &str) -> Result<Vec<v1::Experiment>> {
+    let mut page_token = String::new();
     let mut experiments = Vec::new();
     for _ in 0..PAGES_MAX {
         let request = cx.page_at::<v1::ListExperimentsRequest>(ROWS, page_token);
@@ -38,8 +34,7 @@ pub async fn matching(
                 &experiment.hypothesis,
             ];
 
-            (state == 0 || experiment.state == state)
-                && texts.iter().any(|text| text.to_lowercase().contains(query))
+            texts.iter().any(|text| text.to_lowercase().contains(query))
         }));
 
         page_token = page.next_page_token;
@@ -48,7 +43,7 @@ pub async fn matching(
         }
     }
 
-    Ok((experiments, page_token))
+    Ok(experiments)
 }
 
 /// The final result of an ended experiment, or else the current one.
@@ -61,18 +56,21 @@ pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::Exp
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let query = cx.form.text("q").to_lowercase();
-    let (mut experiments, page_token) =
-        matching(cx, &query, cx.form.choice("filter"), cx.page_token()).await?;
-    experiments.sort_by_key(|experiment| {
-        (
-            experiment.state() == State::Stopped,
-            std::cmp::Reverse(experiment.create_time.map(|time| time.seconds)),
-        )
-    });
+    let state = cx.form.choice("filter");
+    let scope = v1::ExperimentFilter {
+        states: Vec::from_iter((state != 0).then_some(state)),
+        origin: v1::experiment_filter::Origin::RanHere.into(),
+        ..Default::default()
+    };
+    let found = query::find(cx, scope, ROWS as u32).await?;
 
     let mut rows = Vec::new();
-    for experiment in &experiments {
+    for outcome in &found.experiments {
+        let Some(entry) = &outcome.entry else {
+            continue;
+        };
+        let name = cx.name("experiments", &entry.id);
+        let experiment = &cx.read(v1::GetExperimentRequest { name }).await?;
         cx.read_flag_names(vec![&experiment.flag]).await?;
         let result = cx.names.in_result(&result(cx, experiment).await?);
         rows.push(row![
@@ -96,9 +94,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     );
 
     let content = html! {
-        (cx.search("Search by key, flag or hypothesis"))
+        (cx.search_with("Search by key, flag or hypothesis", query::controls(cx)))
         (card("", table(&["Experiment", "Status", "Result", "#Users", "#Started"], rows, empty)))
-        (cx.pager(&page_token))
+        (query::footer(cx, &found))
     };
 
     Ok(Page::new("Experiments", content)

@@ -11,6 +11,7 @@ pub mod list;
 pub mod over_time;
 mod phases;
 mod policy;
+pub mod query;
 mod results;
 mod segments;
 mod setup;

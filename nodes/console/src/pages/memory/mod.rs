@@ -5,9 +5,11 @@ pub mod import;
 use featureops_text::results::fallback::reading_of;
 use v1::search_model::State as Progress;
 
+use crate::pages::experiments::query;
 use crate::pages::prelude::*;
 
 const RESULTS_MAX: u32 = 30;
+const EFFECTS_MAX: usize = 5;
 
 fn page(cx: &Context, content: Markup) -> Page {
     Page::new("Past results", content)
@@ -24,24 +26,27 @@ fn nothing_found() -> Markup {
 }
 
 pub async fn search(cx: &Context) -> Result<Page> {
-    let parent = cx.parent();
-    let query = cx.form.text("q");
-    let found = if query.is_empty() {
-        cx.read(v1::SearchMemoryRequest {
-            parent,
+    // Words alone describe an idea, and get a forecast. With a filter, they are its topic.
+    let words = cx.form.text("q");
+    let is_idea = !words.is_empty() && !query::is_filtered(cx);
+    let mut found = v1::MemoryMatches::default();
+    let mut listed = v1::FindExperimentsResponse::default();
+    if is_idea {
+        let request = v1::FindSimilarExperimentsRequest {
+            parent: cx.parent(),
+            query: words,
             limit: RESULTS_MAX,
             ..Default::default()
-        })
-        .await?
+        };
+        found = cx.read(request).await?;
     } else {
-        cx.read(v1::FindSimilarExperimentsRequest {
-            parent,
-            query,
-            limit: RESULTS_MAX,
+        let ended = v1::ExperimentFilter {
+            states: vec![v1::experiment::State::Stopped.into()],
+            started: true,
             ..Default::default()
-        })
-        .await?
-    };
+        };
+        listed = query::find(cx, ended, RESULTS_MAX).await?;
+    }
 
     let search_model = cx
         .read(v1::ListModelsRequest {})
@@ -49,18 +54,17 @@ pub async fn search(cx: &Context) -> Result<Page> {
         .search_model
         .unwrap_or_default();
 
-    for effect in found
-        .matches
-        .iter()
-        .flat_map(|found| &found.entry)
-        .flat_map(|entry| &entry.effects)
-    {
+    let similar = found.matches.iter().flat_map(|found| &found.entry);
+    let selected = listed.experiments.iter().flat_map(|outcome| &outcome.entry);
+    let entries: Vec<&v1::MemoryEntry> = similar.chain(selected).collect();
+
+    for effect in entries.iter().flat_map(|entry| &entry.effects) {
         effect
             .value
             .iter()
             .for_each(|value| cx.remember_variant(&effect.variant, value));
     }
-    let empty = if cx.form.text("q").is_empty() {
+    let empty = if !is_idea && !query::is_filtered(cx) {
         nothing_found()
     } else {
         ui::empty(
@@ -69,9 +73,13 @@ pub async fn search(cx: &Context) -> Result<Page> {
         )
     };
 
-    let rows = found.matches.iter().filter_map(|found| found.entry.as_ref()).map(|entry| {
+    let rows = entries.iter().map(|entry| {
+        let shown: Vec<_> = entry.effects.iter().filter(|effect| !effect.secondary || effect.metric == cx.form.raw("metric")).collect();
         let name = html! { @if entry.source.is_empty() { (cx.link("experiments", &entry.id)) } @else { strong { (entry.id) } " " span.tag { (entry.source) } } };
-        let effects = html! { @for effect in entry.effects.iter().filter(|effect| !effect.secondary).take(5) { (result(cx, effect)) } };
+        let effects = html! {
+            @for effect in shown.iter().take(EFFECTS_MAX) { (result(cx, effect)) }
+            @if shown.len() > EFFECTS_MAX { small { "and " (shown.len() - EFFECTS_MAX) " more" } }
+        };
         let about = html! {
             (ui::titled(name, &entry.description))
             @if !entry.conclusion.is_empty() { p { (entry.conclusion) } }
@@ -83,7 +91,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
     Ok(page(
         cx,
         html! {
-            (cx.search("Describe a change to find similar experiments"))
+            (cx.search_with("Describe a change to find similar experiments", query::controls(cx)))
             @if let Some(forecast) = &found.forecast { (ui::stats(&[
                 ("Expected improvement", text::lift(if forecast.basis == "text" { f64::NAN } else { forecast.improvement })),
                 ("Chance that it helps", text::probability(forecast.probability_better)),
@@ -95,6 +103,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
                 p { "These close matches moved the forecast: " (forecast.evidence.join(", ")) "." }
             }
             (card("", table(&["Experiment", "Measured change", "Shipped", "Ended"], rows, empty)))
+            @if !is_idea { (query::footer(cx, &listed)) }
             (ui::method_notes("About this search", &found.notes))
             (search_by_meaning(cx, &search_model))
         },
@@ -146,11 +155,17 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
 /// An experiment that ran here has the interval and the verdict of its results page. An import has neither.
 fn result(cx: &Context, effect: &v1::MemoryEffect) -> Markup {
+    let reading = match effect.variant_reading() {
+        v1::experiment_result::Reading::Unspecified => reading_of(&effect.verdict, effect.early),
+        _ if effect.secondary => effect.reading(),
+        reading => reading,
+    };
+
     html! {
         p {
             @if !effect.variant.is_empty() { (cx.variant_name(&effect.variant)) ": " } (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) }
             @if let Some(measured) = effect.measured {
-                " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") " (ui::reading(reading_of(&effect.verdict, effect.early)))
+                " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") " (ui::reading(reading))
             }
         }
         @if let Some(lift) = effect.planning_lift { small { "Plan for " (text::lift(lift)) } }
@@ -212,7 +227,7 @@ pub async fn patterns(cx: &Context) -> Result<Page> {
         html! {
             (card("By kind of change", html! {
                 (groups(cx, &stats.patterns))
-                @if !stats.patterns.is_empty() { small { "Wins and losses are the experiments' own recommendations. For imported tests, they are the significant results. The mean of several variants says nothing about a single one." } }
+                @if !stats.patterns.is_empty() { small { "Wins and losses are the experiments' own results. For imported tests, they are the significant results. The mean of several variants says nothing about a single one." } }
             }))
             @if !stats.graph.is_empty() {
                 (card("By change and metric", groups(cx, &stats.graph)))

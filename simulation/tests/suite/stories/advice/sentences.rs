@@ -50,7 +50,7 @@ fn ask_knows_teams_authors_and_environments() {
             ),
             (
                 "Which experiments did editor start?",
-                "cannot filter experiments by person",
+                "1 experiment run by editor",
             ),
             (
                 "How many refunds did we get today?",

@@ -18,7 +18,7 @@ pub fn start_server(story: &Story, person: &Person<'_>) -> String {
     url.split_once("/mcp").unwrap().0.to_owned()
 }
 
-async fn post(address: &str, secret: &str, body: &str) -> String {
+pub async fn post(address: &str, secret: &str, body: &str) -> String {
     let request = format!(
         "POST /mcp HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {secret}\r\nContent-Type: application/json\r\n\
          Accept: application/json, text/event-stream\r\nContent-Length: {}\r\n\r\n{body}",

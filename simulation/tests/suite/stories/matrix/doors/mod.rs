@@ -1,6 +1,6 @@
 //! The ways in which an operation reaches the node.
 
-mod browser;
+pub mod browser;
 pub mod mcp;
 
 use featureops_proto::v1;

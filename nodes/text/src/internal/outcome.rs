@@ -1,0 +1,136 @@
+//! Words for the query over experiments and for what it finds, shared by `ask`, the command line and the console.
+
+use featureops_proto::v1::experiment_filter::{Moment, Origin};
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::find_experiments_request::Order;
+use featureops_proto::v1::metric_condition::Direction;
+use featureops_proto::v1::{
+    ExperimentFilter, FindExperimentsResponse, MemoryEffect, MetricCondition,
+};
+
+use super::result::lift_text;
+use crate::format::plural;
+use crate::span::moment_text;
+
+/// `purchase +4.2%`.
+#[must_use]
+pub fn effect_text(effect: &MemoryEffect) -> String {
+    let text = format!("{} {}", effect.metric, lift_text(effect.lift));
+    text.trim_start().to_owned()
+}
+
+/// `12 experiments`, or `Showing 20 of 300 experiments`.
+#[must_use]
+pub fn total_text(found: &FindExperimentsResponse) -> String {
+    let all = plural(found.total.into(), "experiment");
+    match found.experiments.len() {
+        listed if listed < found.total as usize => format!("Showing {listed} of {all}"),
+        _ => all,
+    }
+}
+
+/// Such as `best first`.
+#[must_use]
+pub const fn order_text(order: Order) -> &'static str {
+    match order {
+        Order::Unspecified | Order::Newest => "newest first",
+        Order::Oldest => "oldest first",
+        Order::Best => "best lift first",
+        Order::Worst => "worst lift first",
+        Order::Largest => "largest change first",
+        Order::Longest => "longest first",
+        Order::Shortest => "shortest first",
+        Order::MostUsers => "most users first",
+    }
+}
+
+fn metric_text(condition: &MetricCondition) -> String {
+    let metric = match condition.metric.as_str() {
+        "" => "the primary metric",
+        metric => metric,
+    };
+
+    let (did, did_not) = match condition.direction() {
+        Direction::Unspecified => ("measuring", "not measuring"),
+        Direction::Improved => ("that improved", "that did not improve"),
+        Direction::Worsened => ("that hurt", "that did not hurt"),
+        Direction::Raised => ("that raised", "that did not raise"),
+        Direction::Lowered => ("that lowered", "that did not lower"),
+        Direction::Changed => ("that changed", "that did not change"),
+    };
+    format!("{} {metric}", if condition.negated { did_not } else { did })
+}
+
+fn period_text(filter: &ExperimentFilter) -> Option<String> {
+    let bounds: Vec<String> = [("since", filter.start_time), ("before", filter.end_time)]
+        .into_iter()
+        .filter_map(|(word, time)| Some(format!("{word} {}", moment_text(Some(&time?)))))
+        .collect();
+
+    let verb = match filter.moment() {
+        Moment::Unspecified => "that ran",
+        Moment::Started => "started",
+        Moment::Ended => "ended",
+        Moment::Created => "created",
+    };
+    (!bounds.is_empty()).then(|| format!("{verb} {}", bounds.join(" and ")))
+}
+
+fn readings_text(readings: impl Iterator<Item = Reading>) -> String {
+    let words = readings.map(|reading| reading.as_str_name().to_lowercase());
+    Vec::from_iter(words).join(" or ")
+}
+
+/// Every condition but the states, to follow "3 experiments". It is empty, or starts with a space.
+#[must_use]
+pub fn conditions_text(filter: &ExperimentFilter) -> String {
+    let labelled = |label: &str, text: &str| (!text.is_empty()).then(|| format!("{label} {text}"));
+    let when = |is_set: bool, text: &str| is_set.then(|| text.to_owned());
+    let size = |label: &str, bound: Option<f64>| {
+        labelled(label, lift_text(bound?).trim_start_matches('+'))
+    };
+
+    let joint = if filter.any_metric { " or " } else { " and " };
+    let metrics = Vec::from_iter(filter.metrics.iter().map(metric_text)).join(joint);
+    let outcomes = match filter.outcomes().collect::<Vec<_>>().as_slice() {
+        [Reading::Inconclusive] => when(true, "with an inconclusive result"),
+        _ => labelled("with a variant that is", &readings_text(filter.outcomes())),
+    };
+
+    let parts = [
+        when(
+            filter.among_newest > 0,
+            &format!("among the newest {}", filter.among_newest),
+        ),
+        when(
+            !filter.topic.is_empty(),
+            &format!("about \"{}\"", filter.topic),
+        ),
+        labelled("on", &filter.flag),
+        labelled("of the kind", &filter.pattern),
+        when(filter.origin() == Origin::Imported, "from imports"),
+        when(filter.origin() == Origin::RanHere, "that ran here"),
+        labelled("run by", &filter.author),
+        labelled("stopped by", &filter.ended_by),
+        outcomes,
+        labelled(
+            "with no variant that is",
+            &readings_text(filter.excluded_outcomes()),
+        ),
+        when(!metrics.is_empty(), &metrics),
+        size("with a change of at least", filter.min_lift),
+        size("with a change of at most", filter.max_lift),
+        when(filter.shipped == Some(true), "that shipped"),
+        when(filter.shipped == Some(false), "that ended without shipping"),
+        when(filter.ready_for_decision, "ready for a decision"),
+        when(filter.sample_ratio_mismatch, "with a sample ratio mismatch"),
+        period_text(filter),
+    ];
+
+    let text = Vec::from_iter(parts.into_iter().flatten()).join(", ");
+    if text.is_empty() {
+        text
+    } else {
+        format!(" {text}")
+    }
+}
