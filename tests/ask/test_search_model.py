@@ -6,11 +6,26 @@ from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 # It clears the variables that name the binary, so it comes second.
-from ask.calls import PARENT, answer_to
+from ask.calls import PARENT, answer_to, serve
 from harness import Cluster, wait_for
 
 
 class SearchModel(unittest.TestCase):
+    def test_a_failure_after_a_redirect_names_the_host_that_failed(self):
+        class Hub(BaseHTTPRequestHandler):
+            def do_GET(self):
+                self.send_response_only(403 if self.path == "/large" else 302)
+                self.send_header("location", f"http://localhost:{hub.server_port}/large")
+                self.end_headers()
+
+        hub = self.enterContext(ThreadingHTTPServer(("127.0.0.1", 0), Hub))
+        threading.Thread(target=hub.serve_forever, daemon=True).start()
+        self.addCleanup(hub.shutdown)
+
+        node = self.enterContext(serve())
+        failed = node.read(f"memory search-by-meaning on --hub http://127.0.0.1:{hub.server_port}", code=1)
+        self.assertRegex(failed["error"], "localhost: .*403")
+
     def test_every_node_asks_the_hub_only_after_the_command_and_reports_a_damaged_file(self):
         asked = []
 

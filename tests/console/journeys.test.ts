@@ -160,13 +160,15 @@ test("learn across experiments: imported results are found, and lead to a test",
   await tab.follow("Import results");
   const sheet = [
     "Test name,Hypothesis,Metric,Control visitors,Control conversions,Variant visitors,Variant conversions,Owner,Date",
-    'stars,Star ratings beside the price,purchase,"20,000",900,"20,000","1,080",Growth,02/06/2025',
+    'stars,Star ratings beside the café price,purchase,"20,000",900,"20,000","1,080",Growth,02/06/2025',
     "broken,No numbers,purchase,many,1,2,1,Growth,",
   ].join("\n");
+  const windows1252 = Buffer.from(sheet, "latin1");
   await tab.fill({ "Name of the import": "last-year", "Dates look like": "day" });
-  await tab.page.setInputFiles("[type=file]", { name: "tests.csv", mimeType: "text/csv", buffer: Buffer.from(sheet) });
+  await tab.page.setInputFiles("[type=file]", { name: "tests.csv", mimeType: "text/csv", buffer: windows1252 });
   await until("the file's text", () => tab.field("Results").inputValue());
   await tab.press("Review import");
+  await tab.see("beside the café price");
   for (const text of ["1 row cannot be read", "These columns are not used: Owner.", "+20.0%"]) await tab.see(text);
   await tab.check();
   await tab.press("Import 1 experiment");

@@ -49,7 +49,16 @@ AREAS = {
         },
     ),
     "ask": Area(
-        tests=["test_scenarios", "test_models", "test_recorded", "test_memory", "test_search_model", "test_prompts"],
+        tests=[
+            "test_scenarios",
+            "test_models",
+            "test_recorded",
+            "test_memory",
+            "test_search_model",
+            "test_prompts",
+            "test_proposals",
+            "test_imports",
+        ],
     ),
     "assistant": Area(
         tests=["test_assistant"],

@@ -800,6 +800,7 @@ pub fn design_with_ideas(
         new_metric: existing.is_none().then(|| proposed.clone()),
         hypotheses,
         notes,
+        ..GoalDesign::default()
     })
 }
 

@@ -18,6 +18,8 @@ pub mod patterns;
 mod prior;
 #[doc(hidden)]
 pub mod query;
+#[doc(hidden)]
+pub mod repeats;
 pub mod stats;
 mod text;
 pub mod variations;

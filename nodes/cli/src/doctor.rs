@@ -1,6 +1,6 @@
 //! `doctor`: asks the node how it is, and prints the fix for what is wrong.
 
-pub use featureops_terminal::calls::health as fetch;
+use featureops_proto::v1::GetNodeHealthRequest;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::session::Session;
@@ -8,7 +8,8 @@ use featureops_text::format::count_text;
 use featureops_text::span::moment_text;
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
-    let health = fetch(session).await?;
+    let request = GetNodeHealthRequest { check_model: true };
+    let health = session.read(request).await?;
     let server = session.client.server().await;
     session.show(&health, |page| {
         let (word, tone) = if health.ready {

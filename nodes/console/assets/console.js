@@ -278,7 +278,12 @@
     if (!picker.reportValidity()) return;
     const bytes = new Uint8Array(await file.arrayBuffer());
     const encoding = { 0xff: "utf-16le", 0xfe: "utf-16be" }[bytes[0]] ?? "utf-8";
-    fill(area, new TextDecoder(encoding).decode(bytes));
+    try {
+      fill(area, new TextDecoder(encoding, { fatal: true }).decode(bytes));
+    } catch {
+      // Excel on Windows saves CSV in this encoding.
+      fill(area, new TextDecoder("windows-1252").decode(bytes));
+    }
   }
 
   /** Keeps a share's slider and number together. Of two shares in use, the other takes the rest. @param {HTMLInputElement} changed */

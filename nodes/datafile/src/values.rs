@@ -201,6 +201,44 @@ impl Zone {
     }
 }
 
+/// The time in `text`, with a date such as `12/3/2026` written as `2026-03-12`. `None` if the date does not end in its year.
+///
+/// A year of two digits is in this century, unless dashes would allow it to come first.
+#[doc(hidden)]
+pub fn with_year_first(text: &str, is_day_first: bool) -> Option<String> {
+    let text = text.trim();
+    let (date, clock) = text.split_at(text.find([' ', 'T']).unwrap_or(text.len()));
+    let numbers: Vec<u16> = date
+        .split(['/', '-', '.'])
+        .map(|part| part.parse().ok())
+        .collect::<Option<_>>()?;
+
+    let (first, second, year) = match *numbers.as_slice() {
+        [first, second, year @ 1_000..=9_999] => (first, second, year),
+        [first @ ..=31, second, year @ ..=99] if !date.contains('-') => {
+            (first, second, 2_000 + year)
+        }
+        _ => return None,
+    };
+    Some(if is_day_first {
+        format!("{year}-{second:02}-{first:02}{clock}")
+    } else {
+        format!("{year}-{first:02}-{second:02}{clock}")
+    })
+}
+
+/// Whether the day comes first in a column's dates. `None` if no date shows it, or if they disagree.
+pub(crate) fn is_day_first<'a>(dates: impl Iterator<Item = &'a str>) -> Option<bool> {
+    let mut orders = dates.filter_map(|text| {
+        let fits = |is_day_first| {
+            with_year_first(text, is_day_first).is_some_and(|text| time(&text).is_ok())
+        };
+        (fits(true) != fits(false)).then(|| fits(true))
+    });
+    let first = orders.next()?;
+    orders.all(|order| order == first).then_some(first)
+}
+
 fn civil(text: &str) -> Result<DateTime, &'static str> {
     let parse = |date: &str| {
         [

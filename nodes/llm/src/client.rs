@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -27,6 +28,7 @@ const EMBEDDING_BATCH: usize = 64;
 const ANTHROPIC_VERSION: &str = "2023-06-01";
 /// Providers take up to two minutes for an image.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(150);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Boxed, so that callers do not compile genai's futures.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
@@ -55,6 +57,8 @@ pub struct Llm {
     settings: Settings,
     http: OnceLock<Result<reqwest::Client, Error>>,
     calls: Semaphore,
+    /// The HTTP status with which the provider turned down the key or the model's name in the latest chat. 0 if it did not.
+    refusal: AtomicU16,
 }
 
 impl Llm {
@@ -64,6 +68,7 @@ impl Llm {
             settings,
             http: OnceLock::new(),
             calls: Semaphore::new(MAX_CONCURRENT_CALLS),
+            refusal: AtomicU16::new(0),
         }
     }
 
@@ -154,9 +159,35 @@ impl Llm {
             })
         };
 
-        self.limited(timeout, Box::pin(attempts))
-            .await??
-            .into_object()
+        let completion = self.limited(timeout, Box::pin(attempts)).await?;
+        let refusal = match completion.as_ref().map_err(|fault| &fault.error) {
+            Err(Error::Status(status @ 401..=404)) => *status,
+            _ => 0,
+        };
+        self.refusal.store(refusal, Ordering::Relaxed);
+        completion?.into_object()
+    }
+
+    /// Checks the chat model without a paid call, and returns its name.
+    ///
+    /// It asks for the list of models. Some servers have none, and some keys may not read it, so only a refused key fails.
+    #[doc(hidden)]
+    pub fn check(&self) -> Reply<'_, String> {
+        Box::pin(async move {
+            let url = format!("{}models", self.settings.base_url());
+            let request = self
+                .authorized(self.http()?.get(url))
+                .timeout(CHECK_TIMEOUT);
+            let response = request.send().await.map_err(|_| Error::Unreachable)?;
+            match (
+                response.status().as_u16(),
+                self.refusal.load(Ordering::Relaxed),
+            ) {
+                (401, _) => Err(Error::Status(401)),
+                (_, 0) => Ok(self.settings.chat_model().0.to_owned()),
+                (_, status) => Err(Error::Status(status)),
+            }
+        })
     }
 
     /// Without `is_constrained`, the schema is part of the instructions, and the provider does not enforce it.
@@ -310,17 +341,19 @@ impl Llm {
             .map_err(|fault| fault.error)
     }
 
-    async fn post_once(&self, path: &str, body: &Value) -> Result<Vec<u8>, Fault> {
-        let url = format!("{}{path}", self.settings.base_url());
+    fn authorized(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
         let key = &self.settings.api_key.0;
-        let request = self.http()?.post(url).json(body);
-        let request = match self.settings.provider {
+        match self.settings.provider {
             Provider::Anthropic => request
                 .header("x-api-key", key)
                 .header("anthropic-version", ANTHROPIC_VERSION),
             Provider::OpenAi | Provider::Ollama => request.bearer_auth(key),
-        };
+        }
+    }
 
+    async fn post_once(&self, path: &str, body: &Value) -> Result<Vec<u8>, Fault> {
+        let url = format!("{}{path}", self.settings.base_url());
+        let request = self.authorized(self.http()?.post(url).json(body));
         let mut response = request.send().await.map_err(|_| Error::Unreachable)?;
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|_| Error::Unreachable)? {
@@ -458,7 +491,8 @@ impl Fault {
         body: &[u8],
     ) -> Self {
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
-        let reason = ["/error/message", "/error", "/message"]
+        // Gemini wraps its error in a list.
+        let reason = ["/error/message", "/0/error/message", "/error", "/message"]
             .into_iter()
             .find_map(|path| body.pointer(path)?.as_str())
             .unwrap_or_default();

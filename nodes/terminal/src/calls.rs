@@ -79,7 +79,7 @@ pub async fn flag(session: &Session, key: &str) -> Result<v1::Flag, Failure> {
 
 /// Reads the node's health.
 pub async fn health(session: &Session) -> Result<v1::NodeHealth, Failure> {
-    session.read(v1::GetNodeHealthRequest {}).await
+    session.read(v1::GetNodeHealthRequest::default()).await
 }
 
 /// Writes a flag, unless it has changed since it was read.

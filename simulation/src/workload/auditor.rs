@@ -261,7 +261,7 @@ async fn read_schedules_and_audit_log(caller: &mut Caller, settled: &mut Settled
 /// Reads the node's health until every failed check is explained by the plan, or the attempts are used up.
 async fn read_health(caller: &mut Caller, plan: &Plan, settled: &mut Settled) {
     let what = "audit health".to_owned();
-    let request = v1::GetNodeHealthRequest {};
+    let request = v1::GetNodeHealthRequest::default();
     for look in 0..HEALTH_LOOKS {
         if look > 0 {
             tokio::time::sleep(HEALTH_PAUSE).await;

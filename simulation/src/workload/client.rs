@@ -159,7 +159,7 @@ impl Client {
             // The rest has nondeterministic data, which must stay out of the trace.
             Ok(health.map(|health| health.log_time.as_ref().map(unix_ms)))
         };
-        self.send(("log time", health), &v1::GetNodeHealthRequest {})
+        self.send(("log time", health), &v1::GetNodeHealthRequest::default())
             .await
             .0
             .ok()?

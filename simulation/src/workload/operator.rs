@@ -517,7 +517,7 @@ impl Operator {
 
         let health = self
             .caller
-            .call("log time", v1::GetNodeHealthRequest {}, act)
+            .call("log time", v1::GetNodeHealthRequest::default(), act)
             .await
             .ok();
 

@@ -88,7 +88,7 @@ async fn health(client: &Client) -> NodeHealth {
     client
         .administration
         .clone()
-        .get_node_health(GetNodeHealthRequest {})
+        .get_node_health(GetNodeHealthRequest::default())
         .await
         .unwrap()
         .into_inner()

@@ -46,7 +46,7 @@ async fn log_time_ms(client: &Client) -> i64 {
         let mut administration = client.administration.clone();
         async move {
             administration
-                .get_node_health(GetNodeHealthRequest {})
+                .get_node_health(GetNodeHealthRequest::default())
                 .await
         }
     };

@@ -95,6 +95,10 @@ fn winners(memory: &Memory, element: &str) -> Vec<Winner> {
 }
 
 fn proposal(brief: &VariationBrief, value: &Value) -> Variation {
+    let value = &match brief.kind() {
+        Kind::Price => price::with_ending(brief, value),
+        _ => value.clone(),
+    };
     let pattern = match brief.kind() {
         Kind::Price => price::pattern(brief, value),
         Kind::Layout => "layout",

@@ -132,7 +132,7 @@ fn past_winners_return_without_their_claims_or_a_forecast_that_all_share() {
 
 #[test]
 fn successive_rounds_find_new_values() {
-    for mut brief in [brief("checkout button", "Buy now"), brief("price", 19.99)] {
+    for mut brief in [brief("checkout button", "Buy now"), brief("price", 199.99)] {
         for _ in 0..4 {
             let values: Vec<Value> = run(&brief, &[])
                 .into_iter()
@@ -143,6 +143,33 @@ fn successive_rounds_find_new_values() {
             brief.exclude.extend(values);
         }
     }
+}
+
+#[test]
+fn prices_keep_their_ending_however_narrow_the_bounds_and_whoever_proposes_them() {
+    let prices = |current: f64, low: f64, high: f64, from_model: &[Value]| {
+        let brief = VariationBrief {
+            min_price: Some(low),
+            max_price: Some(high),
+            count: 20,
+            ..brief("plan", current)
+        };
+        let mut prices: Vec<String> = run(&brief, from_model).iter().map(text).collect();
+        prices.sort();
+        prices
+    };
+
+    assert_eq!(prices(14.95, 13.0, 17.0, &[]), ["13.95", "15.95", "16.95"]);
+    assert_eq!(
+        prices(64.99, 63.99, 65.99, &[65.81.into()]),
+        ["63.99", "65.99"]
+    );
+    assert_eq!(
+        prices(3_499.0, 3_250.0, 3_600.0, &[]),
+        ["3299", "3399", "3599"]
+    );
+    assert_eq!(prices(12.0, 10.5, 13.5, &[]), ["11", "13"]);
+    assert_eq!(prices(2.99, 2.75, 3.1, &[]), ["2.79", "2.89", "3.09"]);
 }
 
 #[test]

@@ -152,6 +152,11 @@ pub enum Kind {
         sent: Vec<String>,
         written: &'static str,
     },
+    /// The hypothesis repeats that of a past experiment that lost. Only a node can work that out, because it has the memory.
+    RepeatsLoss {
+        experiment: String,
+        metric: String,
+    },
     /// An experiment, a ramp, a campaign or a schedule is gone. This was its last standing.
     Ended(Standing),
     /// A reason that the standing did not have before.
@@ -167,6 +172,7 @@ impl Kind {
             | Self::HoldoutReleased { .. }
             | Self::ScheduleReleased { .. }
             | Self::ExclusionKept { .. }
+            | Self::RepeatsLoss { .. }
             | Self::TargetingRemoved { .. }
             | Self::UnknownName { .. }
             | Self::WrongType { .. }

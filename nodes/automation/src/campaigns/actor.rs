@@ -164,6 +164,7 @@ pub async fn generate_with_notes(
         brief: Some(brief),
         flag: campaign.flag.clone(),
         no_model,
+        ..Default::default()
     };
 
     let v1::VariationSet {

@@ -35,21 +35,34 @@ pub async fn design(
     automation: &Arc<Automation>,
     request: DesignExperimentRequest,
 ) -> Result<GoalDesign, Status> {
+    let from_model = Box::pin(ask_model(automation, &request)).await?;
+    with_ideas(automation, request, from_model).await
+}
+
+/// What the language model proposed, or why it was not used.
+pub(super) type Ideas = Result<Vec<String>, String>;
+
+pub(super) async fn ask_model(
+    automation: &Arc<Automation>,
+    request: &DesignExperimentRequest,
+) -> Result<Ideas, Status> {
+    let name = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+    let memory = current(automation, name).await?;
+    Ok(Box::pin(ideas(automation, request, name, &memory)).await)
+}
+
+pub(super) async fn with_ideas(
+    automation: &Arc<Automation>,
+    request: DesignExperimentRequest,
+    from_model: Ideas,
+) -> Result<GoalDesign, Status> {
     let name = environment_of(&request.parent)
         .map_err(refusal::bad_name("parent"))?
         .to_owned();
     let memory = current(automation, &name).await?;
-    let (ideas, note) = Box::pin(ideas(automation, &request, &name, &memory))
-        .await
-        .map_or_else(
-            |error| {
-                (
-                    Vec::new(),
-                    Some(format!("The model was not used: {error}.")),
-                )
-            },
-            |ideas| (ideas, None),
-        );
+    let failure = from_model.as_ref().err();
+    let note = failure.map(|error| format!("The model was not used: {error}."));
+    let ideas = from_model.unwrap_or_default();
 
     let run = move |automation: &Automation| {
         let state = automation.replica.copy();
@@ -118,7 +131,8 @@ fn context(
     let past = related.iter().flat_map(|found| &found.entry).map(|entry| {
         let primary = entry.effects.iter().filter(|effect| !effect.secondary).take(3);
         let results = primary.map(|effect| serde_json::json!({"metric": effect.metric, "lift": effect.lift, "standard_error": effect.standard_error}));
-        serde_json::json!({"change": format!("{:.200}", entry.description), "learned": format!("{:.200}", entry.learned), "results": results.collect::<Vec<_>>()})
+        let change = if entry.description.is_empty() { &entry.id } else { &entry.description };
+        serde_json::json!({"change": format!("{change:.200}"), "learned": format!("{:.200}", entry.learned), "results": results.collect::<Vec<_>>()})
     });
 
     serde_json::json!({

@@ -3,6 +3,12 @@
 pub mod design;
 pub mod embeddings;
 #[doc(hidden)]
+pub mod imports;
+#[doc(hidden)]
+pub mod losses;
+#[doc(hidden)]
+pub mod proposals;
+#[doc(hidden)]
 pub mod query;
 pub mod search;
 #[doc(hidden)]
@@ -17,11 +23,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_core::{offload, refusal};
-use featureops_memory::query::letters;
 use featureops_memory::{Memory, patterns};
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::{
-    Experiment, ExperimentSummary, LiftPrior, MemoryEntry, MemoryForecast, MemoryImport,
+    Experiment, ExperimentOutcome, ExperimentSummary, LiftPrior, MemoryEntry, MemoryForecast,
+    MemoryImport,
 };
 use featureops_state::State;
 use parking_lot::Mutex;
@@ -33,10 +39,7 @@ use crate::Automation;
 const MAX_CACHED: usize = 8;
 
 /// Of the summaries, imports and conclusions, with the counts of ended and shipped experiments, and the environment's metrics.
-type Revision = ([(usize, u64); 3], (usize, usize), Directions);
-
-/// For each metric's key, whether lower is better.
-type Directions = BTreeMap<String, bool>;
+type Revision = ([(usize, u64); 3], (usize, usize), imports::Metrics);
 
 /// What a node has derived from the replicated records.
 #[derive(Default)]
@@ -44,6 +47,7 @@ pub struct Cache {
     memories: Mutex<BTreeMap<String, (Revision, Arc<Memory>)>>,
     embeddings: embeddings::Cache,
     files: search_model::Files,
+    proposals: proposals::Kept,
 }
 
 impl Cache {
@@ -64,19 +68,33 @@ pub fn invalid(error: featureops_memory::Error) -> Status {
     refusal::coded(ErrorCode::InvalidArgument, error)
 }
 
-fn directions(state: &State, environment: &str) -> Directions {
-    let metrics = state.metrics(environment, "", usize::MAX).into_iter();
-    metrics
-        .filter_map(|metric| {
-            let is_cost =
-                metric.direction() == featureops_proto::v1::metric::Direction::LowerIsBetter;
-            Some((metric.name.rsplit('/').next()?.to_owned(), is_cost))
-        })
-        .collect()
-}
-
 /// Builds an environment's memory from its ended experiments and its imports. Benchmarks are left out.
 pub fn load(state: &State, environment: &str) -> Memory {
+    let mut ended = ended(state, environment);
+    let ran_here = ended
+        .iter_mut()
+        .map(|outcome| outcome.entry.take().unwrap_or_default())
+        .collect();
+
+    // Those that ran here stay first, and may have gained a sheet's notes.
+    let mut entries = imports::with_imported(state, environment, ran_here).into_iter();
+    for outcome in &mut ended {
+        outcome.entry = entries.next();
+    }
+    Memory::described(ended, entries.collect())
+}
+
+/// The memory's entries, without its index.
+fn entries(state: &State, environment: &str) -> Vec<MemoryEntry> {
+    imports::with_imported(state, environment, ran_here(state, environment))
+}
+
+fn ran_here(state: &State, environment: &str) -> Vec<MemoryEntry> {
+    let ended = ended(state, environment).into_iter();
+    ended.filter_map(|outcome| outcome.entry).collect()
+}
+
+fn ended(state: &State, environment: &str) -> Vec<ExperimentOutcome> {
     let stored = state
         .stored_in::<ExperimentSummary>(environment, "")
         .map(|stored| summary::up_to_date(state, environment, stored.value));
@@ -87,40 +105,11 @@ pub fn load(state: &State, environment: &str) -> Memory {
         .filter(|experiment| experiment.state() == featureops_proto::v1::experiment::State::Stopped)
         .map(|experiment| summary::of_now(state, environment, experiment, true));
 
-    let ended = stored
+    stored
         .chain(just_ended)
         .map(|summary| summary::describe(&summary))
         .filter(|outcome| outcome.start_time.is_some())
-        .collect();
-
-    let mut entries = Vec::new();
-    let directions = directions(state, environment);
-    let keys: BTreeMap<String, &String> =
-        directions.keys().map(|key| (letters(key), key)).collect();
-
-    for import in state
-        .stored_in::<MemoryImport>(environment, "")
-        .filter(|import| !import.value.benchmark)
-    {
-        for mut entry in import.value.entries {
-            // The metric may have been defined after the import.
-            for effect in &mut entry.effects {
-                if !directions.contains_key(&effect.metric)
-                    && let Some(key) = keys.get(&letters(&effect.metric))
-                {
-                    effect.metric.clone_from(key);
-                }
-                effect.lower_is_better |= directions.get(&effect.metric) == Some(&true);
-            }
-
-            entries.push(MemoryEntry {
-                source: import.id.clone(),
-                ..entry
-            });
-        }
-    }
-
-    Memory::described(ended, entries)
+        .collect()
 }
 
 /// The environment's memory, rebuilt off the event loop if an experiment ended, or a summary or an import changed.
@@ -141,7 +130,7 @@ pub async fn current(
         (
             stored,
             state.ended_and_shipped(environment),
-            directions(state, environment),
+            imports::Metrics::of(state, environment),
         )
     };
 

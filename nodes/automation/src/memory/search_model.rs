@@ -14,6 +14,7 @@ use featureops_proto::v1::search_model::State as Progress;
 use featureops_state::State;
 use featureops_state::store::CLUSTER;
 use parking_lot::Mutex;
+use reqwest::redirect::Policy;
 use tonic::Status;
 
 use crate::{Automation, http};
@@ -48,7 +49,7 @@ pub(super) struct Files {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum FetchError {
-    /// Holds the root cause.
+    /// Holds the host that failed, and the root cause.
     Download(String),
     /// Holds the file's name.
     WrongDigest(&'static str),
@@ -68,8 +69,29 @@ impl std::fmt::Display for FetchError {
     }
 }
 
-async fn download(url: &str) -> Result<Vec<u8>, reqwest::Error> {
+/// A hub sends large files from other hosts, so an error names the host that failed.
+async fn download(url: &str) -> Result<Vec<u8>, FetchError> {
+    let asked = Arc::new(Mutex::new(reqwest::Url::parse(url).ok()));
+    let latest = Arc::clone(&asked);
+    let redirects = Policy::custom(move |attempt| {
+        *latest.lock() = Some(attempt.url().clone());
+        Policy::default().redirect(attempt)
+    });
+
+    read(url, redirects).await.map_err(|error| {
+        let cause = http::root_cause(error);
+        FetchError::Download(
+            match asked.lock().as_ref().and_then(reqwest::Url::host_str) {
+                Some(host) => format!("{host}: {cause}"),
+                None => cause,
+            },
+        )
+    })
+}
+
+async fn read(url: &str, redirects: Policy) -> Result<Vec<u8>, reqwest::Error> {
     let client = http::builder()
+        .redirect(redirects)
         .connect_timeout(Duration::from_secs(30))
         .read_timeout(Duration::from_secs(300))
         .build()?;
@@ -112,9 +134,7 @@ pub async fn fetch(hub: &str, folder: &Path, announce: impl Fn(&str)) -> Result<
         );
         announce(&url);
 
-        let bytes = download(&url)
-            .await
-            .map_err(|error| FetchError::Download(http::root_cause(error)))?;
+        let bytes = download(&url).await?;
         let bytes = verified(name, bytes)
             .await
             .ok_or(FetchError::WrongDigest(name))?;

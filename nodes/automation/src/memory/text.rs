@@ -78,6 +78,20 @@ fn finish(mut lines: Vec<String>, notes: &[String]) -> String {
         .collect()
 }
 
+/// A variant with its text or price, which a generated key such as `copy-7fa7fa` does not tell.
+#[doc(hidden)]
+pub fn variant(effect: &MemoryEffect) -> String {
+    let is_telling = |text: &String| {
+        !["true", "false", effect.variant.as_str()].contains(&text.trim_matches('"'))
+            && !text.starts_with("\"data:")
+    };
+    match effect.value.as_ref().map(value_text).filter(is_telling) {
+        Some(text) if effect.variant.is_empty() => format!("{text:.120}"),
+        Some(text) => format!("{} = {text:.120}", effect.variant),
+        None => effect.variant.clone(),
+    }
+}
+
 /// An experiment that ran here has one interval, its own. An import has only the shrunken one.
 fn effect(effect: &MemoryEffect) -> String {
     let direction = if effect.lower_is_better {
@@ -86,7 +100,7 @@ fn effect(effect: &MemoryEffect) -> String {
         ""
     };
 
-    let subject = format!("{} [{}] {}", effect.variant, effect.pattern, effect.metric);
+    let subject = format!("{} [{}] {}", variant(effect), effect.pattern, effect.metric);
     let result = match effect.measured {
         Some(measured) => {
             let verdict = match verdict_text(&effect.verdict, effect.early) {
@@ -249,6 +263,31 @@ pub fn design(design: &GoalDesign) -> String {
         lines.extend(details(hypothesis));
     }
     finish(lines, &design.notes)
+}
+
+/// The option that names these ideas, after a space. Empty unless a model proposed one, since others can be computed again.
+#[doc(hidden)]
+pub fn design_option(design: &GoalDesign) -> String {
+    let has_model = design.hypotheses.iter().any(|idea| idea.source == "model");
+    proposal_option(&design.proposal, has_model)
+}
+
+/// As [`design_option`].
+#[doc(hidden)]
+pub fn variations_option(set: &VariationSet) -> String {
+    let has_model = set
+        .variations
+        .iter()
+        .any(|variation| variation.source == "model");
+    proposal_option(&set.proposal, has_model)
+}
+
+fn proposal_option(id: &str, has_model: bool) -> String {
+    if has_model && !id.is_empty() {
+        format!(" --proposal {id}")
+    } else {
+        String::new()
+    }
 }
 
 pub fn variations(set: &VariationSet) -> String {

@@ -193,16 +193,9 @@ fn target(
     })
 }
 
-/// A model that fails is reported in the notes, and patterns take its place.
-///
-/// # Errors
-/// The brief is invalid or does not fit the flag.
-pub async fn generate(
-    automation: &Arc<Automation>,
-    request: GenerateVariationsRequest,
-) -> Result<VariationSet, Status> {
-    let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
-    let mut brief = request.brief.unwrap_or_default();
+/// The request's brief, with a current price as a number.
+pub(super) fn with_price(request: &GenerateVariationsRequest) -> VariationBrief {
+    let mut brief = request.brief.clone().unwrap_or_default();
 
     // Agents send a price as text.
     if let Some(Value {
@@ -217,25 +210,66 @@ pub async fn generate(
     {
         brief.current = Some(price.into());
     }
+    brief
+}
 
-    let (key, flag) = target(automation, environment, &request.flag, &brief)?;
-    if brief.element.trim().is_empty() {
-        brief.element.clone_from(&request.flag);
+/// The flag that a request varies, and the brief as that flag completes it.
+pub(super) struct Target {
+    pub name: String,
+    pub flag: Option<Flag>,
+    pub brief: VariationBrief,
+    notes: Vec<String>,
+}
+
+impl Target {
+    pub(super) fn of(
+        automation: &Automation,
+        request: &GenerateVariationsRequest,
+    ) -> Result<Self, Status> {
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let mut brief = with_price(request);
+        let (key, flag) = target(automation, environment, &request.flag, &brief)?;
+        if brief.element.trim().is_empty() {
+            brief.element.clone_from(&request.flag);
+        }
+        if let Some(flag) = &flag {
+            let default = flag
+                .default_variant
+                .as_ref()
+                .and_then(|variant| flag.variants.get(variant));
+
+            brief.current = brief.current.or_else(|| default.cloned());
+            let room = variations::MAX_EXCLUDED.saturating_sub(brief.exclude.len());
+            brief
+                .exclude
+                .extend(flag.variants.values().take(room).cloned());
+        }
+
+        let (brief, notes) = variations::resolve(&brief).map_err(invalid)?;
+        Ok(Self {
+            name: Name::format(environment, Collection::Flags, key),
+            flag,
+            brief,
+            notes,
+        })
     }
-    if let Some(flag) = &flag {
-        let default = flag
-            .default_variant
-            .as_ref()
-            .and_then(|variant| flag.variants.get(variant));
+}
 
-        brief.current = brief.current.or_else(|| default.cloned());
-        let room = variations::MAX_EXCLUDED.saturating_sub(brief.exclude.len());
-        brief
-            .exclude
-            .extend(flag.variants.values().take(room).cloned());
-    }
-
-    let (brief, mut notes) = variations::resolve(&brief).map_err(invalid)?;
+/// A model that fails is reported in the notes, and patterns take its place.
+///
+/// # Errors
+/// The brief is invalid or does not fit the flag.
+pub async fn generate(
+    automation: &Arc<Automation>,
+    request: GenerateVariationsRequest,
+) -> Result<VariationSet, Status> {
+    let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+    let Target {
+        name,
+        flag,
+        brief,
+        mut notes,
+    } = Target::of(automation, &request)?;
     let proposals = if request.no_model {
         Ok(Vec::new())
     } else {
@@ -248,7 +282,6 @@ pub async fn generate(
     });
 
     let memory = current(automation, environment).await?;
-    let name = Name::format(environment, Collection::Flags, key);
     let shared = Arc::clone(&memory);
     let resolved = brief.clone();
     let run = move |_: &Automation| {

@@ -2,6 +2,7 @@
 
 use featureops_decision::campaign::digest::achievement;
 use featureops_proto::v1;
+use featureops_state::campaigns::open_round;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{count_text, key_of, part_text, share_text, value_text, word_of};
 use featureops_text::internal::cut::{Cut, more_text};
@@ -39,6 +40,21 @@ fn value(variant: &v1::CampaignVariant) -> String {
 
 fn state(campaign: &v1::Campaign) -> String {
     word_of(campaign.state().as_str_name(), "STATE_")
+}
+
+/// Only a round keeps the holdout apart.
+fn holdout(campaign: &v1::Campaign) -> String {
+    let share = share_text(campaign.holdout_basis_points());
+    let baseline = &campaign.baseline;
+    let champion = &campaign.champion;
+    if campaign.holdout_basis_points() == 0
+        || baseline == champion
+        || open_round(campaign).is_some()
+    {
+        format!("{share} on {baseline}")
+    } else {
+        format!("{share}, on {champion} now, and on {baseline} only while a round runs")
+    }
 }
 
 pub fn summary(page: &mut Page, campaign: &v1::Campaign) {
@@ -80,14 +96,7 @@ pub fn summary(page: &mut Page, campaign: &v1::Campaign) {
             "new variants",
             format!("at most {}", share_text(campaign.new_arm_cap_basis_points)),
         ),
-        (
-            "holdout",
-            format!(
-                "{} on {}",
-                share_text(campaign.holdout_basis_points()),
-                campaign.baseline
-            ),
-        ),
+        ("holdout", holdout(campaign)),
         ("blocked", blocked.join(", ")),
     ]);
 
@@ -273,4 +282,23 @@ pub fn digest(page: &mut Page, digest: &v1::DecisionDigest) {
     );
 
     page.section("Waiting for approval", Tone::Warn, &digest.pending);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_holdout_is_said_to_get_the_champion_between_rounds() {
+        let mut campaign = v1::Campaign {
+            holdout_basis_points: Some(1_000),
+            baseline: "plain".to_owned(),
+            champion: "bold".to_owned(),
+            ..v1::Campaign::default()
+        };
+        assert!(holdout(&campaign).starts_with("10%, on bold now"));
+
+        campaign.rounds.push(v1::CampaignRound::default());
+        assert_eq!(holdout(&campaign), "10% on plain");
+    }
 }

@@ -43,6 +43,9 @@ pub struct GoalArgs {
     /// Like --create, and start the experiment.
     #[arg(long, value_name = "NUMBER", conflicts_with = "create")]
     start: Option<usize>,
+    /// The list that NUMBER refers to, as its last line names it [default: your latest for this goal].
+    #[arg(long, value_name = "ID")]
+    proposal: Option<String>,
 }
 
 pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
@@ -57,15 +60,21 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
         standard_deviation: args.sd.unwrap_or_default(),
         funnel: args.funnel,
         limit: args.limit,
+        reuse: args.start.or(args.create).is_some(),
+        proposal: args.proposal.clone().unwrap_or_default(),
     };
 
     let design = session.read(request).await?;
+    super::check_reused(args.proposal.as_deref(), design.reused)?;
     let Some(number) = args.start.or(args.create) else {
         return session.show(&design, |page| {
             page.lines(Tone::Plain, text::design(&design).lines());
+            let option = text::design_option(&design);
             page.line(
                 Tone::Faint,
-                "Add --create NUMBER for a draft, or --start NUMBER to run one.",
+                format!(
+                    "Add --create NUMBER{option} for a draft, or --start NUMBER{option} to run one."
+                ),
             );
         });
     };
@@ -81,6 +90,10 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
             design.hypotheses.len()
         ))
     })?;
+
+    if chosen.source == "model" && !design.reused {
+        super::confirm_unread(&format!("the idea \"{}\"", chosen.hypothesis))?;
+    }
 
     let name = chosen
         .experiment

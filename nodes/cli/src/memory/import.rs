@@ -8,13 +8,15 @@ use featureops_datafile::{Options, Table};
 use featureops_memory::MAX_TEXT_BYTES;
 use featureops_memory::variations::flag_key;
 use featureops_proto::v1::{
-    ImportMemoryRequest, ListMetricsRequest, MemoryEntry, MemoryImport, Metric,
+    ImportMemoryRequest, ListMetricsRequest, MemoryEntry, MemoryImport, MemorySource, Metric,
 };
 use featureops_state::store::Resource as _;
+use featureops_terminal::consequences::{agrees, has_person};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_terminal::table_args::{RowReport, TableArgs, in_file};
 use featureops_text::format;
+use featureops_text::internal::overlap;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Each row is one variant against control on one metric.
@@ -26,7 +28,8 @@ Optional columns: experiment, description, metric, learned, conclusion, variant,
 Under a heading with a percent sign, such as 'Lift (%)', 6.5 means 6.5%.
 Usual other headings work too, such as 'Test name', 'Hypothesis', 'Primary metric', 'KPI' and 'Learnings'. The import names each column that it did not use.
 An experiment's first metric is its primary one. Without lower_is_better, a metric has the direction that it has here.
-For a metric that is not defined here, higher counts as better until you define it.")]
+For a metric that is not defined here, higher counts as better until you define it.
+An experiment that the memory already has counts once. The import names those, and the ones that it removes.")]
 pub struct ImportArgs {
     /// A table of results; `-` reads standard input.
     file: PathBuf,
@@ -36,6 +39,9 @@ pub struct ImportArgs {
     /// These are other organizations' results: compare with them, but do not learn from them.
     #[arg(long)]
     benchmark: bool,
+    /// Whether the day or the month comes first in dates such as 12/3/2026 [default: as the sheet's other dates show].
+    #[arg(long, value_name = "ORDER", value_parser = ["dmy", "mdy"])]
+    date_order: Option<String>,
     /// Import the valid rows and list the others.
     #[arg(long)]
     skip_malformed: bool,
@@ -84,6 +90,9 @@ fn read(args: &ImportArgs, source: &str, metrics: &[Metric]) -> Result<Vec<Memor
     let mut table = Table::open(&args.file, &options).map_err(in_file)?;
     let mut reader = Reader::new(&table, source, metrics)
         .map_err(|error| in_file(format!("{error}, see --help")))?;
+    if let Some(order) = &args.date_order {
+        reader.set_day_first(order == "dmy");
+    }
 
     let report = RowReport::read(&mut table, &args.file, |row| {
         let added = reader.add(row);
@@ -94,6 +103,11 @@ fn read(args: &ImportArgs, source: &str, metrics: &[Metric]) -> Result<Vec<Memor
         }
         Ok(added)
     })?;
+    if reader.lacks_date_order() {
+        progress(
+            "note: no date shows whether the day or the month comes first; add --date-order dmy or mdy",
+        );
+    }
     report.check(&args.file, args.skip_malformed)?;
 
     let (entries, remarks) = reader.finish(&table);
@@ -105,6 +119,30 @@ async fn metrics(session: &Session) -> Result<Vec<Metric>, Failure> {
     let request = ListMetricsRequest::default();
     let all = crate::listing::read_pages(session, usize::MAX, 1_000, request).await?;
     Ok(all.metrics)
+}
+
+/// Warns of the experiments that an import removes, and returns whether there are any.
+fn warn_of_loss(session: &Session, stored: &MemorySource) -> bool {
+    let Some(loss) = stored.overlap.as_ref().and_then(overlap::loss) else {
+        return false;
+    };
+    let warning = format!("{loss} To keep both sheets, give each its own --source.");
+    session.client.warnings().print(&warning);
+    true
+}
+
+/// Asks a person at a terminal before results leave the memory.
+async fn confirm(session: &Session, request: &ImportMemoryRequest) -> Result<(), Failure> {
+    let rehearsal = ImportMemoryRequest {
+        validate_only: true,
+        ..request.clone()
+    };
+    if warn_of_loss(session, &session.read(rehearsal).await?) && !agrees("Go ahead?") {
+        return Err(Failure::refused(
+            "the import was not confirmed; nothing was changed",
+        ));
+    }
+    Ok(())
 }
 
 pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
@@ -128,10 +166,17 @@ pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
         ..Default::default()
     };
 
+    if has_person() && !args.write.dry_run {
+        confirm(session, &request).await?;
+    }
+
     let stored = writer.write(request).await?;
+    warn_of_loss(session, &stored);
     let done = verb(args.write.dry_run, "Imported", "Would import");
-    session.show_done(
-        &stored,
-        format!("{done} {} experiments as {source}", stored.experiments),
-    )
+    let experiments = format::plural(stored.experiments.into(), "experiment");
+    session.show_done(&stored, format!("{done} {experiments} as {source}"))?;
+    for note in stored.overlap.iter().flat_map(overlap::notes) {
+        progress(&format!("note: {note}"));
+    }
+    Ok(())
 }

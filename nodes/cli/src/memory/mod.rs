@@ -249,3 +249,26 @@ fn graph(page: &mut Page, stats: &v1::MemoryStats) {
     }
     page.line(Tone::Plain, "}");
 }
+
+/// An older node ignores the name of a proposal, and makes a new one.
+fn check_reused(proposal: Option<&str>, is_reused: bool) -> Result<(), Failure> {
+    if proposal.is_some() && !is_reused {
+        return Err(Failure::refused(
+            "this node keeps no proposals; nothing was changed",
+        ));
+    }
+    Ok(())
+}
+
+/// Warns before a model's new answer is saved, and asks a person at a terminal.
+fn confirm_unread(what: &str) -> Result<(), Failure> {
+    featureops_terminal::session::progress(&format!(
+        "warning: the language model has just written {what}, because this node has no earlier list of yours"
+    ));
+    if crate::ask::agrees_or_is_absent("Save it?") {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        "the proposal was not confirmed; nothing was changed",
+    ))
+}

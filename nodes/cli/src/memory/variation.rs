@@ -69,9 +69,12 @@ pub struct GenerateArgs {
     /// Use only patterns and past winners, even if a model is configured.
     #[arg(long)]
     no_model: bool,
-    /// Add the variations to the flag. Nobody gets them until an experiment or a rule serves them.
+    /// Add the variations that you last listed to the flag, or else new ones. Nobody gets them until an experiment or a rule serves them.
     #[arg(long)]
     apply: bool,
+    /// The list to save or show again, as its last line names it [default: your latest for this element].
+    #[arg(long, value_name = "ID")]
+    proposal: Option<String>,
 }
 
 fn write_images(set: &VariationSet, folder: &Path) -> std::io::Result<()> {
@@ -139,6 +142,8 @@ pub async fn run(
         brief: Some(brief),
         flag: args.flag.unwrap_or_default(),
         no_model: args.no_model,
+        reuse: args.apply,
+        proposal: args.proposal.clone().unwrap_or_default(),
     };
 
     let call = |channel, mut request: tonic::Request<GenerateVariationsRequest>| async move {
@@ -155,12 +160,14 @@ pub async fn run(
         .with_timeout(session.settings.request_timeout + MODEL_TIME)
         .for_reading();
     let set = client.stream(request, call).await?;
+    super::check_reused(args.proposal.as_deref(), set.reused)?;
+    let option = text::variations_option(&set);
     session.show(&set, |page| {
         page.lines(Tone::Plain, text::variations(&set).lines());
         if !args.apply {
             page.line(
                 Tone::Faint,
-                "Add --apply to save them in the flag, or -o yaml to see its configuration.",
+                format!("Add --apply{option} to save them in the flag, or -o yaml{option} to see its configuration."),
             );
         }
     })?;
@@ -175,6 +182,14 @@ pub async fn run(
 
     if let Some(folder) = &args.images {
         write_images(&set, folder).map_err(|error| in_file(folder)(error.to_string()))?;
+    }
+
+    let has_model = set
+        .variations
+        .iter()
+        .any(|variation| variation.source == "model");
+    if args.apply && has_model && !set.reused {
+        super::confirm_unread("this list")?;
     }
     match set.flag.filter(|_| args.apply) {
         Some(flag) => calls::save_flag(session, flag).await,

@@ -6,7 +6,7 @@ use crate::pages::prelude::*;
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let cluster = cx.read(v1::GetClusterRequest::default()).await?;
-    let health = cx.read(v1::GetNodeHealthRequest {}).await?;
+    let health = cx.read(v1::GetNodeHealthRequest::default()).await?;
     let connectors = cx.optional(v1::ListConnectorsRequest {}).await?;
     let (passed, failed): (Vec<_>, Vec<_>) = health.checks.iter().partition(|check| check.ok);
     let checks = |checks: &[&v1::node_health::Check]| {

@@ -13,7 +13,7 @@ use prost::Message as _;
 pub use sheet::headings;
 use sheet::{Counts, Measure, Names, Used, find};
 
-use crate::{Row, Table};
+use crate::{Row, Table, values};
 
 /// Control's counts by experiment and metric, in a table with one row per arm.
 type Controls = BTreeMap<(String, String), Counts>;
@@ -54,6 +54,7 @@ const LEARNED: Names = &[
     "insight",
 ];
 const CONCLUSION: Names = &["conclusion", "decision"];
+const DATE: Names = &["date", "end_time", "end_date", "ended"];
 const MAX_METRIC_BYTES: usize = 128;
 /// Few experiments move a metric by half, and hardly any triple it.
 const LARGE_LIFT: f64 = 0.5;
@@ -87,6 +88,8 @@ pub fn is_total(label: &str) -> bool {
 /// The metrics of the environment.
 struct Metrics {
     all: Vec<String>,
+    /// The display name of each.
+    display_names: Vec<String>,
     lower_is_better: Vec<String>,
 }
 
@@ -99,6 +102,10 @@ impl Metrics {
 
         Self {
             all: metrics.iter().map(key).collect(),
+            display_names: metrics
+                .iter()
+                .map(|metric| metric.display_name.clone())
+                .collect(),
             lower_is_better: costs.map(key).collect(),
         }
     }
@@ -106,7 +113,20 @@ impl Metrics {
     /// The key of the metric that a sheet means, as `cancellation` for "Cancellation".
     fn key(&self, name: &str) -> Option<&String> {
         let exact = self.all.iter().find(|key| *key == name);
-        exact.or_else(|| self.all.iter().find(|key| crate::same_name(key, name)))
+        exact
+            .or_else(|| self.all.iter().find(|key| crate::same_name(key, name)))
+            .or_else(|| self.displayed_as(name))
+    }
+
+    /// A display name that several metrics share means none of them.
+    fn displayed_as(&self, name: &str) -> Option<&String> {
+        let mut found = self
+            .all
+            .iter()
+            .zip(&self.display_names)
+            .filter(|(_, shown)| !shown.is_empty() && crate::same_name(shown, name));
+        let (key, _) = found.next()?;
+        found.next().is_none().then_some(key)
     }
 }
 
@@ -131,7 +151,7 @@ fn parse(
     controls: &mut Controls,
     metrics: &Metrics,
     used: &Used,
-    date_format: &str,
+    is_day_first: Option<bool>,
 ) -> Result<Option<(MemoryEntry, MemoryEffect)>, String> {
     // A column that the table lacks reads as missing.
     let column = |names: &[&str]| used.mark(find(row.table(), names)).unwrap_or(usize::MAX);
@@ -199,11 +219,7 @@ fn parse(
             .filter(|tag| !tag.is_empty())
             .map(str::to_owned)
             .collect(),
-        end_time: sheet::date(
-            row,
-            column(&["date", "end_time", "end_date", "ended"]),
-            date_format,
-        )?,
+        end_time: sheet::date(row, column(DATE), is_day_first)?,
         control_value: row.text(column(&["control_value"])).map(value_of),
         ..MemoryEntry::default()
     };
@@ -214,7 +230,8 @@ fn parse(
 /// Collects the rows of one sheet into experiments.
 pub struct Reader {
     source: String,
-    date_format: &'static str,
+    is_day_first: Option<bool>,
+    has_ambiguous_date: bool,
     metrics: Metrics,
     controls: Controls,
     used: Used,
@@ -229,10 +246,15 @@ impl Reader {
     /// `source` is the import's name, and `metrics` are those of its environment. Fails if the table has no columns for a result.
     pub fn new(table: &Table, source: &str, metrics: &[Metric]) -> Result<Self, String> {
         sheet::check(table)?;
+        let column = find(table, DATE).and_then(|column| table.batch.columns.get(column));
+        let dates = || column.into_iter().flat_map(|cells| cells.texts());
+        let is_ambiguous =
+            |text| values::with_year_first(text, true).is_some() && values::time(text).is_err();
 
         Ok(Self {
             source: source.to_owned(),
-            date_format: "%Y-%m-%d",
+            is_day_first: values::is_day_first(dates()),
+            has_ambiguous_date: dates().any(is_ambiguous),
             metrics: Metrics::of(metrics),
             controls: Controls::new(),
             used: Used::default(),
@@ -243,9 +265,15 @@ impl Reader {
         })
     }
 
-    /// Says how to read a date such as `02/06/2026`, which is otherwise refused.
+    /// Says how to read a date such as `02/06/2026`, which is refused unless the sheet's other dates show their order.
     pub const fn set_day_first(&mut self, is_day_first: bool) {
-        self.date_format = if is_day_first { "%d/%m/%Y" } else { "%m/%d/%Y" };
+        self.is_day_first = Some(is_day_first);
+    }
+
+    /// Whether some dates can be read only after [`Self::set_day_first`].
+    #[must_use]
+    pub const fn lacks_date_order(&self) -> bool {
+        self.has_ambiguous_date && self.is_day_first.is_none()
     }
 
     /// Fails if the row is malformed. The other rows can still be added.
@@ -255,7 +283,7 @@ impl Reader {
             &mut self.controls,
             &self.metrics,
             &self.used,
-            self.date_format,
+            self.is_day_first,
         )?
         else {
             return Ok(());

@@ -7,7 +7,7 @@ use featureops_decision::analysis::distribution::normal_quantile;
 use featureops_text::format::parse_fraction;
 use prost_types::Timestamp;
 
-use crate::{Row, Table};
+use crate::{Row, Table, values};
 
 pub type Names = &'static [&'static str];
 
@@ -298,18 +298,23 @@ pub fn measure(row: Row<'_>, used: &Used) -> Result<Measure, String> {
     }
 }
 
-/// Also a spreadsheet's serial number of a day from 1982 to 2119. `format` is tried first, such as `%d/%m/%Y`.
-pub fn date(row: Row<'_>, column: usize, format: &str) -> Result<Option<Timestamp>, String> {
-    let day = row
-        .text(column)
-        .and_then(|text| jiff::civil::Date::strptime(format, text).ok())
-        .filter(|day| day.year() >= 1970);
-    if let Some(midnight) = day.and_then(|day| jiff::tz::Offset::UTC.to_timestamp(day.into()).ok())
+/// Also a spreadsheet's serial number of a day from 1982 to 2119. `is_day_first` says how to read a date such as `02/06/2026`.
+pub fn date(
+    row: Row<'_>,
+    column: usize,
+    is_day_first: Option<bool>,
+) -> Result<Option<Timestamp>, String> {
+    if let Some((text, is_day_first)) = row.text(column).zip(is_day_first)
+        && let Some(text) = values::with_year_first(text, is_day_first)
     {
-        return Ok(Some(Timestamp {
-            seconds: midnight.as_second(),
-            nanos: 0,
-        }));
+        let reason = if is_day_first {
+            "is no date with the day first"
+        } else {
+            "is no date with the month first"
+        };
+        return values::time(&text)
+            .map(Some)
+            .map_err(|_| row.invalid(column, reason));
     }
 
     match row
@@ -321,6 +326,6 @@ pub fn date(row: Row<'_>, column: usize, format: &str) -> Result<Option<Timestam
             seconds: ((days - UNIX_EPOCH_SERIAL) * 86_400.0).round() as i64,
             nanos: 0,
         })),
-        None => row.time(column),
+        None => row.event_time(column),
     }
 }

@@ -3,6 +3,7 @@
 use featureops_api::rpc::memory_service_server::MemoryService as _;
 use featureops_automation::memory;
 use featureops_language::Intent;
+use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{self, AskResponse};
 use featureops_text::format::shell_word;
 use featureops_text::internal::cut::Cut;
@@ -21,15 +22,26 @@ fn ask_back(status: Status) -> Result<AskResponse, Status> {
     }
 }
 
-async fn ideas(caller: &Caller, intent: &Intent, no_model: bool) -> Result<v1::GoalDesign, Status> {
-    caller.may_call("MemoryService/DesignExperiment")?;
-    let request = v1::DesignExperimentRequest {
+fn goal(caller: &Caller, intent: &Intent, no_model: bool) -> v1::DesignExperimentRequest {
+    v1::DesignExperimentRequest {
         parent: caller.parent(),
         goal: intent.query.clone(),
         no_model,
         ..Default::default()
-    };
-    Box::pin(memory::design::design(&caller.host, request)).await
+    }
+}
+
+async fn ideas(
+    caller: &Caller,
+    request: v1::DesignExperimentRequest,
+) -> Result<v1::GoalDesign, Status> {
+    caller.may_call("MemoryService/DesignExperiment")?;
+    Box::pin(memory::proposals::design(
+        &caller.host,
+        &caller.principal,
+        request,
+    ))
+    .await
 }
 
 pub async fn design(
@@ -37,20 +49,20 @@ pub async fn design(
     intent: &Intent,
     no_model: bool,
 ) -> Result<AskResponse, Status> {
-    let next = format!(
-        "To start one: featureops design goal {} --start NUMBER",
-        shell_word(&intent.query)
-    );
-    ideas(caller, intent, no_model)
-        .await
-        .map_or_else(ask_back, |design| {
-            Ok(answer(
-                &[memory::text::design(&design)]
-                    .into_iter()
-                    .chain((!design.hypotheses.is_empty()).then_some(next))
-                    .collect::<Vec<_>>(),
-            ))
-        })
+    let design = match ideas(caller, goal(caller, intent, no_model)).await {
+        Ok(design) => design,
+        Err(status) => return ask_back(status),
+    };
+
+    let mut lines = vec![memory::text::design(&design)];
+    if !design.hypotheses.is_empty() {
+        lines.push(format!(
+            "To start one: featureops design goal {} --start NUMBER{}",
+            shell_word(&intent.query),
+            memory::text::design_option(&design)
+        ));
+    }
+    Ok(answer(&lines))
 }
 
 /// The ideas for a goal, with a plan that drafts the first.
@@ -59,7 +71,12 @@ pub async fn draft(
     intent: &Intent,
     no_model: bool,
 ) -> Result<AskResponse, Status> {
-    let design = match ideas(caller, intent, no_model).await {
+    // The caller may have read the ideas, or this very plan, a moment ago.
+    let request = v1::DesignExperimentRequest {
+        reuse: true,
+        ..goal(caller, intent, no_model)
+    };
+    let design = match ideas(caller, request).await {
         Ok(design) => design,
         Err(status) => return ask_back(status),
     };
@@ -86,6 +103,18 @@ pub async fn draft(
         text: format!("{text}\n{}, for idea 1", plan.text),
         ..plan
     })
+}
+
+/// The command that makes the same request.
+fn generate_command(request: &v1::GenerateVariationsRequest) -> String {
+    let brief = request.brief.clone().unwrap_or_default();
+    let mut words = vec!["featureops variation generate".to_owned()];
+    words.extend((!brief.element.is_empty()).then(|| shell_word(&brief.element)));
+    words.extend((!request.flag.is_empty()).then(|| format!("--flag {}", request.flag)));
+    let current = brief.current.as_ref().and_then(string_of);
+    words.extend(current.map(|text| format!("--current {}", shell_word(text))));
+    words.extend((brief.count > 0).then(|| format!("--count {}", brief.count)));
+    words.join(" ")
 }
 
 pub async fn variations(
@@ -117,17 +146,24 @@ pub async fn variations(
         brief: Some(brief),
         flag,
         no_model,
+        ..Default::default()
     };
 
-    let set = match Box::pin(memory::variations::generate(&caller.host, request)).await {
+    let command = generate_command(&request);
+    let generated = memory::proposals::variations(&caller.host, &caller.principal, request);
+    let set = match Box::pin(generated).await {
         Ok(set) => set,
         Err(status) => return ask_back(status),
     };
 
-    let next = format!(
-        "For constraints and the flag configuration: featureops variation generate {}",
-        shell_word(&intent.query)
-    );
+    let next = if set.variations.is_empty() {
+        format!("To give constraints, add options to: {command}")
+    } else {
+        format!(
+            "To save them: {command} --apply{}",
+            memory::text::variations_option(&set)
+        )
+    };
 
     Ok(answer(&[memory::text::variations(&set), next]))
 }

@@ -73,6 +73,7 @@ fn consequence(finding: &Finding) -> Consequence {
         Kind::HoldoutReleased {
             holdout, variant, ..
         } => message.names = vec![holdout.clone(), variant.clone()],
+        Kind::RepeatsLoss { experiment, .. } => message.names = vec![experiment.clone()],
         Kind::ExperimentRestarted { users } => message.enrolled_users = *users,
         Kind::EnrolledUsersMoved { by, users } => {
             let (cause, id) = cause(by);
@@ -172,6 +173,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,
         Kind::ExclusionKept { .. } => Code::ExclusionKept,
         Kind::ExcludedVariantTested { .. } => Code::ExcludedVariantTested,
+        Kind::RepeatsLoss { .. } => Code::RepeatsLoss,
         Kind::Ended(standing) => match standing.subject {
             Subject::Experiment => Code::ExperimentEnded,
             Subject::Campaign => Code::CampaignEnded,

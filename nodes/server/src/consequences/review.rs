@@ -1,5 +1,6 @@
 //! The consequences in the review of a change request.
 
+use featureops_automation::memory::losses;
 use featureops_core::consequences::{self, ViableSchedules, visible};
 use featureops_core::names;
 use featureops_proto::internal::levels;
@@ -30,6 +31,7 @@ pub fn add(
     let watch = before.watch(&commands);
     let mut findings = after.findings(&watch);
     ViableSchedules::of(before, &commands).add_failures(after, &mut findings);
+    findings.items.extend(losses::of_commands(after, &commands));
     findings
         .items
         .retain(|finding| finding.subject != change.name);

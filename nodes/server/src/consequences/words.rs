@@ -141,6 +141,14 @@ pub fn sentence(finding: &Finding) -> String {
             moment_text(Some(&timestamp(*time_ms))),
             why.trim_end_matches('.')
         ),
+        Kind::RepeatsLoss { experiment, metric } => format!(
+            "The hypothesis of {id} repeats that of the past experiment \"{experiment}\", which made {} worse.",
+            if metric.is_empty() {
+                "its metric"
+            } else {
+                metric
+            }
+        ),
         Kind::ScheduleReleased { time_ms } => format!(
             "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {id}).",
             moment_text(Some(&timestamp(*time_ms)))

@@ -11,6 +11,7 @@ mod connections;
 mod connectors;
 mod event_history;
 mod guardrails;
+pub(crate) mod language_model;
 mod log;
 pub(crate) mod relays;
 mod tasks;

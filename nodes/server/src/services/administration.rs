@@ -282,8 +282,14 @@ impl AdministrationService for Administration {
             .map(Response::new)
     }
 
-    async fn get_node_health(&self, _request: Request<GetNodeHealthRequest>) -> Reply<NodeHealth> {
-        Ok(Response::new(doctor::look_around(&self.0).await))
+    async fn get_node_health(&self, request: Request<GetNodeHealthRequest>) -> Reply<NodeHealth> {
+        let mut health = doctor::look_around(&self.0).await;
+        if request.get_ref().check_model {
+            health
+                .checks
+                .extend(doctor::language_model::check(&self.0).await);
+        }
+        Ok(Response::new(health))
     }
 }
 

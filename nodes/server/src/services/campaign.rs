@@ -15,11 +15,12 @@ use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::v1::{
     AutonomyLevel, Campaign, CampaignVariant, ChangeCampaignRequest, CreateCampaignRequest,
     DecisionDigest, GetCampaignRequest, GetDecisionDigestRequest, ListCampaignsRequest,
-    ListCampaignsResponse, ReviewCampaignRequest, ValueType,
+    ListCampaignsResponse, Metric, ReviewCampaignRequest, ValueType, metric,
 };
 use featureops_serving::host::Host;
+use featureops_state::State;
 use featureops_state::store::parse_record_name;
-use featureops_text::format::number_text;
+use featureops_text::format::{key_of, number_text};
 use tonic::{Request, Response, Status};
 
 pub struct Campaigns(pub Arc<Host>);
@@ -52,6 +53,46 @@ fn first_prices(
     Some(format!(
         "As soon as this applies, some users get the prices {}{alternative}. Nothing else waits for approval.",
         prices.join(", ")
+    ))
+}
+
+/// Cheaper always sells more, so a price campaign that counts only buyers ends at its lowest price.
+fn unwatched_revenue(state: &State, environment: &str, campaign: &Campaign) -> Option<String> {
+    let flag = state.flag(environment, &campaign.flag)?;
+    let brief = campaign.brief.clone().unwrap_or_default();
+    let words = format!("{} {} {}", campaign.flag, flag.description, brief.element).to_lowercase();
+    let is_price = brief.min_price.or(brief.max_price).is_some()
+        || words
+            .split(|character: char| !character.is_alphabetic())
+            .any(|word| ["price", "prices", "pricing", "fee", "cost"].contains(&word));
+    if flag.r#type() != ValueType::Number || !is_price {
+        return None;
+    }
+
+    let is_amount = |metric: &Metric| {
+        matches!(metric.kind(), metric::Kind::Mean | metric::Kind::Ratio)
+            && metric.direction() != metric::Direction::LowerIsBetter
+    };
+    let mut watched = campaign
+        .guardrails
+        .iter()
+        .map(|guardrail| &guardrail.metric)
+        .chain([&campaign.primary_metric])
+        .filter_map(|key| state.metric(environment, key));
+    if watched.any(|metric| is_amount(&metric)) {
+        return None;
+    }
+
+    let metrics = state.metrics(environment, "", usize::MAX);
+    let revenue = metrics
+        .iter()
+        .filter(|metric| is_amount(metric))
+        .map(|metric| key_of(&metric.name))
+        .find(|key| key.contains("revenue"));
+    Some(format!(
+        "Nothing watches revenue, so a lower price can win on {} while it earns less. Make {} the primary metric, or a guardrail.",
+        campaign.primary_metric,
+        revenue.unwrap_or("a metric of revenue per user")
     ))
 }
 
@@ -144,6 +185,12 @@ impl CampaignService for Campaigns {
         };
 
         candidates.truncate(size);
+        let unwatched = self
+            .0
+            .replica
+            .read(|state| unwatched_revenue(state, environment, &campaign));
+        capture::warn(unwatched.clone());
+        candidate_notes.extend(unwatched);
         capture::warn(first_prices(&campaign, &candidates, self.0.llm.has_chat()));
         let created = self
             .change((from, request), Change::Create(campaign))

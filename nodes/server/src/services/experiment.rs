@@ -6,6 +6,7 @@ use std::time::Duration;
 use featureops_api::rpc::experiment_service_server::ExperimentService;
 use featureops_automation::insights::{hygiene, status};
 use featureops_automation::internal::{add_to_result, freshen};
+use featureops_automation::memory::losses;
 pub use featureops_core::definition::experiment as definition;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
@@ -186,8 +187,13 @@ impl ExperimentService for Experiments {
             autonomy: request.autonomy,
             etag: request.etag,
         });
-        self.write(&from, &request.request_id, request.validate_only, command)
-            .await
+        let started = self
+            .write(&from, &request.request_id, request.validate_only, command)
+            .await?;
+
+        let findings = Box::pin(losses::of_start(&self.0, started.get_ref())).await;
+        featureops_core::consequences::report(findings, from.grant.as_ref());
+        Ok(started)
     }
 
     async fn pause_experiment(

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use featureops_api::rpc::memory_service_server::MemoryService;
 use featureops_api::rpc::variation_service_server::VariationService;
 use featureops_automation::memory;
-use featureops_automation::memory::{design, search, variations};
+use featureops_automation::memory::{imports, proposals, search};
 use featureops_core::Write;
+use featureops_core::access::grant::granted;
 use featureops_core::request::Reply;
 use featureops_core::sent::sent;
 use featureops_memory::entry::check_import;
@@ -14,7 +15,8 @@ use featureops_memory::stats::stats;
 use featureops_proto::v1::{
     DeleteMemoryImportRequest, DesignExperimentRequest, FindSimilarExperimentsRequest,
     GenerateVariationsRequest, GetMemoryStatsRequest, GoalDesign, ImportMemoryRequest,
-    MemoryImport, MemoryMatches, MemorySource, MemoryStats, SearchMemoryRequest, VariationSet,
+    MemoryImport, MemoryMatches, MemorySource, MemoryStats, Principal, SearchMemoryRequest,
+    VariationSet,
 };
 use featureops_serving::host::Host;
 use featureops_state::store::{delete_record, put_record, record_name};
@@ -41,6 +43,17 @@ fn source(environment: &str, id: &str, import: &MemoryImport) -> MemorySource {
         name,
         experiments: import.entries.len() as u32,
         benchmark: import.benchmark,
+        overlap: None,
+    }
+}
+
+impl Memories {
+    /// Who reads a proposal. Anonymous viewers, who cannot accept one, are all the same reader.
+    fn reader<T>(&self, request: &Request<T>) -> Principal {
+        let grant = granted(request.extensions());
+        self.0
+            .principal_of(grant, request.metadata())
+            .unwrap_or_default()
     }
 }
 
@@ -104,10 +117,25 @@ impl MemoryService for Memories {
         };
         let command = put_record(environment, id, &import, "");
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
-        self.0
-            .write(write, |_, _| Some(source(environment, id, &import)))
-            .await
-            .map(Response::new)
+        let stored = source(environment, id, &import);
+
+        let name = request.name.clone();
+        let compare = move |host: &Host| {
+            let (environment, id) = import_name(&name)?;
+            Ok(imports::overlap(
+                &host.replica.copy(),
+                environment,
+                id,
+                import,
+            ))
+        };
+        let overlap = super::report(&self.0, compare).await?.into_inner();
+
+        let stored = self.0.write(write, |_, _| Some(stored.clone())).await?;
+        Ok(Response::new(MemorySource {
+            overlap: Some(overlap),
+            ..stored
+        }))
     }
 
     async fn delete_memory_import(
@@ -131,7 +159,8 @@ impl MemoryService for Memories {
         request: Request<DesignExperimentRequest>,
     ) -> Reply<GoalDesign> {
         self.check_metric(&request.get_ref().parent, &request.get_ref().metric);
-        design::design(&self.0, request.into_inner())
+        let reader = self.reader(&request);
+        Box::pin(proposals::design(&self.0, &reader, request.into_inner()))
             .await
             .map(Response::new)
     }
@@ -143,8 +172,13 @@ impl VariationService for Memories {
         &self,
         request: Request<GenerateVariationsRequest>,
     ) -> Reply<VariationSet> {
-        variations::generate(&self.0, request.into_inner())
-            .await
-            .map(Response::new)
+        let reader = self.reader(&request);
+        Box::pin(proposals::variations(
+            &self.0,
+            &reader,
+            request.into_inner(),
+        ))
+        .await
+        .map(Response::new)
     }
 }

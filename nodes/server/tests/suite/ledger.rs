@@ -149,7 +149,7 @@ async fn an_erased_unit_is_gone_and_its_next_evaluation_is_an_exposure_again() {
     assert!(!format!("{told:?}").contains("ada"), "{told:?}");
     let health = fixture
         .administration()
-        .get_node_health(GetNodeHealthRequest {})
+        .get_node_health(GetNodeHealthRequest::default())
         .await
         .unwrap()
         .into_inner();

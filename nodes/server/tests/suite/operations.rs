@@ -166,7 +166,7 @@ async fn a_backup_is_noted_once_and_the_doctor_knows_of_it() {
     let detail = async |name: &str| {
         let health = fixture
             .administration()
-            .get_node_health(GetNodeHealthRequest {})
+            .get_node_health(GetNodeHealthRequest::default())
             .await
             .unwrap()
             .into_inner();

@@ -57,7 +57,7 @@ async fn a_node_reports_health_in_every_protocol() {
 
     let examined = fixture
         .administration()
-        .get_node_health(GetNodeHealthRequest {})
+        .get_node_health(GetNodeHealthRequest::default())
         .await
         .unwrap()
         .into_inner();

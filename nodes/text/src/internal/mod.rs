@@ -7,6 +7,7 @@ pub mod cut;
 pub mod dependents;
 pub mod effects;
 pub mod outcome;
+pub mod overlap;
 pub mod pages;
 pub mod pause;
 pub mod proposal;

@@ -13,19 +13,6 @@ pub(super) enum DateOrder {
 impl DateOrder {
     /// The time in `text`, with its date written as `2026-03-12`. `None` if the date does not end in its year.
     pub fn with_year_first(self, text: &str) -> Option<String> {
-        let text = text.trim();
-        let (date, clock) = text.split_at(text.find([' ', 'T']).unwrap_or(text.len()));
-        let numbers: Vec<u16> = date
-            .split(['/', '-', '.'])
-            .map(|part| part.parse().ok())
-            .collect::<Option<_>>()?;
-
-        match (self, numbers.as_slice()) {
-            (Self::Dmy, [day, month, year @ 1_000..=9_999])
-            | (Self::Mdy, [month, day, year @ 1_000..=9_999]) => {
-                Some(format!("{year}-{month:02}-{day:02}{clock}"))
-            }
-            _ => None,
-        }
+        featureops_datafile::values::with_year_first(text, matches!(self, Self::Dmy))
     }
 }

@@ -140,7 +140,7 @@ async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<M
     }
 
     for check in cx
-        .read(v1::GetNodeHealthRequest {})
+        .read(v1::GetNodeHealthRequest::default())
         .await?
         .checks
         .iter()

@@ -2,6 +2,7 @@
 
 use featureops_datafile::past_results::{self, Reader, Remark};
 use featureops_datafile::{Options, Table};
+use featureops_text::internal::overlap;
 
 use crate::pages::metrics;
 use crate::pages::prelude::*;
@@ -149,15 +150,18 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         .map_err(|_| Status::internal("The sheet could not be read. Try again."))?
         .map_err(|error| invalid("sheet", format!("The sheet cannot be read: {error}.")))?;
 
-    if cx.action() != "import" || sheet.entries.is_empty() {
-        return Ok(Outcome::Show(html! { div.narrow { (review(cx, &sheet)) } }));
-    }
-
     let request = v1::ImportMemoryRequest {
         name: cx.name("memory-imports", &source),
-        entries: sheet.entries,
+        entries: sheet.entries.clone(),
         ..Default::default()
     };
+    if cx.action() != "import" || sheet.entries.is_empty() {
+        let found = rehearse(cx, request).await?;
+        return Ok(Outcome::Show(
+            html! { div.narrow { (review(cx, &sheet, &found)) } },
+        ));
+    }
+
     let stored = cx.write(request).await?;
     cx.done_at(
         "memory",
@@ -168,7 +172,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     )
 }
 
-fn review(cx: &Context, sheet: &Sheet) -> Markup {
+async fn rehearse(cx: &Context, mut request: v1::ImportMemoryRequest) -> Result<v1::MemoryOverlap> {
+    if request.entries.is_empty() {
+        return Ok(v1::MemoryOverlap::default());
+    }
+    request.validate_only = true;
+    Ok(cx.read(request).await?.overlap.unwrap_or_default())
+}
+
+fn review(cx: &Context, sheet: &Sheet, found: &v1::MemoryOverlap) -> Markup {
     let rows = sheet.entries.iter().take(PREVIEWED_MAX).map(|entry| {
         let lifts = html! { @for effect in entry.effects.iter().take(PREVIEWED_MAX) { p { (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) } } } };
         row![ui::titled(&entry.id, &entry.description), lifts]
@@ -183,7 +195,10 @@ fn review(cx: &Context, sheet: &Sheet) -> Markup {
             }
             @if !sheet.errors.is_empty() { p { "If a number or a date is ambiguous, say above how the sheet writes them, and review it again." } }
             @if sheet.entries.is_empty() { (columns()) }
-            (ui::bullets(&sheet.notes))
+            @if let Some(loss) = overlap::loss(found) {
+                (ui::banner(Tone::Warning, "Earlier results would be lost", format!("{loss} To keep both sheets, give this import another name.")))
+            }
+            (ui::bullets(overlap::notes(found).iter().chain(&sheet.notes)))
             (table(&["Experiment", "Measured change"], rows, ""))
             @if sheet.entries.len() > PREVIEWED_MAX { small { "These are the first " (PREVIEWED_MAX) "." } }
             @if !sheet.entries.is_empty() { (cx.post(html! {
