@@ -13,7 +13,7 @@ COPY --from=build /source/target/release/featureops /featureops
 
 FROM debian:bookworm-slim
 # curl: for the health check of whoever runs it without an orchestrator.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl tzdata && rm -rf /var/lib/apt/lists/* \
   && useradd --system --uid 10001 --home-dir /var/lib/featureops --create-home featureops \
   && chmod 0700 /var/lib/featureops \
   && install -d -m 0700 -o 10001 -g 10001 /history

@@ -153,8 +153,11 @@ impl Parser {
         if whole.as_ref().is_ok_and(Request::is_change) {
             return whole;
         }
-        if let Some(step) = self.unused_flags(&text) {
-            return Ok(step.into());
+        if let Some(back) = self.unclear_time(&text) {
+            return Err(back);
+        }
+        if let Some(request) = self.unused_flags(&text) {
+            return Ok(request);
         }
         if let Some(request) = self.rewritten(&text, names) {
             return Ok(request);
@@ -196,15 +199,6 @@ impl Parser {
         self.instruction(&format!("{opening} the {key} feature{after}"), names)
             .ok()
             .filter(Request::is_change)
-    }
-
-    /// "Which flags has nobody evaluated in 90 days?"
-    fn unused_flags(&self, text: &str) -> Option<Step> {
-        let mut tokens = self.tokens(text).ok()?;
-        let mut step = Step::of(Verb::Unused, "");
-        self.period(&mut tokens, &mut step.intent).ok()?;
-        (tokens.is("ask_unused") && step.intent.since.is_some() && step.intent.until.is_none())
-            .then_some(step)
     }
 
     /// The environment that a request names, if that is one of these and not the catalog's.

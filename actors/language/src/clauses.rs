@@ -130,7 +130,7 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
     let time = |clause: &[Token]| {
         dates::future(clause, now).ok_or_else(|| {
             format!(
-                "When is \"{}\"? Give a date and a time in UTC, such as \"3 March at 14:00\".",
+                "When is \"{}\"? Give a date and a time, such as \"3 March at 14:00 Berlin time\". Without a zone, it is in UTC.",
                 clause.text()
             )
         })

@@ -1,32 +1,45 @@
-//! Turns dates and periods into Unix seconds, in UTC.
+//! Turns dates and times into Unix seconds.
+//!
+//! The calendar's arithmetic uses local seconds, which count a zone's clock as if it showed UTC.
 
 use jiff::Timestamp;
-use jiff::civil::Date;
-use jiff::tz::Offset;
+use jiff::civil::{Date, DateTime};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 use crate::grammar::{Match, take};
 use crate::token::Token;
 
-const HOUR: i64 = 3_600;
-const DAY: i64 = 24 * HOUR;
-const WEEK: i64 = 7 * DAY;
-const WEEKDAYS: &str = "mon tue wed thu fri sat sun";
-const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec";
+pub const HOUR: i64 = 3_600;
+pub const DAY: i64 = 24 * HOUR;
+pub const WEEK: i64 = 7 * DAY;
+pub const WEEKDAYS: &str = "mon tue wed thu fri sat sun";
+pub const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec";
 
-fn date_of(seconds: i64) -> Option<Date> {
-    Some(
-        Offset::UTC
-            .to_datetime(Timestamp::from_second(seconds).ok()?)
-            .date(),
-    )
+/// The zone that the words name, or UTC.
+pub fn zone_of(tokens: &[Token]) -> TimeZone {
+    let named = tokens.iter().find_map(Token::zone);
+    named.cloned().unwrap_or(TimeZone::UTC)
 }
 
-fn midnight(date: Date) -> Option<i64> {
+pub fn local_seconds(zone: &TimeZone, seconds: i64) -> Option<i64> {
+    let offset = zone.to_offset(Timestamp::from_second(seconds).ok()?);
+    Some(seconds + i64::from(offset.seconds()))
+}
+
+pub fn civil(seconds: i64) -> Option<DateTime> {
+    Some(Offset::UTC.to_datetime(Timestamp::from_second(seconds).ok()?))
+}
+
+pub fn date_of(seconds: i64) -> Option<Date> {
+    civil(seconds).map(DateTime::date)
+}
+
+pub fn midnight(date: Date) -> Option<i64> {
     Some(Offset::UTC.to_timestamp(date.into()).ok()?.as_second())
 }
 
 /// The start of the week. 1 January 1970 was a Thursday.
-fn monday(now: i64) -> i64 {
+pub fn monday(now: i64) -> i64 {
     now - (now + 3 * DAY).rem_euclid(WEEK)
 }
 
@@ -34,7 +47,7 @@ fn next_month(seconds: i64) -> Option<i64> {
     Some(midnight(date_of(seconds)?.last_of_month())? + DAY)
 }
 
-fn index(tokens: &[Token], rule: &str, names: &str) -> Option<i64> {
+pub fn index(tokens: &[Token], rule: &str, names: &str) -> Option<i64> {
     let token = tokens.iter().find(|token| token.is(rule))?;
     names
         .split(' ')
@@ -42,7 +55,7 @@ fn index(tokens: &[Token], rule: &str, names: &str) -> Option<i64> {
         .map(|at| at as i64)
 }
 
-fn length(tokens: &[Token]) -> Option<i64> {
+pub fn length(tokens: &[Token]) -> Option<i64> {
     tokens
         .iter()
         .find_map(Token::hours)
@@ -51,7 +64,7 @@ fn length(tokens: &[Token]) -> Option<i64> {
 }
 
 /// A date without a year is the nearest one.
-fn calendar_day(tokens: &[Token], now: i64, is_past: bool) -> Option<i64> {
+pub fn calendar_day(tokens: &[Token], now: i64, is_past: bool) -> Option<i64> {
     if let Some(token) = tokens.iter().find(|token| token.is_in_class("DATE")) {
         return midnight(token.word.parse().ok()?);
     }
@@ -86,7 +99,7 @@ fn calendar_day(tokens: &[Token], now: i64, is_past: bool) -> Option<i64> {
     }
 }
 
-fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
+pub fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
     let first = clock.first()?;
     let (hour, minute): (i64, i64) = match first.word.as_str() {
         "noon" | "midday" => return Some(12 * HOUR),
@@ -107,15 +120,45 @@ fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
     (minute < 60).then(|| hour * HOUR + minute * 60)
 }
 
-/// A day without a time means 09:00. Returns `None` for an impossible or vague time.
+/// A day without a time means 09:00. Returns `None` for an impossible, vague or unclear time.
 pub fn future(found: &[Token], now: i64) -> Option<i64> {
+    instant(found, now)?.ok()
+}
+
+/// A question about the first time in a sentence that a change of the clocks skips or repeats.
+pub fn unclear(tokens: &[Token], now: i64) -> Option<String> {
+    let mut tokens = tokens.to_vec();
+    std::iter::from_fn(|| take(&mut tokens, "moment")).find_map(|time| instant(&time, now)?.err())
+}
+
+fn instant(found: &[Token], now: i64) -> Option<Result<i64, String>> {
     if let Some(instant) = found
         .iter()
         .find_map(|token| token.raw.parse::<Timestamp>().ok())
     {
-        return Some(instant.as_second());
+        return Some(Ok(instant.as_second()));
+    }
+    if found.iter().any(|token| token.hours().is_some()) && !found.has_word("next") {
+        return Some(Ok(now + length(found)?));
     }
 
+    let zone = zone_of(found);
+    let local = local_future(found, local_seconds(&zone, now)?)?;
+    let time = civil(local)?;
+    let name = zone.iana_name().unwrap_or_default();
+    let text = time.strftime("%H:%M on %Y-%m-%d");
+    Some(match zone.to_ambiguous_timestamp(time).offset() {
+        AmbiguousOffset::Unambiguous { offset } => Ok(local - i64::from(offset.seconds())),
+        AmbiguousOffset::Gap { .. } => Err(format!(
+            "{text} does not exist in {name}, because the clocks go forward then. Which earlier or later time do you mean?"
+        )),
+        AmbiguousOffset::Fold { before, after } => Err(format!(
+            "{text} occurs twice in {name}, because the clocks go back then. Do you mean UTC{before} or UTC{after}?"
+        )),
+    })
+}
+
+fn local_future(found: &[Token], now: i64) -> Option<i64> {
     let mut tokens = found.to_vec();
     let is_late = ["tonight", "night", "evening", "afternoon"]
         .iter()
@@ -154,8 +197,6 @@ pub fn future(found: &[Token], now: i64) -> Option<i64> {
         } else {
             next_month(now)?
         }
-    } else if tokens.iter().any(|token| token.hours().is_some()) {
-        return Some(now + length(&tokens)?);
     } else if today + time > now || tokens.has_word("today") {
         today
     } else {
@@ -163,57 +204,4 @@ pub fn future(found: &[Token], now: i64) -> Option<i64> {
     };
 
     Some(day + time)
-}
-
-/// The start and end of a past period. "Last week" runs from the previous Monday until now, which covers both of its meanings.
-pub fn period(tokens: &[Token], now: i64) -> Option<(Option<i64>, Option<i64>)> {
-    let today = now - now.rem_euclid(DAY);
-    let has = |word| tokens.has_word(word);
-    let whole_day = |day: i64| (day, Some(day + DAY));
-    let start_of_unit = |at: i64| match tokens.last()?.word.as_str() {
-        "week" => Some(monday(at)),
-        "month" => midnight(date_of(at)?.first_of_month()),
-        "year" => midnight(date_of(at)?.first_of_year()),
-        _ => None,
-    };
-
-    // In "March 2026", the number is no day.
-    let has_only_year =
-        matches!(tokens.numbers().as_slice(), [year] if *year >= 1_970.0) && !has("first");
-
-    let (start, end) = if tokens.has("calendar_date") && !has_only_year {
-        whole_day(calendar_day(tokens, now, true)?)
-    } else if tokens.has("month") {
-        let start = calendar_day(tokens, now, true)?;
-        (start, next_month(start))
-    } else if let Some(weekday) = index(tokens, "weekday", WEEKDAYS) {
-        let day = monday(now) + weekday * DAY;
-        whole_day(if day < today { day } else { day - WEEK })
-    } else if let Some(length) = length(tokens) {
-        match start_of_unit(now) {
-            Some(start) if has("this") || has("of") => (start, None),
-            Some(start) if !has("the") && !has("past") => (start_of_unit(start - 1)?, None),
-            _ if has("ago") => (today - length, None),
-            _ => (now - length * if has("few") { 5 } else { 1 }, None),
-        }
-    } else if has("yesterday") {
-        whole_day(today - DAY)
-    } else if has("night") || has("overnight") {
-        (today - 6 * HOUR, None)
-    } else {
-        (
-            if has("today") || has("this") {
-                today
-            } else {
-                now - WEEK
-            },
-            None,
-        )
-    };
-
-    Some(if has("before") {
-        (None, Some(start))
-    } else {
-        (Some(start), end.filter(|_| !has("since") && !has("after")))
-    })
 }

@@ -19,6 +19,7 @@ mod intent;
 mod lookup;
 pub mod model;
 mod numbers;
+mod periods;
 mod questions;
 mod reasons;
 pub mod request;
@@ -31,6 +32,7 @@ mod tasks;
 mod tests;
 mod token;
 mod validation;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,6 +65,7 @@ pub struct Parser {
     flag_words: Arc<FlagWords>,
     /// The words of flags and audiences that a typo may stand for, by length.
     spellings: Arc<BTreeSet<(usize, String)>>,
+    zones: zones::Lookup,
 }
 
 fn index_words(catalog: &Catalog) -> FlagWords {
@@ -107,14 +110,22 @@ impl Parser {
             keys,
             flag_words,
             spellings: Arc::new(spellings),
+            zones: zones::only_utc,
         }
+    }
+
+    /// A parser that knows time zones other than UTC. `zones` returns those that a name may mean.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_zones(self, zones: zones::Lookup) -> Self {
+        Self { zones, ..self }
     }
 
     /// Equal to `Parser::new(catalog)`, but shares the indexes whose names have not changed.
     pub fn with_catalog(&self, catalog: Catalog) -> Self {
         let old = &self.catalog;
         if old.flags != catalog.flags {
-            return Self::new(catalog);
+            return Self::new(catalog).with_zones(self.zones);
         }
         let keys = Arc::clone(&self.keys);
         let flag_words = Arc::clone(&self.flag_words);
@@ -129,7 +140,7 @@ impl Parser {
             &catalog.metrics,
             &catalog.attributes,
         ) {
-            return Self::with_flag_index(catalog, keys, flag_words);
+            return Self::with_flag_index(catalog, keys, flag_words).with_zones(self.zones);
         }
 
         let phrases = Arc::clone(&self.phrases);
@@ -140,6 +151,7 @@ impl Parser {
             keys,
             flag_words,
             spellings,
+            zones: self.zones,
         }
     }
 

@@ -2,8 +2,10 @@
 
 use crate::grammar::{Match, VOCABULARY, remove, take};
 use crate::lookup::runs;
+use crate::periods::{self, Tense};
+use crate::request::{Request, Step, Verb};
 use crate::token::{Kind, Token};
-use crate::{Action, Condition, FlagState, Intent, Parser, USER, dates};
+use crate::{Action, Clarification, Condition, FlagState, Intent, Parser, USER, dates};
 
 const STATES: [(&str, FlagState); 9] = [
     ("state_stale", FlagState::Stale),
@@ -164,20 +166,40 @@ impl Parser {
         Ok(Some(intent))
     }
 
+    /// "Which flags has nobody evaluated in 90 days?"
+    pub(crate) fn unused_flags(&self, text: &str) -> Option<Request> {
+        let mut tokens = self.tokens(text).ok()?;
+        let mut period = take(&mut tokens, "period")?;
+        let words = period.text();
+        let mut step = Step::of(Verb::Unused, "");
+        self.period(&mut period, &mut step.intent).ok()?;
+
+        // Only a flag's last evaluation is known, so the period runs until now.
+        let unused = step.intent.until.take().map(|_| words);
+        (tokens.is("ask_unused") && step.intent.since.is_some()).then(|| Request {
+            unused: Vec::from_iter(unused),
+            ..step.into()
+        })
+    }
+
+    /// Names a time in an instruction that a change of the clocks skips or repeats.
+    pub(crate) fn unclear_time(&self, text: &str) -> Option<Clarification> {
+        let tokens = self.tokens(text).ok()?;
+        let question = dates::unclear(&tokens, self.catalog.now)?;
+        (!tokens.has("wh")).then_some(Clarification {
+            question,
+            is_wording: false,
+        })
+    }
+
     pub(crate) fn period(
         &self,
         tokens: &mut Vec<Token>,
         intent: &mut Intent,
     ) -> Result<(), String> {
-        let read = |clause: &[Token]| {
-            dates::period(clause, self.catalog.now)
-                .ok_or_else(|| format!("\"{}\" is not a date.", clause.text()))
-        };
-        if let Some(mut clause) = take(tokens, "two_dates") {
-            intent.since = read(&take(&mut clause, "past_day").unwrap_or_default())?.0;
-            intent.until = read(&clause)?.1;
-        } else if let Some(clause) = take(tokens, "period") {
-            (intent.since, intent.until) = read(&clause)?;
+        if let Some(clause) = take(tokens, "two_dates").or_else(|| take(tokens, "period")) {
+            (intent.since, intent.until) = periods::period(&clause, self.catalog.now, Tense::Past)
+                .ok_or_else(|| format!("\"{}\" is not a date.", clause.text()))?;
         }
         Ok(())
     }
@@ -189,7 +211,12 @@ impl Parser {
         }
         intent.created = tokens.has("created_word");
         intent.unchanged = tokens.has("unchanged");
+        let is_last_change = tokens.has("long_ago") && !intent.created;
         self.period(tokens, intent)?;
+        if is_last_change {
+            intent.unchanged = true;
+            intent.since = intent.until.take();
+        }
         intent.tag = label(tokens, "tag");
         intent.owner = label(tokens, "owner");
         intent.author = label(tokens, "author");

@@ -6,7 +6,7 @@ use crate::catalog::{normalize, words};
 use crate::grammar::{CLOSED, MAX_TOKENS, Match, RESERVED, SPELLING, VOCABULARY};
 use crate::lookup::is_slip;
 use crate::token::{self, Kind, Token, merge, tag};
-use crate::{Condition, Operator, Parser, SEGMENT, USER, numbers};
+use crate::{Condition, Operator, Parser, SEGMENT, USER, numbers, zones};
 
 const MAX_PHRASE_WORDS: usize = 7;
 const MAX_LOOSE_WORDS: usize = 4;
@@ -26,6 +26,7 @@ impl Parser {
         for (at, token) in tokens.iter_mut().enumerate() {
             token.span = at..at + 1;
         }
+        zones::tag_all(&mut tokens, self.zones);
         let mut at = 0;
         while at < tokens.len() {
             if let Some((length, kind)) = self.meaning_at(&tokens, at) {
@@ -58,6 +59,7 @@ impl Parser {
         tag(&mut tokens, "user", |found| self.users(found, is_question));
         tag(&mut tokens, "comparison", comparison);
         self.tag_loose_flags(&mut tokens);
+        zones::share(&mut tokens);
         Ok(tokens)
     }
 
@@ -102,7 +104,7 @@ impl Parser {
 
     /// A known phrase or a country's code. "DE" is the country, although a language is "de".
     fn meaning_at(&self, tokens: &[Token], at: usize) -> Option<(usize, Kind)> {
-        let raw = &tokens.get(at)?.raw;
+        let raw = &tokens.get(at).filter(|token| token.zone().is_none())?.raw;
         match (self.phrase_at(tokens, at), self.country_code(tokens, at)) {
             (Some((1, Kind::Condition(other))), Some(Kind::Condition(country)))
                 if other != country =>

@@ -4,8 +4,8 @@ use serde_json::json;
 
 use crate::{Action, Catalog, Condition, Intent, KnownFlag, Parser, corpus};
 
-fn parser() -> Parser {
-    Parser::new(corpus::catalog().unwrap())
+pub fn parser() -> Parser {
+    Parser::new(corpus::catalog().unwrap()).with_zones(featureops_text::internal::zone::meanings)
 }
 
 fn changes(parser: &Parser, text: &str) -> bool {

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use jiff::tz::TimeZone;
+
 use crate::Condition;
 use crate::grammar::{CLOSED, Match, RESERVED};
 
@@ -16,6 +18,7 @@ pub enum Kind {
     Metric(String),
     Attribute(String),
     Environment(String),
+    Zone(TimeZone),
     Condition(Condition),
     /// A name that could mean any of these.
     Ambiguous(Vec<String>),
@@ -68,6 +71,14 @@ impl Token {
         }
     }
 
+    pub fn zone(&self) -> Option<&TimeZone> {
+        if let Kind::Zone(zone) = &self.kind {
+            Some(zone)
+        } else {
+            None
+        }
+    }
+
     pub fn condition(&self) -> Option<&Condition> {
         if let Kind::Condition(condition) = &self.kind {
             Some(condition)
@@ -79,7 +90,7 @@ impl Token {
     /// Whether it may be part of a new flag's name.
     pub fn is_open(&self) -> bool {
         match self.kind {
-            Kind::Percent(_) => false,
+            Kind::Percent(_) | Kind::Zone(_) => false,
             Kind::Number(_) | Kind::Hours(_) => self.raw.chars().all(char::is_alphabetic),
             _ => {
                 self.raw.starts_with(char::is_alphanumeric) && !CLOSED.contains(self.word.as_str())
@@ -134,6 +145,7 @@ impl Token {
             | ("METRIC" | "METRIC_WORD", Kind::Metric(_))
             | ("ATTRIBUTE", Kind::Attribute(_))
             | ("ENVIRONMENT", Kind::Environment(_))
+            | ("ZONE", Kind::Zone(_))
             | ("AMBIGUOUS", Kind::Ambiguous(_))
             | ("CONDITION", Kind::Condition(_)) => true,
             ("LANGUAGE_ATTRIBUTE", Kind::Attribute(_)) => {

@@ -128,7 +128,7 @@ fn check_numbers(intent: &Intent, catalog: &Catalog) -> Result<(), String> {
     }
 
     if intent.start.is_some_and(|start| start <= catalog.now) {
-        return Err("That time has passed. Give a later one, in UTC, or leave it out.".to_owned());
+        return Err("That time has passed. Give a later one, or leave it out. A time without a zone is in UTC.".to_owned());
     }
     if intent.action == Action::Rollout {
         let stages = intent.rollout_stages(0.0);

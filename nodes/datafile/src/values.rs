@@ -1,5 +1,6 @@
 //! The spellings of missing values, booleans and times.
 
+use featureops_text::internal::zone;
 use featureops_text::span::parse_moment;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{Offset, TimeZone};
@@ -44,6 +45,9 @@ pub fn boolean(text: &str) -> Option<bool> {
 }
 
 const NOT_A_TIME: &str = "is not a time; write RFC 3339 (2026-03-01T12:00:00Z) or Unix time";
+const SKIPPED: &str = "does not exist in its zone, because the clocks go forward then";
+const REPEATED: &str =
+    "occurs twice in its zone, because the clocks go back then; write an offset such as UTC-4";
 
 /// Parses a date, a time or Unix time. Without a time zone it is UTC.
 pub fn time(text: &str) -> Result<Timestamp, &'static str> {
@@ -89,9 +93,13 @@ pub fn time(text: &str) -> Result<Timestamp, &'static str> {
     let time =
         match zoned.or_else(|_| jiff::fmt::rfc2822::parse(text).map(|zoned| zoned.timestamp())) {
             Ok(time) => time,
-            Err(_) => Offset::UTC
-                .to_timestamp(civil(bare)?)
-                .map_err(|_| NOT_A_TIME)?,
+            Err(_) => match zone::moment(bare) {
+                Some(Err(unclear)) if unclear.is_skipped() => return Err(SKIPPED),
+                Some(Err(_)) => return Err(REPEATED),
+                _ => Offset::UTC
+                    .to_timestamp(civil(bare)?)
+                    .map_err(|_| NOT_A_TIME)?,
+            },
         };
 
     Some(convert(time))
@@ -131,19 +139,23 @@ pub fn event_time(text: &str) -> Result<Timestamp, &'static str> {
 #[derive(Debug, Clone)]
 pub struct Zone(TimeZone);
 
+/// Any offset that RFC 3339 allows.
+fn fixed(text: &str) -> Option<TimeZone> {
+    let epoch = format!("1970-01-01T00:00:00{text}").parse::<jiff::Timestamp>();
+    let seconds = i32::try_from(-epoch.ok()?.as_second()).ok()?;
+    Offset::from_seconds(seconds).ok().map(TimeZone::fixed)
+}
+
 impl std::str::FromStr for Zone {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let fixed = || {
-            let epoch = format!("1970-01-01T00:00:00{text}")
-                .parse::<jiff::Timestamp>()
-                .ok()?;
-            Offset::from_seconds(i32::try_from(-epoch.as_second()).ok()?)
-                .ok()
-                .map(TimeZone::fixed)
-        };
-        let found = TimeZone::get(text).ok().or_else(fixed).map(Self);
+        // The database's own names come first, so `EST` is the fixed offset that files mean by it.
+        let found = TimeZone::get(text)
+            .ok()
+            .or_else(|| zone::named(text))
+            .or_else(|| fixed(text))
+            .map(Self);
         found.ok_or("is no time zone that this machine knows; write a name such as America/New_York, or an offset such as -05:00")
     }
 }
@@ -178,6 +190,7 @@ pub fn has_zone(text: &str) -> bool {
             .parse::<jiff::Timestamp>()
             .is_ok()
         || jiff::fmt::rfc2822::parse(text).is_ok()
+        || zone::moment(text).is_some()
 }
 
 impl Zone {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use featureops_proto::timestamp;
 use prost_types::Timestamp;
 
+use crate::internal::zone;
+
 /// Parses `500ms`, `10s`, `5m`, `72h`, `7d`, `1h30m`; a bare number is seconds.
 ///
 /// # Errors
@@ -23,14 +25,17 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("'{text}' is not a duration: write 500ms, 10s, 5m, 72h or 7d"))
 }
 
-/// Parses RFC 3339, or unix time: from 100,000,000,000 on it is milliseconds, below it seconds.
+/// Parses RFC 3339, a local time with the name of its zone, or unix time: from 100,000,000,000 on it is milliseconds, below it seconds.
 ///
 /// # Errors
 /// Names the accepted forms.
 pub fn parse_moment(text: &str) -> Result<Timestamp, String> {
     let text = text.trim();
-    let wrong =
-        || format!("'{text}' is not a time: write RFC 3339 (2025-03-01T12:00:00Z) or unix seconds");
+    let wrong = || {
+        format!(
+            "'{text}' is not a time: write RFC 3339 (2025-03-01T12:00:00Z), a local time with its zone ('2025-03-01 09:00 Europe/Berlin') or unix seconds"
+        )
+    };
     if let Ok(number) = text.parse::<f64>() {
         if !number.is_finite() || number < 0.0 {
             return Err(wrong());
@@ -52,7 +57,17 @@ pub fn parse_moment(text: &str) -> Result<Timestamp, String> {
         });
     }
 
-    let moment: Timestamp = text.parse().map_err(|_| wrong())?;
+    let moment: Timestamp = match text.parse() {
+        Ok(moment) => moment,
+        Err(_) => {
+            let local = zone::moment(text).ok_or_else(wrong)?;
+            let instant = local.map_err(|unclear| unclear.to_string())?;
+            Timestamp {
+                seconds: instant.as_second(),
+                nanos: instant.subsec_nanosecond(),
+            }
+        }
+    };
     if moment.seconds < 0 {
         return Err(wrong());
     }

@@ -139,7 +139,7 @@ fn check(cases: &str, read: fn(&str) -> Result<Request, String>) {
 
 #[test]
 fn what_the_parser_understands_stays_the_same_change() {
-    let parser = Parser::new(corpus::catalog().unwrap());
+    let parser = crate::tests::parser();
     let mut wrong = Vec::new();
     for case in corpus::read(corpus::DEVELOPMENT).unwrap() {
         let Some(intent) = parser

@@ -9,6 +9,7 @@ use featureops_language::{self as language, Catalog, KnownFlag, Parser, SEGMENT,
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, ValueType};
 use featureops_text::format::{key_of, value_text};
+use featureops_text::internal::zone;
 use parking_lot::Mutex;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
@@ -134,7 +135,7 @@ fn parser_for(catalog: Catalog) -> Arc<Parser> {
     let previous = RECENT.lock().get(&environment).cloned();
     let parser = Arc::new(match &previous {
         Some(previous) => previous.with_catalog(catalog),
-        None => Parser::new(catalog),
+        None => Parser::new(catalog).with_zones(zone::meanings),
     });
     let mut recent = RECENT.lock();
     if previous.is_none() && recent.len() >= MAX_RECENT_PARSERS {

@@ -16,3 +16,4 @@ pub mod review;
 pub mod rule_text;
 pub mod sheet;
 pub mod uplift;
+pub mod zone;

@@ -28,7 +28,10 @@ pub fn measure(file: Option<&Path>) -> Result<Vec<Figure>, Failure> {
         return Err(Failure::usage("--corpus: the file has no sentences"));
     }
     let mut catalog = corpus::catalog().map_err(Failure::internal)?;
-    let score = corpus::score(&Parser::new(catalog.clone()), &cases);
+    let score = corpus::score(
+        &Parser::new(catalog.clone()).with_zones(featureops_text::internal::zone::meanings),
+        &cases,
+    );
     score
         .missed
         .iter()
@@ -47,8 +50,10 @@ pub fn measure(file: Option<&Path>) -> Result<Vec<Figure>, Failure> {
     });
 
     catalog.flags.extend(extra);
-    let indexing = milliseconds(|| Parser::new(catalog.clone()));
-    let parser = Parser::new(catalog);
+    let indexing = milliseconds(|| {
+        Parser::new(catalog.clone()).with_zones(featureops_text::internal::zone::meanings)
+    });
+    let parser = Parser::new(catalog).with_zones(featureops_text::internal::zone::meanings);
     let times: Vec<f64> = cases
         .iter()
         .map(|case| milliseconds(|| parser.parse(&case.text)))
