@@ -72,8 +72,13 @@ class Recorded(unittest.TestCase):
 
         request = self.requests[0]
         schema = request["response_format"]["json_schema"]["schema"]
-        self.assertIn("zebra-stripes", schema["$defs"]["flag"]["enum"])
         self.assertIn("zebra-stripes", request["messages"][0]["content"])
+
+        # A provider compiles each new schema, so a request about another flag must send the same one.
+        self.replies = [json.dumps({"english": "", "reply": {"action": "kill", "flags": [f"{key}-77"]}})]
+        answer_to(self.node, "AskService/Ask", parent=PARENT, text=f"würg {key}-77 ab")
+        self.assertEqual(self.requests[-1]["response_format"]["json_schema"]["schema"], schema)
+        self.assertNotEqual(self.requests[-1]["messages"][0], request["messages"][0])
 
         # Each use of a definition counts, which is the stricter reading of the limits.
         parts = list(expanded(schema, schema["$defs"]))

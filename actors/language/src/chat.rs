@@ -169,18 +169,34 @@ impl Parser {
         {
             return Ok(request);
         }
-        let request = match self.inquiry(&text, names) {
-            Ok(Some(steps)) => steps.into(),
-            Ok(None) => self.other_question(whole, &text, names)?,
-            Err(question) => {
-                return Err(Clarification {
-                    question,
-                    is_wording: false,
-                });
-            }
+
+        self.with_conditions(&text, names)
+    }
+
+    /// What a question asks for, before its words are accounted for.
+    pub(crate) fn steps_of(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
+        let tokens = self.tokens(text).unwrap_or_default();
+        if let Some(step) = crate::conditions::by_cue(&tokens) {
+            return Ok(step.into());
+        }
+
+        // In "which mobile flags are on?", "mobile" is a topic and no audience.
+        let is_misread = |step: &Step| step.verb == Verb::Audience && tokens.has("ask_topic_flags");
+        let found = self
+            .inquiry(text, names)
+            .map_err(|question| Clarification {
+                question,
+                is_wording: false,
+            })?;
+        let mut request = match found.filter(|steps| !steps.iter().any(is_misread)) {
+            Some(steps) => steps.into(),
+            None => self.other_question(self.instruction(text, names), text, names)?,
         };
 
-        self.accounted(request, &text, names)
+        for step in &mut request.steps {
+            crate::conditions::refine(step, &tokens);
+        }
+        Ok(request)
     }
 
     /// In "roll out the live chat feature", the words between "the" and "feature" are a name, whatever else they can mean.
@@ -199,55 +215,6 @@ impl Parser {
         self.instruction(&format!("{opening} the {key} feature{after}"), names)
             .ok()
             .filter(Request::is_change)
-    }
-
-    /// The environment that a request names, if that is one of these and not the catalog's.
-    #[doc(hidden)]
-    pub fn other_environment(&self, text: &str, existing: &[String]) -> Option<String> {
-        let tokens = self
-            .tokens(text.get(..crate::MAX_TEXT_BYTES).unwrap_or(text))
-            .ok()?;
-        let mut named = std::collections::BTreeSet::new();
-        let mut rest = tokens.clone();
-        for token in std::iter::from_fn(|| take(&mut rest, "environment")).flatten() {
-            if let Kind::Environment(name) = token.kind {
-                named.insert(name);
-            }
-        }
-
-        // Any other name may also be a country or a segment.
-        let labelled = tokens
-            .iter()
-            .zip(tokens.iter().skip(1))
-            .filter(|(_, next)| matches!(next.word.as_str(), "environment" | "env"));
-
-        named.extend(
-            labelled
-                .map(|(token, _)| token.raw.clone())
-                .filter(|name| existing.contains(name)),
-        );
-
-        named.pop_first().filter(|name| {
-            named.is_empty() && *name != self.catalog.environment && existing.contains(name)
-        })
-    }
-
-    /// The environments whose names are words of a request.
-    #[doc(hidden)]
-    pub fn environments_in(&self, text: &str, existing: &[String]) -> Vec<String> {
-        let name = |token: Token| match token.kind {
-            Kind::Environment(name) => Some(name),
-            Kind::Word if token.is_name() => existing
-                .iter()
-                .find(|name| name.eq_ignore_ascii_case(&token.raw))
-                .cloned(),
-            _ => None,
-        };
-        self.tokens(text)
-            .unwrap_or_default()
-            .into_iter()
-            .filter_map(name)
-            .collect()
     }
 
     /// The change in "how many people would be affected if we turned it on?"
@@ -277,42 +244,6 @@ impl Parser {
             .find(|request| request.is_change() && !has_audience)
     }
 
-    /// The environments whose flags a question compares, if they are not all the catalog's, and the flags that it names.
-    #[doc(hidden)]
-    pub fn comparison(
-        &self,
-        text: &str,
-        existing: &[String],
-    ) -> Option<(Vec<String>, Vec<String>)> {
-        let tokens = self
-            .tokens(text.get(..crate::MAX_TEXT_BYTES).unwrap_or(text))
-            .ok()?;
-        let says_environment = tokens.iter().any(|token| token.word.starts_with("env"));
-        let name = |token: &Token| match &token.kind {
-            Kind::Environment(name) => Some(name.clone()),
-            Kind::Word => existing.contains(&token.raw).then(|| token.raw.clone()),
-            Kind::Quoted => says_environment.then(|| token.raw.clone()),
-            _ => (says_environment && existing.contains(&token.raw)).then(|| token.raw.clone()),
-        };
-
-        let mut named: Vec<String> = tokens.iter().filter_map(name).collect();
-        named.dedup();
-        let is_asked = tokens.has("ask_comparing")
-            && !tokens.has("imperative")
-            && !tokens.has("ask_not_environments");
-        let flags = tokens
-            .iter()
-            .filter_map(Token::flag)
-            .map(str::to_owned)
-            .collect();
-
-        (is_asked
-            && named
-                .iter()
-                .any(|environment| *environment != self.catalog.environment))
-        .then_some((named, flags))
-    }
-
     /// The change that a message asks for, with or without reasons; otherwise what the message is as one clause.
     pub(crate) fn instruction(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
         let whole = self.clause(text, names);
@@ -334,11 +265,11 @@ impl Parser {
         let whole = self.checked(whole, &tokens, names);
         let parts = parts(&tokens);
 
-        // What stands beside a question is no search term.
+        // What stands beside a question is no search term. But "since Monday" is a period, and no reason.
         let asked = parts
             .iter()
             .rfind(|part| part.tokens.has("question"))
-            .filter(|_| parts.len() > 1);
+            .filter(|_| parts.len() > 1 && !tokens.has("ask_since_period"));
 
         let alone = asked
             .and_then(|part| self.step(&sentence(part.tokens), names).ok())

@@ -4,7 +4,7 @@ use crate::catalog::words;
 use crate::grammar::{Match, remove};
 use crate::request::{Names, Request, Step, Verb};
 use crate::token::{Kind, Token};
-use crate::{Action, Clarification, Parser};
+use crate::{Action, Clarification, Parser, conditions};
 
 /// The rule that lists what an answer covers. `None`: the answer takes the whole sentence as its input.
 fn covered_by(step: &Step) -> Option<&'static str> {
@@ -29,6 +29,7 @@ fn covered_by(step: &Step) -> Option<&'static str> {
         (Verb::SampleSize, _) => "answers_sample",
         (Verb::WinRate, _) => "answers_win_rate",
         (Verb::Schedules, _) => "answers_schedules",
+        (Verb::Rollouts, _) => "answers_rollouts",
         (Verb::Owners, _) => "answers_owners",
         (Verb::Metrics | Verb::Campaigns, _) => "answers_listing",
         _ => return None,
@@ -36,7 +37,7 @@ fn covered_by(step: &Step) -> Option<&'static str> {
 }
 
 /// Marks every match, so that matches may overlap.
-fn mark(tokens: &[Token], rule: &str, is_used: &mut [bool]) {
+pub fn mark(tokens: &[Token], rule: &str, is_used: &mut [bool]) {
     let mut from = 0;
     while let Some(range) = tokens.locate(rule, from) {
         from = range.start + 1;
@@ -52,7 +53,39 @@ fn mark(tokens: &[Token], rule: &str, is_used: &mut [bool]) {
     }
 }
 
+/// The runs of tokens that are not marked.
+pub fn unmarked(tokens: &[Token], is_used: &[bool]) -> Vec<Vec<Token>> {
+    let marked: Vec<_> = tokens.iter().zip(is_used).collect();
+    marked
+        .split(|(_, is_used)| **is_used)
+        .filter(|run| !run.is_empty())
+        .map(|run| run.iter().map(|(token, _)| (*token).clone()).collect())
+        .collect()
+}
+
 impl Parser {
+    /// The phrases that neither are arguments nor say which answer is wanted.
+    fn unused(&self, tokens: &[Token], steps: &[Step], rule: &str) -> Vec<Vec<Token>> {
+        let is_argument = |token| steps.iter().any(|step| self.is_argument(token, step));
+        let mut is_used: Vec<bool> = tokens.iter().map(is_argument).collect();
+        let more = match rule {
+            "answers_schedules" => Some("answers_more_schedules"),
+            "answers_status" => Some("answers_more_status"),
+            "answers_owners" => Some("answers_more_owners"),
+            "answers_changes" => Some("answers_more_changes"),
+            _ => None,
+        };
+        for rule in ["answers_any", rule].into_iter().chain(more) {
+            mark(tokens, rule, &mut is_used);
+        }
+
+        let unread = |step| conditions::unread(tokens, step, &self.catalog.environment);
+        for range in steps.iter().flat_map(unread) {
+            is_used.get_mut(range).unwrap_or_default().fill(false);
+        }
+        unmarked(tokens, &is_used)
+    }
+
     /// Whether the token is one of the step's arguments.
     fn is_argument(&self, token: &Token, step: &Step) -> bool {
         let intent = &step.intent;
@@ -136,30 +169,12 @@ impl Parser {
             return Ok(request);
         };
         let mut tokens = about.tokens;
-        if first.intent.since.or(first.intent.until).is_some() && !remove(&mut tokens, "two_dates")
+        if first.has_period() && first.verb != Verb::Schedules && !remove(&mut tokens, "two_dates")
         {
             crate::grammar::take(&mut tokens, "period");
         }
 
-        let mut is_used: Vec<bool> = tokens
-            .iter()
-            .map(|token| {
-                request
-                    .steps
-                    .iter()
-                    .any(|step| self.is_argument(token, step))
-            })
-            .collect();
-
-        mark(&tokens, "answers_any", &mut is_used);
-        mark(&tokens, rule, &mut is_used);
-        let marked: Vec<_> = tokens.iter().zip(is_used).collect();
-        let phrases = marked
-            .split(|(_, is_used)| *is_used)
-            .filter(|run| !run.is_empty());
-        let unused: Vec<Vec<Token>> = phrases
-            .map(|run| run.iter().map(|(token, _)| (*token).clone()).collect())
-            .collect();
+        let unused = self.unused(&tokens, &request.steps, rule);
         if rule == "answers_search" {
             let query = words(&first.intent.query);
             let is_topic = tokens.has("ask_search_topic")
@@ -270,7 +285,10 @@ impl Step {
             (Verb::Digest, _) => "a summary of the environment",
             (Verb::SampleSize, _) => "a sample size",
             (Verb::WinRate, _) => "the win rate of all past experiments",
-            (Verb::Schedules, _) => "all scheduled changes",
+            (Verb::Schedules, _) => "scheduled changes",
+            (Verb::Rollouts, _) => "rollouts",
+            (Verb::Comparison, _) => "a comparison of environments",
+            (Verb::Unused, _) => "flags without a recent evaluation",
             (Verb::Owners, _) => "the flags of each owner",
             (Verb::Campaigns, _) => "campaigns",
             _ => "the definition of metrics",

@@ -14,7 +14,7 @@ use crate::token::Token;
 
 /// Bounds the time of a parse. Every position must fit in a `u128`.
 pub const MAX_TOKENS: usize = 64;
-const SOURCES: [&str; 7] = [
+const SOURCES: [&str; 8] = [
     include_str!("../grammar/words.txt"),
     include_str!("../grammar/changes.txt"),
     include_str!("../grammar/reasons.txt"),
@@ -22,6 +22,7 @@ const SOURCES: [&str; 7] = [
     include_str!("../grammar/tasks.txt"),
     include_str!("../grammar/inquiries.txt"),
     include_str!("../grammar/lists.txt"),
+    include_str!("../grammar/conditions.txt"),
 ];
 
 enum Pattern {

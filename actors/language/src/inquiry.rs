@@ -137,7 +137,8 @@ impl Parser {
         // "Which signup tests lost?" asks for a list, even if one experiment is about signups.
         let mut has_cue = plain.has("ask_experiment_cue")
             && !plain.has("task_past")
-            && !plain.has("ask_by_outcome");
+            && !plain.has("ask_by_outcome")
+            && (!plain.has("ask_sample") || plain.has("task_test") || !plain.has_word("detect"));
         while experiments.len() < MAX_SUBJECTS {
             let before = plain.clone();
             let Some(key) = self.take_experiment(&mut plain, names, has_cue)? else {

@@ -7,11 +7,13 @@ mod chat;
 #[doc(hidden)]
 pub mod choice;
 mod clauses;
+mod conditions;
 pub mod conversation;
 pub mod corpus;
 mod coverage;
 mod creation;
 mod dates;
+mod environments;
 mod experiments;
 mod grammar;
 mod inquiry;

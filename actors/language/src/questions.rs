@@ -32,7 +32,12 @@ pub fn label(tokens: &mut Vec<Token>, rule: &str) -> Option<String> {
 }
 
 fn topic(tokens: &[Token], ignored: &str) -> String {
-    let is_topic = |token: &&Token| token.is_open() && !token.is("noise") && !token.is(ignored);
+    let is_topic = |token: &&Token| {
+        token.is_open()
+            && !token.is("noise")
+            && !token.is(ignored)
+            && !token.is_in_class("ENVIRONMENT")
+    };
     tokens
         .iter()
         .filter(is_topic)
@@ -222,7 +227,7 @@ impl Parser {
         intent.author = label(tokens, "author");
 
         // "On for everyone" is a state, although it ends like an audience.
-        if tokens.has("targeting") && !tokens.has("state_full") {
+        if tokens.has("targeting") && !tokens.has("state_full") && !tokens.has("ask_topic_flags") {
             intent.audience = conditions(tokens);
             tokens.retain(|token| token.condition().is_none() && !token.is("audience_noun"));
         }

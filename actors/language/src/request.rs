@@ -68,6 +68,26 @@ pub enum Verb {
     Audience,
     /// The flags without an evaluation in a period.
     Unused,
+    /// The rollouts under way, or with the value "halted" those that do not progress.
+    #[doc(hidden)]
+    Rollouts,
+    /// How the flags of two environments differ.
+    #[doc(hidden)]
+    Comparison,
+}
+
+/// What a change did to a flag.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Event {
+    Created,
+    TurnedOn,
+    TurnedOff,
+    Killed,
+    Resumed,
+    Archived,
 }
 
 /// Which way a request's own words say that exposure moves.
@@ -96,6 +116,12 @@ pub struct Step {
     /// The conditions of a list of experiments.
     #[doc(hidden)]
     pub selection: crate::selection::Selection,
+    /// It asks only for the changes of this kind.
+    #[doc(hidden)]
+    pub event: Option<Event>,
+    /// The intent's author is a team.
+    #[doc(hidden)]
+    pub by_team: bool,
     /// It is undone after this many hours.
     pub lasts_hours: Option<f64>,
     /// It asks for the flag to be as it was before it was turned off.
@@ -163,6 +189,8 @@ impl Step {
                     | Segment
                     | Audience
                     | Unused
+                    | Rollouts
+                    | Comparison
             ),
         }
     }
@@ -194,6 +222,10 @@ impl Step {
                 .into_iter()
                 .filter(|(_, text)| !text.is_empty());
             fields.extend(texts.map(|(name, text)| (name.to_owned(), text.as_str().into())));
+            fields.extend(
+                self.event
+                    .map(|event| ("event".to_owned(), serde_json::json!(event))),
+            );
             fields.extend((self.amount != 0.0).then(|| ("amount".to_owned(), self.amount.into())));
             fields.extend(
                 (!self.metrics.is_empty())

@@ -21,19 +21,36 @@ const MAX_ATTRIBUTE_BYTES: usize = 40;
 /// The names that a model may choose from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choices {
-    attributes: Vec<String>,
-    environments: Vec<String>,
-    experiments: Vec<String>,
-    flags: Vec<String>,
-    metrics: Vec<String>,
-    segments: Vec<String>,
+    attributes: Offered,
+    environments: Offered,
+    experiments: Offered,
+    flags: Offered,
+    metrics: Offered,
+    segments: Offered,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Offered {
+    names: Vec<String>,
+    /// They are all that there are, and so the same for every request.
+    is_complete: bool,
+}
+
+impl Offered {
+    /// A provider may take minutes to compile a new schema, so names that depend on the request stay out of it. The node checks them anyway.
+    fn schema(&self, others: &[&str]) -> Value {
+        match self.is_complete {
+            true => one_of_or(&self.names, others),
+            false => json!({"type": "string"}),
+        }
+    }
 }
 
 /// All names, if they are few enough, so that the prompt stays the same. Otherwise those that the request may mean come first.
 fn offered<'a>(
     all: impl IntoIterator<Item = &'a String>,
     meant: impl FnOnce(&[&'a String]) -> Vec<String>,
-) -> Vec<String> {
+) -> Offered {
     let all: Vec<&String> = all.into_iter().collect();
     let are_few =
         all.len() <= MAX_NAMES && all.iter().map(|name| name.len()).sum::<usize>() <= MAX_BYTES;
@@ -46,14 +63,19 @@ fn offered<'a>(
         bytes <= MAX_BYTES
     };
 
-    first
+    let names = first
         .iter()
         .chain(all)
         .filter(|name| seen.insert(*name))
         .take(MAX_NAMES)
         .take_while(has_room)
         .cloned()
-        .collect()
+        .collect();
+
+    Offered {
+        names,
+        is_complete: are_few,
+    }
 }
 
 /// Any client can send an attribute with a sentence as its name, which must not reach the model's instructions.
@@ -113,12 +135,12 @@ impl Choices {
     /// The names as the prompt lists them.
     pub fn catalog(&self) -> Value {
         json!({
-            "attributes": self.attributes,
-            "environments": self.environments,
-            "experiments": self.experiments,
-            "flags": self.flags,
-            "metrics": self.metrics,
-            "segments": self.segments,
+            "attributes": self.attributes.names,
+            "environments": self.environments.names,
+            "experiments": self.experiments.names,
+            "flags": self.flags.names,
+            "metrics": self.metrics.names,
+            "segments": self.segments.names,
         })
     }
 
@@ -130,7 +152,7 @@ impl Choices {
             ["audience", "experiment", "flag", "flags"].map(defined);
 
         let condition = object(json!({
-            "attribute": one_of_or(&self.attributes, &[SEGMENT, USER, UNKNOWN]),
+            "attribute": self.attributes.schema(&[SEGMENT, USER, UNKNOWN]),
             "operator": one_of(["in", "not_in"]),
             "values": list(text.clone()),
         }));
@@ -138,8 +160,8 @@ impl Choices {
             object(json!({"operation": one_of_or(operations, &[]), "with_arguments": text}));
         let definitions = json!({
             "audience": list(condition),
-            "experiment": one_of_or(&self.experiments, &[UNKNOWN]),
-            "flag": one_of_or(&self.flags, &[UNKNOWN]),
+            "experiment": self.experiments.schema(&[UNKNOWN]),
+            "flag": self.flags.schema(&[UNKNOWN]),
             "flags": {"type": "array", "items": flag, "minItems": 1},
             "hours": object(json!({"hours": number})),
             "only": object(json!({"only": {"type": "boolean"}})),
@@ -185,11 +207,11 @@ impl Choices {
             ),
             shape(
                 "add_to_segment remove_from_segment",
-                json!({"segment": one_of_or(&self.segments, &[UNKNOWN]), "users": list(text.clone())}),
+                json!({"segment": self.segments.schema(&[UNKNOWN]), "users": list(text.clone())}),
             ),
             shape(
                 "create_experiment",
-                json!({"flag": flag, "metric": one_of_or(&self.metrics, &[UNKNOWN])}),
+                json!({"flag": flag, "metric": self.metrics.schema(&[UNKNOWN])}),
             ),
             shape(
                 "start_experiment pause_experiment stop_experiment",
@@ -210,7 +232,7 @@ impl Choices {
 
         let mut root = object(json!({
             "english": text,
-            "environment": one_of_or(&self.environments, &[CURRENT]),
+            "environment": self.environments.schema(&[CURRENT]),
             "reply": {"anyOf": shapes},
         }));
         if let Some(root) = root.as_object_mut() {
@@ -254,8 +276,10 @@ impl Parser {
             named,
         );
         for attribute in mentioned.chain([&country]) {
-            if !attributes.contains(attribute) && ![SEGMENT, USER].contains(&attribute.as_str()) {
-                attributes.push(attribute.clone());
+            if !attributes.names.contains(attribute)
+                && ![SEGMENT, USER].contains(&attribute.as_str())
+            {
+                attributes.names.push(attribute.clone());
             }
         }
 

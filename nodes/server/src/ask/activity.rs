@@ -5,8 +5,8 @@ use std::sync::Arc;
 use featureops_api::rpc::administration_service_server::AdministrationService as _;
 use featureops_automation::insights::under_way;
 use featureops_core::offload;
-use featureops_language::Intent;
 use featureops_language::request::Step;
+use featureops_language::{FlagState, Intent};
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
@@ -21,8 +21,8 @@ use tonic::Status;
 use super::describe::{self, Setup};
 use super::kept::{self, Shortened};
 use super::reports::{self, MAX_ITEMS, counted, list};
-use super::search::{author, in_period, period_text, versions};
-use super::{Caller, answer, experiments};
+use super::search::{author, in_period, versions};
+use super::{Caller, answer, experiments, scope};
 use crate::services::administration::Administration;
 
 const DIGEST_SECONDS: i64 = 7 * 86_400;
@@ -189,13 +189,18 @@ fn reason_text(reason: &str) -> String {
 
 /// The newest changes of a flag in the period, with what each did to its definition.
 fn timeline(
-    intent: &Intent,
+    caller: &Caller,
+    step: &Step,
     versions: &[FlagVersionRecord],
     records: &[AuditRecord],
     older: &kept::Older,
 ) -> Vec<String> {
-    let in_time = edits(versions).filter(|(version, _)| in_period(intent, version.time));
-    let recent = Cut::new(in_time, MAX_ITEMS).map(|(version, describe)| {
+    let most = step.intent.count.unwrap_or(MAX_ITEMS).min(MAX_ITEMS);
+    let in_time = edits(versions).filter(|(version, _)| {
+        in_period(&step.intent, version.time)
+            && scope::is_by(caller, step, version.principal.as_ref())
+    });
+    let recent = Cut::new(in_time, most).map(|(version, describe)| {
         let (what, changed) = describe();
         let is_reason = |record: &&AuditRecord| {
             record.time == version.time
@@ -219,7 +224,7 @@ fn timeline(
         vec![format!("  {time}: {}", older_edit_text(record))]
     });
 
-    let (changes, left_out) = recent.followed_by(from_audit, MAX_ITEMS).into_parts();
+    let (changes, left_out) = recent.followed_by(from_audit, most).into_parts();
     let mut lines = changes.concat();
     lines.extend(more_text(left_out).map(|more| format!("  {more}")));
     if lines.is_empty() {
@@ -229,18 +234,27 @@ fn timeline(
 }
 
 pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, Status> {
+    let mut step = Step::default();
+    step.intent.clone_from(intent);
+    Box::pin(history_for(caller, &step)).await
+}
+
+/// A flag's history, narrowed to the question's period, author and count.
+pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let intent = &step.intent;
     let key = &intent.flag;
     let versions = versions(caller, &intent.flag);
     let records = records(caller, &caller.name("flags", key)).await?;
     let mut shortened = Shortened::default();
     shortened.add(key, &versions, intent);
-    let older = shortened.read_older(caller, intent, |_| true).await?;
+    let is_wanted = |record: &AuditRecord| scope::is_by(caller, step, record.principal.as_ref());
+    let older = shortened.read_older(caller, intent, is_wanted).await?;
 
     let mut lines = vec![format!(
         "Changes to {key}{}, newest first:",
-        period_text(intent)
+        scope::text(step)
     )];
-    lines.extend(timeline(intent, &versions, &records, &older));
+    lines.extend(timeline(caller, step, &versions, &records, &older));
     lines.extend(older.note.clone());
     if !shortened.is_empty() {
         lines.extend(kept::audit_note(caller, intent));
@@ -322,27 +336,37 @@ struct Changed {
 }
 
 /// The newest of the kept versions that a question asks for, and the flags that have lost older ones.
-fn flag_changes(
-    caller: &Caller,
-    intent: &Intent,
-    is_by: impl Fn(&str) -> bool,
-) -> (Cut<Changed>, Shortened) {
+fn flag_changes(caller: &Caller, step: &Step) -> (Cut<Changed>, Shortened) {
+    let intent = &step.intent;
     let since = intent.since.unwrap_or(i64::MIN);
     let flags = caller
         .flags(true)
         .into_iter()
-        .filter(|flag| flag.update_time.unwrap_or_default().seconds >= since);
+        .filter(|flag| flag.update_time.unwrap_or_default().seconds >= since)
+        .filter(|flag| scope::includes(caller, intent, flag));
 
     let mut shortened = Shortened::default();
     let mut found: Vec<(Option<Timestamp>, String, u64)> = Vec::new();
     for flag in flags {
         let key = key_of(&flag.name);
-        let flag_versions = versions(caller, key);
-        shortened.add(key, &flag_versions, intent);
-        let wanted = flag_versions
-            .into_iter()
-            .filter(|version| in_period(intent, version.time) && is_by(author(version)));
-        found.extend(wanted.map(|version| (version.time, key.to_owned(), version.flag_version)));
+        let all = versions(caller, key);
+        shortened.add(key, &all, intent);
+        let is_wanted = |(at, version): &(usize, &FlagVersionRecord)| {
+            let from_here = all.get(*at..).unwrap_or_default();
+            in_period(intent, version.time)
+                && scope::is_by(caller, step, version.principal.as_ref())
+                && step
+                    .event
+                    .is_none_or(|event| scope::is_event(event, from_here))
+        };
+        let flag_versions = all
+            .iter()
+            .enumerate()
+            .filter(is_wanted)
+            .map(|(_, version)| version);
+        found.extend(
+            flag_versions.map(|version| (version.time, key.to_owned(), version.flag_version)),
+        );
     }
 
     found.sort_by_key(|(time, _, version)| {
@@ -373,33 +397,36 @@ fn flag_changes(
 }
 
 /// Changes to flags, experiments, segments and metrics, newest first.
-pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
-    let wanted = intent.author.as_ref().map(|name| {
-        if name == "me" {
-            &caller.principal.id
-        } else {
-            name
-        }
-        .to_lowercase()
-    });
-
-    let is_by = move |id: &str| {
-        wanted
-            .as_ref()
-            .is_none_or(|name| id.to_lowercase().contains(name))
+pub async fn changes(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
+    let intent = &step.intent;
+    let only = match step.value.as_str() {
+        "" if step.event.is_some() || scope::has_labels(intent) => "flags",
+        named => named,
     };
+    let is_asked = |collection: &&str| only.is_empty() || only == *collection;
 
     let owned = caller.clone();
-    let filter = intent.clone();
-    let is_author = is_by.clone();
-    let (newest, shortened) = offload(&caller.host, move |_| {
-        Ok(flag_changes(&owned, &filter, is_author))
-    })
-    .await?;
+    let filter = step.clone();
+    let (newest, shortened) = match is_asked(&"flags") {
+        true => offload(&caller.host, move |_| Ok(flag_changes(&owned, &filter))).await?,
+        false => (
+            Cut::new(std::iter::empty(), MAX_ITEMS),
+            Shortened::default(),
+        ),
+    };
 
-    let is_wanted = |record: &AuditRecord| is_by(principal(record));
-    let older = shortened.read_older(caller, intent, is_wanted).await?;
+    let is_wanted = |record: &AuditRecord| scope::is_by(caller, step, record.principal.as_ref());
+    let mut older = shortened.read_older(caller, intent, is_wanted).await?;
     let mut notes = Vec::from_iter(older.note);
+    if step.event.is_some() && !older.edits.is_empty() {
+        let count = plural(
+            std::mem::take(&mut older.edits).len() as u64,
+            "older change",
+        );
+        notes.push(format!(
+            "{count} could not be checked, because their versions are no longer kept."
+        ));
+    }
     let (mut all, unseen_versions) = newest.into_parts();
     all.extend(older.edits.into_iter().map(|(flag, record)| Changed {
         time: record.time,
@@ -411,7 +438,10 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
         flag,
     }));
 
-    for collection in ["experiments", "segments", "metrics"] {
+    for collection in ["experiments", "segments", "metrics"]
+        .into_iter()
+        .filter(is_asked)
+    {
         let resource = caller.name(collection, "");
         let Some(records) = audit(caller, &resource, intent, is_wanted).await? else {
             notes
@@ -432,11 +462,10 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
     });
     let total = all.len() + unseen_versions;
     all.truncate(intent.count.unwrap_or(MAX_ITEMS).min(MAX_ITEMS));
-    let by = intent
-        .author
-        .as_ref()
-        .map(|name| format!(" by {name}"))
-        .unwrap_or_default();
+    let subject = match step.value.as_str() {
+        "" | "flags" if step.event.is_some() || step.value.is_empty() => String::new(),
+        collection => format!(" to {collection}"),
+    };
 
     let shown = if all.len() < total {
         format!("The newest {} of ", all.len())
@@ -445,9 +474,9 @@ pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, St
     };
 
     let heading = format!(
-        "{shown}{}{by}{}",
+        "{shown}{}{subject}{}",
         plural(total as u64, "change"),
-        period_text(intent)
+        scope::text(step)
     );
 
     let mut seen = std::collections::BTreeSet::new();
@@ -484,6 +513,7 @@ pub async fn decided_by_people(caller: &Caller, intent: &Intent) -> Result<Vec<S
             ]
             .iter()
             .any(|action| action.is_in(record))
+            && scope::includes_key(caller, intent, &record.resource)
     };
 
     let records = audit(
@@ -499,38 +529,95 @@ pub async fn decided_by_people(caller: &Caller, intent: &Intent) -> Result<Vec<S
     Ok(lines)
 }
 
-pub fn schedules(caller: &Caller) -> Vec<String> {
-    let mut all = caller.schedules("");
+/// The changes that are still to come, earliest first.
+pub fn schedules(caller: &Caller, step: &Step) -> Vec<String> {
+    let intent = &step.intent;
+    let mut all = caller.schedules(&intent.flag);
     all.retain(|schedule| {
-        caller
-            .grant()
-            .is_none_or(|grant| grant.covers_flag(&schedule.flag))
+        reports::sees(caller, step, &schedule.flag)
+            && in_period(intent, schedule.time)
+            && scope::is_by(caller, step, schedule.author.as_ref())
     });
-    let line = |schedule: &v1::Schedule| {
-        format!("{}: {}", schedule.flag, describe::schedule_text(schedule))
+
+    let flag = Some(&intent.flag).filter(|key| !key.is_empty());
+    let flag = flag.map(|key| format!(" to {key}")).unwrap_or_default();
+    let conditions = match flag + &scope::text(step) {
+        text if text.is_empty() => " in all".to_owned(),
+        text => text,
     };
-    counted(
-        "scheduled change",
-        " in all",
-        all.iter().map(line).collect(),
-    )
+
+    let total = plural(all.len() as u64, "scheduled change");
+    let heading = match intent.count.filter(|count| *count < all.len()) {
+        Some(count) => format!("The next {count} of {total}{conditions}"),
+        None => format!("{total}{conditions}"),
+    };
+    let line = |schedule: &v1::Schedule| {
+        let author = schedule.author.as_ref();
+        let by = author
+            .map(|author| format!(", by {}", author.id))
+            .unwrap_or_default();
+        format!(
+            "{}: {}{by}",
+            schedule.flag,
+            describe::schedule_text(schedule)
+        )
+    };
+    let shown = all.iter().take(intent.count.unwrap_or(usize::MAX));
+    list(heading, shown.map(line).collect())
 }
 
-/// The standing of everything under way, except what progresses and has another section in the digest.
-async fn standings(caller: &Caller) -> Result<Vec<String>, Status> {
+async fn all_under_way(caller: &Caller) -> Result<Vec<under_way::Entry>, Status> {
     caller.may_call("OverviewService/GetInbox")?;
     let environment = caller.environment.clone();
     let prefix = caller.grant().map_or("", |grant| grant.flag_prefix());
     let prefix = prefix.to_owned();
-    let mut entries = offload(&caller.host, move |host| {
+    offload(&caller.host, move |host| {
         Ok(under_way::entries(
             &host.replica.copy(),
             &environment,
             &prefix,
         ))
     })
-    .await?;
+    .await
+}
 
+/// The rollouts under way, or only those that stand still, each with its standing.
+pub async fn rollouts(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let is_halted = step.value == "halted";
+    let mut entries = all_under_way(caller).await?;
+    entries.retain(|entry| {
+        matches!(entry.standing.subject, Subject::Rollout | Subject::Ramp)
+            && !(is_halted && entry.progress() == Progress::Progresses)
+            && entry
+                .standing
+                .flags
+                .iter()
+                .any(|flag| reports::sees(caller, step, flag))
+    });
+
+    let state = if is_halted {
+        "standing still"
+    } else {
+        "under way"
+    };
+    let qualifier = format!(" {state}{}", scope::labels_text(&step.intent));
+    let lines = entries.iter().map(under_way::Entry::sentence).collect();
+    let mut lines = counted("rollout", &qualifier, lines);
+
+    // People also raise a share by hand or by schedules.
+    if !is_halted {
+        let partial = Intent {
+            state: Some(FlagState::Partial),
+            ..step.intent.clone()
+        };
+        lines.push(Box::pin(super::search::find(caller, &partial)).await?.text);
+    }
+    Ok(lines)
+}
+
+/// The standing of everything under way, except what progresses and has another section in the digest.
+async fn standings(caller: &Caller) -> Result<Vec<String>, Status> {
+    let mut entries = all_under_way(caller).await?;
     entries.retain(|entry| match entry.standing.subject {
         Subject::Experiment | Subject::Schedule => entry.concern.is_some(),
         Subject::Request => entry.progress() == Progress::CannotFinish,
@@ -548,7 +635,8 @@ async fn standings(caller: &Caller) -> Result<Vec<String>, Status> {
 /// What needs attention, then what changed. Without a period, the last seven days.
 pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     let mut recent = Step::default();
-    recent.intent.since = step.intent.since.or(Some(caller.now() - DIGEST_SECONDS));
+    let end = step.intent.until.unwrap_or_else(|| caller.now());
+    recent.intent.since = step.intent.since.or(Some(end - DIGEST_SECONDS));
     recent.intent.until = step.intent.until;
     let with_value = |value: &str| {
         let mut new_step = Step::default();
@@ -570,7 +658,7 @@ pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
         Box::pin(reports::approvals(caller, &with_value(""))).await,
         Box::pin(standings(caller)).await,
         Box::pin(experiments::listing(caller, &with_value("running"))).await,
-        Ok(schedules(caller)),
+        Ok(schedules(caller, &Step::default())),
         Box::pin(reports::automatic_decisions(caller, &recent)).await,
     ];
 
@@ -583,15 +671,8 @@ pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
         }
     }
 
-    let changed = Box::pin(changes(
-        caller,
-        &Intent {
-            count: Some(DIGEST_CHANGES),
-            ..recent.intent
-        },
-    ))
-    .await?;
-
+    recent.intent.count = Some(DIGEST_CHANGES);
+    let changed = Box::pin(changes(caller, &recent)).await?;
     Ok(lines
         .into_iter()
         .chain([changed.text])

@@ -3,6 +3,7 @@
 use featureops_api::rpc::memory_service_server::MemoryService as _;
 use featureops_automation::memory;
 use featureops_language::Intent;
+use featureops_language::request::{Step, Verb};
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{self, AskResponse};
 use featureops_text::format::shell_word;
@@ -63,6 +64,47 @@ pub async fn design(
         ));
     }
     Ok(answer(&lines))
+}
+
+/// The users and days that a lift in a named metric needs, at its measured baseline and traffic.
+/// `None` if the question is another, gives its own baseline, or nothing was measured.
+pub async fn measured_sample_size(caller: &Caller, step: &Step) -> Option<Vec<String>> {
+    let is_asked = step.verb == Verb::SampleSize && step.intent.percent.is_none();
+    let metric = step.metrics.first().filter(|_| is_asked)?;
+    caller.may_call("MemoryService/DesignExperiment").ok()?;
+    let request = v1::DesignExperimentRequest {
+        parent: caller.parent(),
+        goal: format!("improve {metric}"),
+        metric: metric.clone(),
+        minimum_effect: step.amount / 100.0,
+        limit: 10,
+        no_model: true,
+        ..Default::default()
+    };
+    let design = Box::pin(memory::design::design(&caller.host, request))
+        .await
+        .ok()?;
+
+    // An idea for a segment has that segment's baseline.
+    let mut ideas = design.hypotheses.iter();
+    let idea = ideas.find(|idea| idea.source != "segment" && idea.sample_size.is_some())?;
+    let mut lines = vec![format!(
+        "{} users in all, to detect a relative change of {} in {metric}, from its measured baseline of {}.",
+        featureops_text::format::count_text(idea.sample_size?.ceil() as u64),
+        featureops_text::words::percent(idea.minimum_effect?.abs()),
+        featureops_text::format::digits(idea.baseline?, 3),
+    )];
+    lines.extend(idea.duration.map(|duration| {
+        format!(
+            "At the measured traffic, a result takes about {:.0} days.",
+            duration.days.ceil()
+        )
+    }));
+    lines.push(
+        "That is for two equal variants, the sequential test that results use, and 80% power."
+            .to_owned(),
+    );
+    Some(lines)
 }
 
 /// The ideas for a goal, with a plan that drafts the first.

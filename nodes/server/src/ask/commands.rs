@@ -3,7 +3,7 @@
 /// The starts of words, and the command that they suggest. Earlier rows win ties.
 const COMMANDS: [(&str, &str); 17] = [
     ("approv reject review", "change approve ID"),
-    ("promot copy compare differ", "flag promote --help"),
+    ("promot copy compare differ", "environment promote --help"),
     ("incident outage regress", "incident list"),
     ("campaign autopilot", "campaign --help"),
     (

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use featureops_language::{FlagState, Intent};
 use featureops_proto::internal::flag::{differing, serving};
 use featureops_proto::v1::{AskResponse, Flag};
 use featureops_text::format::{key_of, plural};
 use tonic::Status;
 
-use super::{Caller, answer, clarification, describe};
+use super::{Caller, answer, clarification, describe, scope};
 
 const MAX_LISTED: usize = 200;
 
@@ -48,10 +49,12 @@ fn differences(callers: [&Caller; 2], flags: [&Flag; 2]) -> Vec<String> {
 }
 
 /// One named environment is compared with the caller's. `keys` are the flags to compare, or empty for all.
+/// A flag meets an owner or a tag if it has it in either environment.
 pub fn give(
     caller: &Caller,
     mut named: Vec<String>,
     keys: &[String],
+    conditions: &Intent,
     existing: &[String],
 ) -> Result<AskResponse, Status> {
     named.extend((named.len() == 1).then(|| caller.environment.clone()));
@@ -86,6 +89,29 @@ pub fn give(
         }
     }
 
+    all.retain(|_, pair| {
+        let is_on = |flag: &Option<Flag>| {
+            flag.as_ref()
+                .is_some_and(|flag| scope::is_on(flag, caller.now()))
+        };
+        let [one, other] = &*pair;
+        let is_apart = conditions.state.is_none_or(|state| {
+            let wanted = state == FlagState::On;
+            is_on(one) == wanted && is_on(other) != wanted
+        });
+        is_apart
+            && pair
+                .iter()
+                .flatten()
+                .any(|flag| scope::includes(caller, conditions, flag))
+    });
+
+    let state = match conditions.state {
+        Some(FlagState::On) => format!(" on only in {first}"),
+        Some(_) => format!(" on only in {second}"),
+        None => String::new(),
+    };
+    let labels = scope::labels(conditions);
     let line = |(key, pair): (&String, &[Option<Flag>; 2])| {
         let text = match pair {
             [Some(one), Some(other)] => {
@@ -104,7 +130,7 @@ pub fn give(
 
     let (flags, lines): (Vec<String>, Vec<String>) = all.iter().filter_map(line).unzip();
     let heading = format!(
-        "{first} and {second} differ in {} of {}. Labels, guardrails and scheduled changes were not compared.",
+        "{first} and {second} differ in {} of {}{state}{labels}. Labels, guardrails and scheduled changes were not compared.",
         flags.len(),
         plural(all.len() as u64, "flag")
     );

@@ -20,13 +20,14 @@ mod plan;
 mod prompt;
 mod proposal;
 mod reports;
+mod scope;
 mod search;
 pub mod submit;
 mod targeting;
 
 use featureops_core::offload;
-use featureops_language::request::{Names, Step, Verb};
-use featureops_language::{Intent, Parser};
+use featureops_language::request::{Names, Request, Step, Verb};
+use featureops_language::{Action, Intent, Parser};
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskRequest, AskResponse};
 use tonic::Status;
@@ -49,7 +50,28 @@ fn clarification(text: String) -> AskResponse {
     }
 }
 
-async fn load(caller: &Caller) -> Result<(std::sync::Arc<Parser>, catalog::Values, Names), Status> {
+fn by_model(response: AskResponse) -> AskResponse {
+    AskResponse {
+        source: "model".to_owned(),
+        ..response
+    }
+}
+
+/// Starts an answer with the words of the question that it does not cover.
+fn name_unused(read: &Request, response: &mut AskResponse) {
+    let is_partial = !read.unused.is_empty() && response.kind() == Kind::Answer;
+    if let Some(first) = read.steps.first().filter(|_| is_partial) {
+        let reading = first.reading();
+        let unused = read.unused.join("\", \"");
+        let line = format!("Understood as: {reading}. Words not used: \"{unused}\".\n");
+        response.text.insert_str(0, &line);
+    }
+}
+
+/// What a request in one environment may refer to.
+type Known = (std::sync::Arc<Parser>, catalog::Values, Names);
+
+async fn load(caller: &Caller) -> Result<Known, Status> {
     let owned = caller.clone();
     offload(&caller.host, move |_| Ok(catalog::load(&owned))).await
 }
@@ -68,16 +90,29 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
     let known = load(caller).await?;
     let environments = caller.host.replica.read(|state| state.environments());
     if let Some((named, keys)) = known.0.comparison(&request.text, &environments) {
+        let read = known.0.compared(&request.text, &environments);
+        let mut notes = Vec::new();
+        if !read.unused.is_empty() && caller.host.llm.has_chat() && !request.no_model {
+            let text = featureops_text::secret::redact(&request.text);
+            let turn = Turn::new(caller, &known, &text, request);
+            match Box::pin(conversation::consult(&turn, &request.history, None)).await? {
+                Ok(response) => return Ok(by_model(response)),
+                Err(note) => notes.push(note),
+            }
+        }
+
         let owned = caller.clone();
-        let response = offload(&caller.host, move |_| {
-            comparison::give(&owned, named, &keys, &environments)
+        let conditions = read.steps.first().cloned().unwrap_or_default().intent;
+        let mut response = offload(&caller.host, move |_| {
+            comparison::give(&owned, named, &keys, &conditions, &environments)
         })
         .await?;
 
-        let intent = serde_json::json!({"action": "compare"}).to_string();
+        name_unused(&read, &mut response);
         return Ok(AskResponse {
             source: "parser".to_owned(),
-            intent,
+            intent: serde_json::json!({"action": "compare"}).to_string(),
+            notes,
             ..response
         });
     }
@@ -95,22 +130,16 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
 async fn respond_in(
     caller: &Caller,
     request: &AskRequest,
-    (parser, values, names): (std::sync::Arc<Parser>, catalog::Values, Names),
+    known: Known,
 ) -> Result<AskResponse, Status> {
     let text = featureops_text::secret::redact(&request.text);
-    let turn = Turn {
-        caller,
-        parser: &parser,
-        values: &values,
-        names: &names,
-        text: &text,
-        no_model: request.no_model,
-    };
+    let turn = Turn::new(caller, &known, &text, request);
+    let (parser, _, names) = &known;
 
-    if let Some(change) = parser.supposed_change(&text, &names) {
+    if let Some(change) = parser.supposed_change(&text, names) {
         return Box::pin(proposal::suppose(&turn, &change.steps)).await;
     }
-    let read = parser.read(&text, &names);
+    let read = parser.read(&text, names);
     let mut notes = Vec::new();
     let has_model = caller.host.llm.has_chat() && !request.no_model;
     if has_model
@@ -124,12 +153,7 @@ async fn respond_in(
             .ok()
             .filter(|read| conversation::is_understood(read));
         match Box::pin(conversation::consult(&turn, &request.history, understood)).await? {
-            Ok(response) => {
-                return Ok(AskResponse {
-                    source: "model".to_owned(),
-                    ..response
-                });
-            }
+            Ok(response) => return Ok(by_model(response)),
             Err(note) => notes.push(note),
         }
     }
@@ -169,9 +193,32 @@ struct Turn<'a> {
     no_model: bool,
 }
 
-impl Turn<'_> {
+impl<'a> Turn<'a> {
+    fn new(caller: &'a Caller, known: &'a Known, text: &'a str, request: &AskRequest) -> Self {
+        let (parser, values, names) = known;
+        Self {
+            caller,
+            parser,
+            values,
+            names,
+            text,
+            no_model: request.no_model,
+        }
+    }
+
     async fn answer(&self, step: &Step) -> Result<AskResponse, Status> {
+        let caller = self.caller;
+        if let Some(lines) = Box::pin(advice::measured_sample_size(caller, step)).await {
+            return Ok(answer(&lines));
+        }
+
         match step.verb {
+            Verb::Changes => Box::pin(activity::changes(caller, step)).await,
+            Verb::Schedules => Ok(answer(&activity::schedules(caller, step))),
+            Verb::Rollouts => Ok(answer(&Box::pin(activity::rollouts(caller, step)).await?)),
+            Verb::Flag if step.intent.action == Action::History => Ok(answer(
+                &Box::pin(activity::history_for(caller, step)).await?,
+            )),
             Verb::Flag => {
                 Box::pin(answers::give(
                     self.caller,
@@ -186,10 +233,7 @@ impl Turn<'_> {
     }
 
     /// Answers the question or plans the change.
-    async fn serve(
-        &self,
-        read: &featureops_language::request::Request,
-    ) -> Result<AskResponse, Status> {
+    async fn serve(&self, read: &Request) -> Result<AskResponse, Status> {
         let Some(first) = read.steps.first() else {
             return Ok(clarification("What would you like to do?".to_owned()));
         };
@@ -210,15 +254,7 @@ impl Turn<'_> {
             response.notes.extend(more.notes);
         }
 
-        if !read.unused.is_empty() && response.kind() == Kind::Answer {
-            let reading = first.reading();
-            let unused = read.unused.join("\", \"");
-            response.text = format!(
-                "Understood as: {reading}. Words not used: \"{unused}\".\n{}",
-                response.text
-            );
-        }
-
+        name_unused(read, &mut response);
         if response.flags.is_empty() {
             response.flags.extend(
                 read.steps

@@ -62,6 +62,7 @@ pub fn word(name: &str) -> String {
 pub fn sees(caller: &Caller, step: &Step, flag: &str) -> bool {
     (step.intent.flag.is_empty() || step.intent.flag == key_of(flag))
         && caller.grant().is_none_or(|grant| grant.covers_flag(flag))
+        && super::scope::includes_key(caller, &step.intent, flag)
 }
 
 fn scope(step: &Step) -> String {
@@ -70,14 +71,13 @@ fn scope(step: &Step) -> String {
     } else {
         format!(" on {}", step.intent.flag)
     };
-    flag + &period_text(&step.intent)
+    flag + &super::scope::labels_text(&step.intent) + &period_text(&step.intent)
 }
 
 pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskResponse, Status> {
     let environment = &caller.environment;
     let replica = &caller.host.replica;
     let lines = match step.verb {
-        Verb::Changes => return Box::pin(activity::changes(caller, &step.intent)).await,
         Verb::Forecast => return Box::pin(advice::forecast(caller, &step.intent)).await,
         Verb::WinRate => return Box::pin(advice::win_rate(caller)).await,
         Verb::Results => Box::pin(experiments::report(caller, step)).await?,
@@ -86,7 +86,6 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
         Verb::Incidents => Box::pin(incident_report(caller, step)).await?,
         Verb::Decisions => Box::pin(all_decisions(caller, step)).await?,
         Verb::Digest => Box::pin(activity::digest(caller, step)).await?,
-        Verb::Schedules => activity::schedules(caller),
         Verb::Segment => Box::pin(audiences::segment(caller, step, values)).await?,
         Verb::Audience => {
             let owned = caller.clone();
@@ -322,7 +321,8 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
 
 async fn kills(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     let is_kill = |record: &v1::AuditRecord| {
-        AuditAction::FlagTrip.is_in(record) || AuditAction::FlagResume.is_in(record)
+        (AuditAction::FlagTrip.is_in(record) || AuditAction::FlagResume.is_in(record))
+            && sees(caller, step, &record.resource)
     };
     let kills = activity::audit(caller, &caller.name("flags", ""), &step.intent, is_kill).await?;
     let mut lines = activity::section(&format!("Kills and resumes{}", scope(step)), kills);

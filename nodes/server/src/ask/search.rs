@@ -25,7 +25,7 @@ use crate::services::stale::StaleFlags;
 
 pub const MAX_RESULTS: usize = 100;
 
-fn state(flag: &Flag, now: i64) -> FlagState {
+pub fn state(flag: &Flag, now: i64) -> FlagState {
     let off = off_variant(flag).map_or("", String::as_str);
     let mut off_shares = BTreeSet::new();
     let is_exhaustive = flag.rules.iter().any(|rule| {
@@ -310,7 +310,7 @@ fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64
     }
 }
 
-fn matches(caller: &Caller, flag: &Flag, intent: &Intent) -> bool {
+pub fn matches(caller: &Caller, flag: &Flag, intent: &Intent) -> bool {
     let key = key_of(&flag.name);
     let tags = flag.tags.join(" ");
     let is_named = |text: &str, name: &Option<String>| {

@@ -1,6 +1,7 @@
 //! What the learners and the assistant advise, against plain counts.
 
 mod cleanup;
+mod conditions;
 mod designs;
 mod memory;
 mod proposals;

@@ -61,6 +61,10 @@ fn ask_knows_teams_authors_and_environments() {
                 "needs clarification",
             ),
             (
+                "promote everything",
+                "featureops environment promote --help",
+            ),
+            (
                 "Staging only: turn on coupons",
                 "Plan for coupons in staging",
             ),
