@@ -115,6 +115,20 @@ fn read(args: &ImportArgs, text: &str, target: &Target<'_>) -> Result<Import, Fa
     }))
 }
 
+fn warn_of_vendor_options(args: &ImportArgs, file: &Import) {
+    let for_vendors = [
+        ("--project", &args.project),
+        ("--segment-prefix", &args.segment_prefix),
+    ];
+    for (option, value) in for_vendors {
+        if value.is_some() && file.source.is_empty() {
+            progress(&format!(
+                "warning: {option} has no effect, because the file is no vendor's export"
+            ));
+        }
+    }
+}
+
 pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> {
     let text = render::read_text_within(&args.file, VENDOR_BYTES_MAX)?;
     let target = Target {
@@ -145,18 +159,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         },
     )?;
 
-    let for_vendors = [
-        ("--project", &args.project),
-        ("--segment-prefix", &args.segment_prefix),
-    ];
-    for (option, value) in for_vendors {
-        if value.is_some() && file.source.is_empty() {
-            progress(&format!(
-                "warning: {option} has no effect, because the file is no vendor's export"
-            ));
-        }
-    }
-
+    warn_of_vendor_options(&args, &file);
     let cannot_trip = file.without_safe;
     let id = args.write.request.id()?;
     let conflicts = if args.overwrite {
