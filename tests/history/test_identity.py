@@ -216,6 +216,21 @@ class Identity(NodeTest):
         wait_for("the accounts after the ship", lambda: totals(node.read(query)) == expected)
         self.assertIn("holdout_unit", notes(node.read(query)))
 
+    def test_a_holdout_reads_a_tables_accounts_before_a_ship(self):
+        node, teams = self.node, [f"{n:03}" for n in range(30)]
+        node.run("holdout set quarter --share 30% --everywhere true")
+        start_experiment(node, "--primary-metric orders --randomize-by accountId")
+        for team in teams:
+            served_variant(node, f"ada-{team}", accountId=team)
+        query = "holdout query quarter --metric orders"
+        wait_for("the accounts", lambda: sum(count for count, _ in totals(node.read(query))) == len(teams))
+
+        table = Path(node.folder, "orders.csv")
+        rows = [f"billing-{team},{team},{stamp(time.time() + 1)}" for team in teams]
+        table.write_text("\n".join(["user_id,account_id,time", *rows]))
+        expected = [(count, count) for count, _ in totals(node.read(query))]
+        wait_for("the table's rows", lambda: totals(node.read(f"{query} --events {table}")) == expected)
+
     def test_segments_official_libraries(self):
         node, url, errors = self.node, f"http://{self.node.address}", []
         node.run(f"metric set revenue --event '{ORDER}' --value total")

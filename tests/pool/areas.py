@@ -86,6 +86,7 @@ AREAS = {
             "test_queries",
             "test_results",
             "test_sequences.Folder",
+            "test_snapshots",
             "test_store",
             "test_tables.Folder",
             "test_warehouse",

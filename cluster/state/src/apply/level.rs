@@ -63,6 +63,9 @@ impl State {
         if !self.stores_exclusions() && level >= levels::EXCLUSIONS {
             self.adopt_removed_arms();
         }
+        if self.feature_level() < levels::SHARED_POSITIONS && level >= levels::SHARED_POSITIONS {
+            self.store.drop_unindexed_records();
+        }
         self.feature_level = level;
         let done = Done {
             version: u64::from(level),

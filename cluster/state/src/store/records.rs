@@ -124,6 +124,25 @@ impl Store {
         counts
     }
 
+    /// Drops the records that an earlier feature level left out of the index, and so out of lists and snapshots.
+    /// They cannot be indexed instead, because a node that has started from a snapshot no longer has them.
+    pub(crate) fn drop_unindexed_records(&mut self) {
+        for table in self.tables.values_mut() {
+            let is_unindexed =
+                |record: &StoredRecord| !table.by_position.contains_key(&place_of(record));
+            let unindexed: Vec<Key> = table
+                .by_key
+                .iter()
+                .filter(|(_, record)| is_unindexed(record))
+                .map(|(id, _)| id.clone())
+                .collect();
+
+            for id in &unindexed {
+                Arc::make_mut(table).remove(id);
+            }
+        }
+    }
+
     pub(super) fn expire_records(&mut self, now_ms: i64, level: u32) {
         for kind in RECORDS {
             if level >= crate::flags::relays::LASTING_LEVEL

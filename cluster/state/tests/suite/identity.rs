@@ -236,6 +236,31 @@ fn a_snapshot_remembers_every_id_of_an_erasure() {
 }
 
 #[test]
+fn nodes_agree_on_earlier_erasures_once_the_level_is_raised() {
+    let after_raise = |has_restarted: bool| {
+        let mut driver = Driver::at_level(levels::SHARED_POSITIONS - 1);
+        let link = |device| LinkFact {
+            anonymous_hash: hash(device),
+            user_hash: hash(0),
+            ..Default::default()
+        };
+        driver.send(|batch| batch.links = vec![link(1), link(2)]);
+        driver.done(crate::driver::erase(hash(0)));
+        if has_restarted {
+            driver.restart();
+        }
+
+        driver.raise(levels::SHARED_POSITIONS);
+        let remembered = [0, 1, 2].map(|id| driver.state.erased_ms("production", hash(id)));
+        for id in 0..3 {
+            driver.done(crate::driver::erase(hash(id)));
+        }
+        (remembered, driver.state.digest())
+    };
+    assert_eq!(after_raise(false), after_raise(true));
+}
+
+#[test]
 fn an_experiment_on_accounts_keeps_the_holdout_rule_that_it_started_with() {
     for (level, attribute) in [(levels::UNIFIED_IDS - 1, ""), (levels::UNIFIED_IDS, "team")] {
         let mut driver = Driver::at_level(level);

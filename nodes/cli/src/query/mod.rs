@@ -22,6 +22,8 @@ use featureops_text::rule::parse_clause;
 use featureops_tools::facts::events::{Chosen, EventColumns};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
+use crate::listing::{MAX_LISTED, read_pages};
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Sql {
     Duckdb,
@@ -188,6 +190,14 @@ pub async fn run(
                 columns.read_as_id(&experiment.unit_attribute);
                 keys.extend(keys.is_empty().then_some(experiment.primary_metric));
             } else {
+                // A holdout names an attribute only after a ship.
+                let request = v1::ListExperimentsRequest::default();
+                let all: v1::ListExperimentsResponse =
+                    read_pages(session, MAX_LISTED, 200, request).await?;
+                for experiment in &all.experiments {
+                    columns.read_as_id(&experiment.unit_attribute);
+                }
+
                 let holdout = session.read(v1::GetHoldoutRequest { name }).await?;
                 for held in holdout.held_variants.values() {
                     columns.read_as_id(&held.unit_attribute);
