@@ -312,6 +312,14 @@ pub async fn send(
 
     let mut change = session.client.write(&request_id, request, unary).await?;
 
+    // The state machine does not know the memory, so only the review names a past loser.
+    let reviewed = change.review.iter().flat_map(|review| &review.consequences);
+    for finding in reviewed.flat_map(|found| &found.findings) {
+        if finding.code() == v1::consequence::Code::RepeatsLoss {
+            session.client.warnings().print(&finding.text);
+        }
+    }
+
     // A change that waits for its time or for approval has disturbed nothing yet, so only its review has its consequences.
     if change.state() != State::Applied
         && let Some(found) = change

@@ -70,7 +70,9 @@ fn imports(state: &State, environment: &str, except: &str) -> Vec<Vec<MemoryEntr
         .stored_in::<MemoryImport>(environment, "")
         .filter(|import| !import.value.benchmark && import.id != except)
         .collect();
-    stored.sort_by_key(|import| Reverse(import.update_ms));
+
+    // Imports within one tick have the same time, but an etag ends in the position of its write.
+    stored.sort_by_cached_key(|import| Reverse((import.etag.len(), import.etag.clone())));
     stored
         .into_iter()
         .map(|import| metrics.read(&import.id, import.value.entries))

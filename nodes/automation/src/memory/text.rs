@@ -78,16 +78,18 @@ fn finish(mut lines: Vec<String>, notes: &[String]) -> String {
         .collect()
 }
 
-/// A variant with its text or price, which a generated key such as `copy-7fa7fa` does not tell.
+/// A variant's text or price, which a generated key such as `copy-7fa7fa` does not tell.
 #[doc(hidden)]
-pub fn variant(effect: &MemoryEffect) -> String {
-    let is_telling = |text: &String| {
-        !["true", "false", effect.variant.as_str()].contains(&text.trim_matches('"'))
-            && !text.starts_with("\"data:")
-    };
-    match effect.value.as_ref().map(value_text).filter(is_telling) {
-        Some(text) if effect.variant.is_empty() => format!("{text:.120}"),
-        Some(text) => format!("{} = {text:.120}", effect.variant),
+pub fn telling_value(effect: &MemoryEffect) -> Option<String> {
+    let text = value_text(effect.value.as_ref()?);
+    let is_plain = ["true", "false", effect.variant.as_str()].contains(&text.trim_matches('"'));
+    (!is_plain && !text.starts_with("\"data:")).then(|| format!("{text:.120}"))
+}
+
+fn variant(effect: &MemoryEffect) -> String {
+    match telling_value(effect) {
+        Some(text) if effect.variant.is_empty() => text,
+        Some(text) => format!("{} = {text}", effect.variant),
         None => effect.variant.clone(),
     }
 }

@@ -239,7 +239,15 @@ fn line(caller: &Caller, outcome: &ExperimentOutcome) -> String {
     let ago = |label: &str, time: Option<Timestamp>| {
         time.map(|time| format!("{label} {}", describe::ago(time, caller.now())))
     };
-    let shipped = Some(&entry.shipped_variant).filter(|variant| !variant.is_empty());
+    let value_of = |variant: &str| {
+        let mut effects = entry.effects.iter();
+        let effect = effects.find(|effect| effect.variant == variant && effect.value.is_some());
+        let value = effect.and_then(featureops_automation::memory::text::telling_value);
+        value.map(|value| format!(" ({value})")).unwrap_or_default()
+    };
+    let shipped = Some(&entry.shipped_variant)
+        .filter(|variant| !variant.is_empty())
+        .map(|variant| format!("{variant}{}", value_of(variant)));
 
     let mut parts = Vec::new();
     if entry.source.is_empty() {
@@ -255,8 +263,9 @@ fn line(caller: &Caller, outcome: &ExperimentOutcome) -> String {
 
         parts.extend(outcome.variants.iter().map(|variant| {
             format!(
-                "result of \"{}\": {}",
+                "result of \"{}\"{}: {}",
                 variant.variant,
+                value_of(&variant.variant),
                 reading_text(variant.reading())
             )
         }));
