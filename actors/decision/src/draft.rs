@@ -10,6 +10,8 @@
 //!
 //! Open points are advisory and never prevent a start.
 
+use featureops_proto::internal::words::ChecklistPoint;
+
 use crate::analysis::power::Midway;
 
 /// Target power for sample sizes.
@@ -105,7 +107,7 @@ pub fn hypothesis(text: &str, metric: &str) -> Point {
     let example = format!("for example: {metric} rises by 2%, because fewer people have to search");
     if text.trim().is_empty() {
         return point(
-            "hypothesis",
+            ChecklistPoint::Hypothesis.as_str(),
             true,
             format!("no hypothesis; state the expected result, {example}"),
         );
@@ -113,12 +115,12 @@ pub fn hypothesis(text: &str, metric: &str) -> Point {
 
     match lacks(text, metric).as_slice() {
         [] => point(
-            "hypothesis",
+            ChecklistPoint::Hypothesis.as_str(),
             false,
             "it names the metric, a direction and a size",
         ),
         lacking => point(
-            "hypothesis",
+            ChecklistPoint::Hypothesis.as_str(),
             true,
             format!(
                 "it does not name {}, so it cannot be tested; {example}",
@@ -185,13 +187,17 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
     let mut found = vec![hypothesis(draft.hypothesis, draft.metric)];
     found.push(match draft.guardrails {
         0 => point(
-            "guardrails",
+            ChecklistPoint::Guardrails.as_str(),
             true,
             "no guardrail metric would stop a harmful arm; add one to the draft",
         ),
-        1 => point("guardrails", false, "one guardrail metric is set"),
+        1 => point(
+            ChecklistPoint::Guardrails.as_str(),
+            false,
+            "one guardrail metric is set",
+        ),
         count => point(
-            "guardrails",
+            ChecklistPoint::Guardrails.as_str(),
             false,
             format!("{count} guardrail metrics are set"),
         ),
@@ -201,7 +207,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
     let whole = |units: f64| libm::ceil(units) as u64;
     match (draft.history, needed) {
         (None, _) => found.push(point(
-            "history",
+            ChecklistPoint::History.as_str(),
             true,
             format!(
                 "no earlier experiment measured {}, so the sample size cannot be estimated; see \
@@ -210,7 +216,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             ),
         )),
         (Some(_), None) => found.push(point(
-            "size",
+            ChecklistPoint::Size.as_str(),
             true,
             format!(
                 "no sample size can detect a lift of {lift}% in {}; choose another metric or a larger lift",
@@ -218,7 +224,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             ),
         )),
         (Some(_), Some(needed)) if needed > draft.planned as f64 => found.push(point(
-            "size",
+            ChecklistPoint::Size.as_str(),
             true,
             format!(
                 "a lift of {lift}% needs {} units for 80% power, but {} are planned; raise \
@@ -228,7 +234,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             ),
         )),
         (Some(_), Some(needed)) => found.push(point(
-            "size",
+            ChecklistPoint::Size.as_str(),
             false,
             format!(
                 "a lift of {lift}% needs {} units for 80% power; {} are planned",
@@ -242,13 +248,13 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
         let shown = crate::number::ten_digits(libm::round(days * 10.0) / 10.0);
         found.push(if days > DAYS_MAX {
             point(
-                "duration",
+                ChecklistPoint::Duration.as_str(),
                 true,
                 format!("at current traffic this takes {shown} days, more than eight weeks"),
             )
         } else {
             point(
-                "duration",
+                ChecklistPoint::Duration.as_str(),
                 false,
                 format!("at current traffic this takes {shown} days"),
             )

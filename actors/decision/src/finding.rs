@@ -1,5 +1,6 @@
 //! A problem with an experiment's data.
 
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{self, ResultNote};
 
 use crate::blocks::{Block, blocks};
@@ -22,13 +23,13 @@ pub(crate) fn of_blocks(inputs: &v1::DecisionInputs) -> Vec<Finding> {
     let finding = |block: Block| {
         let (id, fix) = match block {
             Block::SampleRatio { .. } => (
-                "sample_ratio",
+                FindingId::SampleRatio.as_str(),
                 "check that every variant's exposures are sent",
             ),
             Block::Unrecorded { .. } | Block::UnequalMarks { .. } => {
-                ("unrecorded", "see 'featureops doctor'")
+                (FindingId::Unrecorded.as_str(), "see 'featureops doctor'")
             }
-            Block::Crossed { .. } => ("units_in_two_arms", "start a new experiment"),
+            Block::Crossed { .. } => (FindingId::UnitsInTwoArms.as_str(), "start a new experiment"),
         };
 
         Finding {
@@ -49,15 +50,18 @@ impl From<Finding> for ResultNote {
 
         // Only a plain word is capitalized; some findings start with a metric's key.
         let is_plain = [
-            "sample_ratio",
-            "unmatched",
-            "link_conflicts",
-            "edited",
-            "dominated",
-            "silent_guardrail",
+            FindingId::SampleRatio.as_str(),
+            FindingId::Unmatched.as_str(),
+            FindingId::LinkConflicts.as_str(),
+            FindingId::Edited.as_str(),
+            FindingId::Dominated.as_str(),
+            FindingId::SilentGuardrail.as_str(),
+            FindingId::NoOutcomes.as_str(),
+            FindingId::NoTraffic.as_str(),
+            FindingId::NoValues.as_str(),
         ];
 
-        let is_plain = is_plain.contains(&finding.id) || finding.id.starts_with("no_");
+        let is_plain = is_plain.contains(&finding.id);
         let first = letters.next().map(|letter| {
             if is_plain {
                 letter.to_ascii_uppercase()

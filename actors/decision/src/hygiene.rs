@@ -24,6 +24,7 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1;
 
 use crate::blocks::CROSSED_SHARE_MAX;
@@ -113,7 +114,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
             switched * 100.0
         );
 
-        say("diluted", false, text);
+        say(FindingId::Diluted.as_str(), false, text);
     } else if evidence.inputs.optimizer.is_some() && switched > CROSSED_SHARE_MAX {
         let text = format!(
             "{:.1}% of users saw more than one variant (ramp steps, step-downs, --no-sticky or in-process clients). \
@@ -121,7 +122,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
             switched * 100.0
         );
 
-        say("diluted", false, text);
+        say(FindingId::Diluted.as_str(), false, text);
     }
 
     if let Some(dropped) = evidence.verdicts.get("WAITING_FULL") {
@@ -130,7 +131,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
              send exposures before metric events"
         );
 
-        say("waiting_full", false, text);
+        say(FindingId::WaitingFull.as_str(), false, text);
     }
 
     let after_stop = evidence.verdicts.get("AFTER_STOP").copied().unwrap_or(0);
@@ -149,7 +150,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
     if arms > 0 {
         let text = "an arm's value was changed while the experiment ran, so its results mix two treatments; stop \
          it and start a new one";
-        say("edited", true, text.to_owned());
+        say(FindingId::Edited.as_str(), true, text.to_owned());
     }
 
     if audience > 0 {
@@ -158,21 +159,21 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
              later units may not be comparable"
         );
 
-        say("edited", false, text);
+        say(FindingId::Edited.as_str(), false, text);
     }
 
     if let Some(text) = late(evidence.verdicts) {
-        say("late", false, text);
+        say(FindingId::Late.as_str(), false, text);
     }
     if evidence.running {
         if let Some(text) = no_traffic(evidence) {
-            say("no_traffic", false, text);
+            say(FindingId::NoTraffic.as_str(), false, text);
         }
         if let Some(text) = no_outcomes(evidence.inputs) {
-            say("no_outcomes", false, text);
+            say(FindingId::NoOutcomes.as_str(), false, text);
         }
         for text in zombie(evidence) {
-            say("zombie", false, text);
+            say(FindingId::Zombie.as_str(), false, text);
         }
     }
 

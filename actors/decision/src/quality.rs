@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
@@ -136,7 +137,7 @@ pub(crate) fn findings(
     };
 
     say(
-        "outside_window",
+        FindingId::OutsideWindow.as_str(),
         (of("OUTSIDE_WINDOW"), of("OUTSIDE_WINDOW") + counted),
         OUTSIDE_WINDOW_SHARE,
         "came after their user's attribution window and were not counted, so an effect that appears later is not \
@@ -144,7 +145,7 @@ pub(crate) fn findings(
     );
 
     say(
-        "ahead_of_exposure",
+        FindingId::AheadOfExposure.as_str(),
         (
             counts(inputs).map_or(0.0, |counts| counts.ahead_of_exposure as f64),
             counted,
@@ -172,7 +173,7 @@ fn unmatched(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Option<F
          happens when the key changes at sign-in; send the earlier key as the attribute anonymousId",
         primary.metric, by_arm
     );
-    (most > UNMATCHED_SHARE).then(|| finding("unmatched", blocks, text))
+    (most > UNMATCHED_SHARE).then(|| finding(FindingId::Unmatched.as_str(), blocks, text))
 }
 
 /// Links that leave in doubt which arm an event belongs to.
@@ -188,7 +189,7 @@ fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding>
             counts.lost_links
         );
 
-        found.push(finding("lost_links", true, text));
+        found.push(finding(FindingId::LostLinks.as_str(), true, text));
     }
 
     let shared = counts.shared_device_users as f64;
@@ -200,7 +201,7 @@ fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding>
         );
 
         found.push(finding(
-            "shared_devices",
+            FindingId::SharedDevices.as_str(),
             shared >= EVENTS_MIN && shared > SHARED_SHARE_BLOCKS * units,
             text,
         ));
@@ -225,7 +226,7 @@ fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding>
             primary.metric
         );
 
-        found.push(finding("link_conflicts", differs, text));
+        found.push(finding(FindingId::LinkConflicts.as_str(), differs, text));
     }
 
     found
@@ -366,7 +367,7 @@ fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
         silent.metric
     );
 
-    Some(finding("silent_guardrail", false, text))
+    Some(finding(FindingId::SilentGuardrail.as_str(), false, text))
 }
 
 /// A mean whose events are worth 1 each, which is the API's default for a missing value.
@@ -383,6 +384,6 @@ fn without_values(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Opti
              each event's value, or use a metric of --kind count",
             metric.metric
         );
-        finding("no_values", false, text)
+        finding(FindingId::NoValues.as_str(), false, text)
     })
 }

@@ -24,6 +24,7 @@ mod verdicts;
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::experiment_result::{Reading, Source};
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{self, ExperimentResult, MetricResult, MetricSums, ResultMetric};
@@ -311,7 +312,7 @@ impl Judgement {
             .result
             .warnings
             .iter()
-            .any(|warning| warning.id == "history_gap");
+            .any(|warning| warning.id == FindingId::HistoryGap);
         let lost = self
             .board
             .rows

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use featureops_decision::analysis::winners_curse::planning_lift;
 use featureops_proto::internal::value::string_of;
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
     ContrastStatus, EffectResult, Experiment, ExperimentAnalysis, ExperimentResult,
@@ -158,11 +159,11 @@ fn as_judged(effect: MemoryEffect, result: Option<&ExperimentResult>) -> Option<
         .find(|cell| cell.variant == effect.variant)?;
 
     let verdict = match (effect.secondary, cell.reading()) {
-        (false, _) if variant.reading() == Reading::Mixed => "mixed",
+        (false, _) if variant.reading() == Reading::Mixed => VerdictWord::Mixed.as_str(),
         (false, _) => &variant.verdict,
-        (true, Reading::Better) => "better",
-        (true, Reading::Worse) => "worse",
-        (true, _) => "inconclusive",
+        (true, Reading::Better) => VerdictWord::Better.as_str(),
+        (true, Reading::Worse) => VerdictWord::Worse.as_str(),
+        (true, _) => VerdictWord::Inconclusive.as_str(),
     };
 
     let measured = MemoryEstimate {
@@ -191,7 +192,7 @@ fn of_earlier_phase(
 ) -> Vec<MemoryEffect> {
     let effect = |phase: &PhaseResult, contrast: &ContrastStatus| {
         let decision = phase.decisions.iter().find(|decision| {
-            decision.variant == contrast.variant && decision.verdict != "blocked"
+            decision.variant == contrast.variant && decision.verdict != VerdictWord::Blocked
         })?;
         let result = analysis
             .results
@@ -239,15 +240,17 @@ fn of_earlier_phase(
 fn side_effect(result: &EffectResult, measured: MemoryEstimate, early: bool) -> &'static str {
     let is_clear = (measured.lower > 0.0 || measured.upper < 0.0) && result.believed_among_all;
     match (measured.estimate < 0.0) == result.lower_is_better {
-        _ if !is_clear || (early && result.guardrail_margin.is_none()) => "inconclusive",
-        true => "better",
-        false => "worse",
+        _ if !is_clear || (early && result.guardrail_margin.is_none()) => {
+            VerdictWord::Inconclusive.as_str()
+        }
+        true => VerdictWord::Better.as_str(),
+        false => VerdictWord::Worse.as_str(),
     }
 }
 
 /// Whether a result may count in statistics, priors and forecasts.
 pub(crate) fn is_evidence(effect: &MemoryEffect) -> bool {
-    is_usable(effect) && !effect.early && effect.verdict != "blocked"
+    is_usable(effect) && !effect.early && effect.verdict != VerdictWord::Blocked
 }
 
 /// Whether the lift has a logarithm and a usable standard error.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use featureops_decision::special::normal_cdf;
 use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryEstimate, MemoryForecast};
 
 use crate::entry::is_evidence;
@@ -53,10 +54,10 @@ pub fn is_win(effect: &MemoryEffect) -> bool {
         return !effect.early && crate::outcome::judgement(effect) == Reading::Better;
     }
 
-    match effect.verdict.as_str() {
+    match VerdictWord::of(&effect.verdict) {
         _ if effect.early => false,
-        "" => sign(effect) * effect.lift > Z_95 * effect.standard_error,
-        verdict => matches!(verdict, "ship" | "better"),
+        _ if effect.verdict.is_empty() => sign(effect) * effect.lift > Z_95 * effect.standard_error,
+        verdict => matches!(verdict, Some(VerdictWord::Ship | VerdictWord::Better)),
     }
 }
 
@@ -67,13 +68,15 @@ pub fn is_loss(effect: &MemoryEffect) -> bool {
         return !effect.early && is_worse && effect.reading() != Reading::Better;
     }
 
-    match effect.verdict.as_str() {
+    match VerdictWord::of(&effect.verdict) {
         _ if effect.early => false,
-        "" => sign(effect) * effect.lift < -Z_95 * effect.standard_error,
-        "kill" => !effect
+        _ if effect.verdict.is_empty() => {
+            sign(effect) * effect.lift < -Z_95 * effect.standard_error
+        }
+        Some(VerdictWord::Kill) => !effect
             .measured
             .is_some_and(|measured| improvement(effect, measured).lower > 0.0),
-        verdict => verdict == "worse",
+        verdict => verdict == Some(VerdictWord::Worse),
     }
 }
 

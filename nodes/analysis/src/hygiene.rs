@@ -2,6 +2,7 @@
 
 use featureops_decision::blocks::CROSSED_SHARE_MAX;
 use featureops_decision::hygiene::Finding;
+use featureops_proto::internal::words::FindingId;
 use featureops_text::format::{count_text as count, digits, part_text as part, shell_word};
 use serde_json::{Value, json};
 
@@ -59,7 +60,11 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
             part(share)
         );
 
-        say("units_in_two_arms", text, share > CROSSED_SHARE_MAX);
+        say(
+            FindingId::UnitsInTwoArms.as_str(),
+            text,
+            share > CROSSED_SHARE_MAX,
+        );
     }
 
     note_skipped_rows(read, &mut say);

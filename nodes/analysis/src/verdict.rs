@@ -7,6 +7,7 @@ pub use automatic::Automatic;
 use featureops_decision::analysis::ruling::{Evidence, Guarded, Ruling, believed, explain};
 use featureops_decision::internal::ruling::{Facts, Outcome, rule};
 use featureops_decision::verdict::ArmVerdict;
+use featureops_proto::internal::words::{FindingId, VerdictWord};
 use featureops_text::format::{count_text as count, digits, part_text as part, percent_text};
 use featureops_text::internal::result::NEEDS_DIRECTION;
 use serde_json::{Value, json};
@@ -197,12 +198,14 @@ fn verdict(
     };
 
     let mut sentences = Vec::new();
-    let decision = lines.first().map_or("blocked", |primary| {
-        let rival = rival(primary, shipped, tester);
-        decision(report, primary, lines, rival.as_ref(), &mut |text, ids| {
-            sentences.push(sentence(text, ids))
-        })
-    });
+    let decision = lines
+        .first()
+        .map_or(VerdictWord::Blocked.as_str(), |primary| {
+            let rival = rival(primary, shipped, tester);
+            decision(report, primary, lines, rival.as_ref(), &mut |text, ids| {
+                sentences.push(sentence(text, ids))
+            })
+        });
 
     let tested = Headline {
         decision,
@@ -236,7 +239,7 @@ fn verdict(
     let mut say = |text: String, statistics: &[&str]| sentences.push(sentence(text, statistics));
 
     // Why nothing can be told of the primary metric stands in the decision, when that is to wait.
-    let said = is_tested && decision == "keep_running" && primary.absolute.is_err();
+    let said = is_tested && decision == VerdictWord::KeepRunning && primary.absolute.is_err();
     let told = lines.iter().skip(usize::from(said));
     for line in told {
         let guard =
@@ -263,7 +266,10 @@ fn verdict(
 
     // Where next to nothing is taken off there is nothing to say.
     let shown = effect(primary).map(|(shown, _)| shown.estimate).ok();
-    if let ("ship", Some(lift)) = (decision, lift.filter(|lift| Some(lift) != shown.as_ref())) {
+    if let (Some(VerdictWord::Ship), Some(lift)) = (
+        VerdictWord::of(decision),
+        lift.filter(|lift| Some(lift) != shown.as_ref()),
+    ) {
         let text =
             format!("Plan for {lift}, because a significant result tends to overstate the effect.");
         say(text, &[&primary.id()]);
@@ -357,11 +363,11 @@ pub(crate) fn reading(report: &Report<'_>, arm: &str) -> &'static str {
         .first()
         .map_or(Outcome::Blocked, |primary| outcome(report, primary, &lines))
     {
-        Outcome::Blocked => "blocked",
-        Outcome::Harmful | Outcome::Worse => "worse",
-        Outcome::Mixed => "mixed",
-        Outcome::Better | Outcome::Uncleared => "better",
-        _ => "inconclusive",
+        Outcome::Blocked => VerdictWord::Blocked.as_str(),
+        Outcome::Harmful | Outcome::Worse => VerdictWord::Worse.as_str(),
+        Outcome::Mixed => VerdictWord::Mixed.as_str(),
+        Outcome::Better | Outcome::Uncleared => VerdictWord::Better.as_str(),
+        _ => VerdictWord::Inconclusive.as_str(),
     }
 }
 
@@ -425,7 +431,7 @@ fn decision(
             format!("Undecided: {primary_name} is significantly better, but {question}."),
             &[&id, NEEDS_DIRECTION],
         );
-        return "keep_running";
+        return VerdictWord::KeepRunning.as_str();
     }
 
     if let (Outcome::Mixed, Some(worse)) = (outcome, harmed(lines)) {
@@ -436,7 +442,7 @@ fn decision(
         );
 
         say(text, &[&id, &worse.id()]);
-        return "keep_running";
+        return VerdictWord::KeepRunning.as_str();
     }
 
     match ruling(report, primary, outcome, guards, rival) {
@@ -444,7 +450,7 @@ fn decision(
             if let Some(finding) = report.blocked(Some(primary.arm)) {
                 say(format!("Blocked: {}.", finding.text), &[finding.id]);
             }
-            "blocked"
+            VerdictWord::Blocked.as_str()
         }
         Ruling::Harmed(at) => {
             let (guardrail, harmed) = guard(at);
@@ -453,7 +459,7 @@ fn decision(
                 &[&harmed],
             );
 
-            "kill"
+            VerdictWord::Kill.as_str()
         }
         Ruling::Worse => {
             say(
@@ -461,7 +467,7 @@ fn decision(
                 &[&id],
             );
 
-            "kill"
+            VerdictWord::Kill.as_str()
         }
         Ruling::ByChance => {
             let arms = report.arms.len().saturating_sub(1);
@@ -469,7 +475,7 @@ fn decision(
                 "{wait}: {primary_name} looks better, but is not significant after correcting for {arms} treatments (Holm)."
             );
             say(text, &[&id]);
-            "keep_running"
+            VerdictWord::KeepRunning.as_str()
         }
         Ruling::Unguarded(at) => {
             let (guardrail, open) = guard(at);
@@ -477,7 +483,7 @@ fn decision(
                 "{wait}: {primary_name} improved, but a regression of the guardrail {guardrail} cannot be ruled out yet."
             );
             say(text, &[&id, &open]);
-            "keep_running"
+            VerdictWord::KeepRunning.as_str()
         }
         Ruling::Beaten => {
             let (arm, apart) = rival
@@ -487,7 +493,7 @@ fn decision(
                 "Kill: {primary_name} improved, but {arm} is significantly better ({apart}); ship {arm} instead."
             );
             say(text, &[&id, &format!("{primary_name}.{arm}")]);
-            "kill"
+            VerdictWord::Kill.as_str()
         }
         Ruling::Better => {
             say(
@@ -495,7 +501,7 @@ fn decision(
                 &[&id],
             );
 
-            "ship"
+            VerdictWord::Ship.as_str()
         }
         Ruling::Unmeasured => {
             let text = format!(
@@ -504,18 +510,18 @@ fn decision(
             );
 
             say(text, &[&id]);
-            "keep_running"
+            VerdictWord::KeepRunning.as_str()
         }
         ruling @ (Ruling::Powered | Ruling::Exhausted) => {
             say(
                 iterate_text(report, primary, matches!(ruling, Ruling::Powered)),
                 &[&id],
             );
-            "iterate"
+            VerdictWord::Iterate.as_str()
         }
         Ruling::Underpowered => {
             say(underpowered_text(report, primary), &[&id]);
-            "keep_running"
+            VerdictWord::KeepRunning.as_str()
         }
     }
 }
@@ -530,7 +536,7 @@ fn ship_text(
     let is_silent = report
         .hygiene
         .iter()
-        .any(|finding| finding.id == "silent_guardrail");
+        .any(|finding| finding.id == FindingId::SilentGuardrail);
 
     let guards = if !has_guardrails || is_silent {
         ""

@@ -13,6 +13,7 @@ use std::time::Duration;
 use featureops_actors::supervisor;
 use featureops_core::store;
 use featureops_decision::internal::result::piled_text;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{HistorySums, Metric};
 use featureops_state::State;
 use featureops_state::results::JudgedPhase;
@@ -34,10 +35,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The ids of the warnings on a result that are also printed after a file of events is uploaded.
 pub(crate) const ABOUT_LOADS: [&str; 4] = [
-    "skipped_load",
-    "missing_column",
-    "unsettled_rows",
-    "short_load_period",
+    FindingId::SkippedLoad.as_str(),
+    FindingId::MissingColumn.as_str(),
+    FindingId::UnsettledRows.as_str(),
+    FindingId::ShortLoadPeriod.as_str(),
 ];
 
 /// Why an experiment's sums are refreshed from the history, which decides how much work is done.

@@ -123,17 +123,27 @@ pub fn compile(
 /// A flag that does not compile at all is refused, not warned about.
 #[must_use]
 pub fn warnings(flag: &v1::Flag, environment: &v1::Environment) -> Vec<(String, String)> {
+    let issues = issues(flag, environment);
+    issues.iter().map(warning).collect()
+}
+
+/// An issue's path and its sentence.
+pub(crate) fn warning(issue: &CompileError) -> (String, String) {
+    (
+        issue.path.clone(),
+        format!("'{}': {}", issue.value, issue.message),
+    )
+}
+
+/// The [`warnings`] with their offending values.
+pub(crate) fn issues(flag: &v1::Flag, environment: &v1::Environment) -> Vec<CompileError> {
     let variants = if flag.imported {
         imported_variants(flag)
     } else {
         variants(flag)
     };
     let issues = variants.and_then(|(_, variants)| targeting(flag, environment, &variants));
-    let issues = issues.map(|(_, issues)| issues).unwrap_or_default();
-    issues
-        .into_iter()
-        .map(|issue| (issue.path, format!("'{}': {}", issue.value, issue.message)))
-        .collect()
+    issues.map(|(_, issues)| issues).unwrap_or_default()
 }
 
 /// The targeting rule, and what in it cannot work.

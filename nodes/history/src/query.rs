@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use featureops_decision::internal::result;
 use featureops_decision::sample_ratio::same_shares;
 use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{
     ExperimentResult, HistoryGap, QueryNote, QueryResult, QueryRow, experiment_result,
@@ -111,7 +112,7 @@ fn interval_note(result: &QueryResult) -> Option<QueryNote> {
         .any(|row| row.lift.is_some() && row.lift_lower.and(row.lift_upper).is_none());
     let text = "a lift has no interval while control's mean is too uncertain to divide by. Wait for more users, or \
                 read the interval of the difference in -o json";
-    is_unbounded.then(|| note("no_interval", text))
+    is_unbounded.then(|| note(FindingId::NoInterval.as_str(), text))
 }
 
 fn metric_notes(plan: &Plan, metric: &MetricPlan, figures: &Figures) -> Vec<QueryNote> {
@@ -121,7 +122,7 @@ fn metric_notes(plan: &Plan, metric: &MetricPlan, figures: &Figures) -> Vec<Quer
         let key = &metric.key;
         let users = plural(figures.left_out, "user");
         notes.push(note(
-            "early",
+            FindingId::Early.as_str(),
             format!("{key}: {users} were left out, because they have not reached its period"),
         ));
     }
@@ -158,7 +159,7 @@ fn early_note(metric: &MetricPlan, plan: &Plan, young: u64) -> QueryNote {
     let users = plural(young, "user");
     if plan.complete_windows {
         return note(
-            "early",
+            FindingId::Early.as_str(),
             format!("{key}: {users} were left out, because their window has not ended"),
         );
     }
@@ -166,7 +167,7 @@ fn early_note(metric: &MetricPlan, plan: &Plan, young: u64) -> QueryNote {
         "{key}: {users} were not followed for the whole window, so a variant that only makes people act sooner looks better; \
          --complete-windows leaves them out"
     );
-    note("early", text)
+    note(FindingId::Early.as_str(), text)
 }
 
 fn selection_notes(selection: &Selection, plan: &Plan) -> Vec<QueryNote> {
@@ -211,7 +212,7 @@ fn selection_notes(selection: &Selection, plan: &Plan) -> Vec<QueryNote> {
         let text = "the users left out are not spread over the variants as the others are, so the comparison may be biased; \
                     filter only by what the variant cannot change";
         notes.push(note(
-            "sample_ratio",
+            FindingId::SampleRatio.as_str(),
             if event.is_empty() { text } else { &of_event },
         ));
     }

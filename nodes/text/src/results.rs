@@ -3,6 +3,7 @@
 #[doc(hidden)]
 pub mod fallback;
 
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::{
     ArmDecision, ContrastStatus, FollowUpStatus, PhaseResult, StatedSentence,
@@ -20,9 +21,11 @@ pub const ADJUSTED_MEANS: &str = "Lifts are computed from adjusted means, which 
 #[must_use]
 pub fn verdict_text(verdict: &str, early: bool) -> String {
     let word = verdict.to_ascii_lowercase().replace('_', " ");
-    match word.as_str() {
+    match VerdictWord::of(&word) {
         _ if !early => word,
-        "kill" | "blocked" | "worse" | "better" => format!("{word} (early result)"),
+        Some(
+            VerdictWord::Kill | VerdictWord::Blocked | VerdictWord::Worse | VerdictWord::Better,
+        ) => format!("{word} (early result)"),
         _ => "early result".to_owned(),
     }
 }

@@ -1,6 +1,7 @@
 //! A metric's attribution window as people read it, and the wait that it adds to an experiment.
 
 use featureops_proto::internal::units::{DAY_SECONDS, WEEK_SECONDS};
+use featureops_proto::internal::words::ChecklistPoint;
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::{DaysLeft, Experiment, ExperimentCheck, Metric};
 
@@ -65,7 +66,10 @@ pub fn with_wait(
 /// Adds the wait for the primary metric's window to a checklist and its duration, unless the checklist already has it.
 pub fn add_wait(check: &mut ExperimentCheck, experiment: &Experiment, metric: &Metric) {
     if experiment.rules_version < WAITING_RULES
-        || check.points.iter().any(|point| point.id == "window")
+        || check
+            .points
+            .iter()
+            .any(|point| point.id == ChecklistPoint::Window)
     {
         return;
     }
@@ -107,7 +111,7 @@ pub fn add_wait(check: &mut ExperimentCheck, experiment: &Experiment, metric: &M
         for point in check
             .points
             .iter_mut()
-            .filter(|point| point.id == "duration")
+            .filter(|point| point.id == ChecklistPoint::Duration)
         {
             let [all, enrolling] =
                 [total.days, enrollment.days].map(|days| digits((days * 10.0).round() / 10.0, 6));
@@ -124,7 +128,7 @@ pub fn add_wait(check: &mut ExperimentCheck, experiment: &Experiment, metric: &M
     }
 
     check.points.push(Point {
-        id: "window".to_owned(),
+        id: ChecklistPoint::Window.as_str().to_owned(),
         open,
         text,
     });

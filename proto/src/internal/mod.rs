@@ -12,6 +12,7 @@ pub mod targeting;
 pub mod token;
 pub mod units;
 pub mod value;
+pub mod words;
 
 use crate::v1;
 

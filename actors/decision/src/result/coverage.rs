@@ -2,6 +2,7 @@
 
 use featureops_proto::internal::number::lift as percent;
 use featureops_proto::internal::units::MINUTE_MS;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::timestamp;
 use featureops_proto::v1::load_coverage::Basis;
 use featureops_proto::v1::load_gap::Cause;
@@ -53,9 +54,9 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
     };
     let warning = |gap: &LoadGap| {
         let id = match gap.cause() {
-            Cause::NotLoaded | Cause::Unspecified => "skipped_load",
-            Cause::MissingColumn => "missing_column",
-            Cause::Unsettled => "unsettled_rows",
+            Cause::NotLoaded | Cause::Unspecified => FindingId::SkippedLoad.as_str(),
+            Cause::MissingColumn => FindingId::MissingColumn.as_str(),
+            Cause::Unsettled => FindingId::UnsettledRows.as_str(),
         };
 
         let command = if gap.event.is_empty() {
@@ -94,7 +95,7 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
         );
 
         warnings.push(ResultNote {
-            id: "missing_column".to_owned(),
+            id: FindingId::MissingColumn.as_str().to_owned(),
             text,
             blocks: metric.role() != Role::Secondary,
         });
@@ -108,7 +109,7 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
         );
 
         warnings.push(ResultNote {
-            id: "short_load_period".to_owned(),
+            id: FindingId::ShortLoadPeriod.as_str().to_owned(),
             text,
             blocks: false,
         });

@@ -1,6 +1,7 @@
 //! The warnings that follow from a result's inputs and sums.
 
 use featureops_proto::internal::number::count;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{self, MetricSums, ResultNote};
 
@@ -84,7 +85,7 @@ pub(super) fn warnings(
     {
         let text = "A variant's value was changed while the experiment ran, so its results mix two treatments; stop it \
                     and start a new one.";
-        say("edited", true, text.to_owned());
+        say(FindingId::Edited.as_str(), true, text.to_owned());
     }
 
     match history {
@@ -95,7 +96,7 @@ pub(super) fn warnings(
                 history.gap
             );
 
-            say("history_gap", false, text);
+            say(FindingId::HistoryGap.as_str(), false, text);
         }
         Some(history) if !history.unreadable.is_empty() => {
             say(
@@ -141,7 +142,7 @@ pub(super) fn warnings(
 fn add_skewed_segment(found: &mut Vec<ResultNote>, users: &str) {
     if let Some(mismatch) = found
         .iter_mut()
-        .find(|warning| warning.id == "sample_ratio")
+        .find(|warning| warning.id == FindingId::SampleRatio)
     {
         mismatch.text = format!(
             "{} It comes from {users}; the other users match the weights.",
@@ -199,7 +200,7 @@ fn warn_of_metrics(
                  Load it with 'featureops event load --replace'."
             );
 
-            say("skipped_load", false, text);
+            say(FindingId::SkippedLoad.as_str(), false, text);
         }
 
         let is_read = history.is_some_and(|history| history.unreadable.is_empty());
@@ -351,7 +352,7 @@ pub(crate) fn dominated(variants: &[String], sums: &MetricSums) -> Option<Findin
     );
 
     Some(Finding {
-        id: "dominated",
+        id: FindingId::Dominated.as_str(),
         text,
         blocks: false,
         arm: None,

@@ -41,7 +41,32 @@ const LASTING_DEFICIT_Z: f64 = 2.5;
 const COMPARABLE_SHARE: f64 = 0.2;
 
 /// Why a guardrail cannot judge.
-pub type Gap = (Problem, String);
+pub type Gap = (Problem, Detail);
+
+/// The sentence about a problem.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Detail {
+    pub text: String,
+    pub has_fix: bool,
+}
+
+impl Detail {
+    /// A sentence that names only the cause.
+    pub fn cause(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            has_fix: false,
+        }
+    }
+
+    /// A sentence that also says what to do.
+    pub fn with_fix(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            has_fix: true,
+        }
+    }
+}
 
 /// The periods since a side's data stopped, if that is not by chance.
 fn silence(side: &Side, situation: &Situation) -> Option<i64> {
@@ -83,19 +108,19 @@ pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation
     .max(rule.minimum_events as f64);
 
     let detail = match silence(side, situation) {
-        _ if events <= 0.0 => format!("{name} has no events"),
-        Some(periods) => format!("{name} has had no events for {periods} periods"),
+        _ if events <= 0.0 => Detail::cause(format!("{name} has no events")),
+        Some(periods) => Detail::cause(format!("{name} has had no events for {periods} periods")),
         None if events < enough => {
-            format!(
+            Detail::with_fix(format!(
                 "{name} has {events:.0} of the {enough:.0} events needed; raise its share or the guardrail's --window"
-            )
+            ))
         }
         None => few_users(rule, side, situation).map(|needed| {
             if !situation.unit_attribute.is_empty() {
                 return format!("the events of {name} have fewer than {needed} values of '{}'; raise its share", situation.unit_attribute);
             }
             format!("the events of {name} come from fewer than {needed} users; raise its share or the guardrail's --window, or check that each user has a targeting key of their own")
-        })?,
+        }).map(Detail::with_fix)?,
     };
 
     Some((Problem::NoData, detail))
@@ -240,7 +265,7 @@ fn mismatch(variant: &str, share: f64, expected: f64) -> Gap {
         100.0 * share,
         100.0 * expected
     );
-    (Problem::SampleMismatch, detail)
+    (Problem::SampleMismatch, Detail::with_fix(detail))
 }
 
 /// Makes guardrails that still wait for data after two periods hold a fast ramp, which could otherwise end before the

@@ -15,7 +15,7 @@ use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardEvidence, GuardRule, GuardSeries, GuardTotals};
 
-use crate::checks::coverage::{Deficit, Gap};
+use crate::checks::coverage::{Deficit, Detail, Gap};
 pub use crate::checks::situation::Situation;
 use crate::checks::{coverage, shift};
 use crate::data::compare::{at_limit, compare, excess, sign};
@@ -476,7 +476,7 @@ impl Assembler<'_> {
             return if is_split {
                 gap
             } else {
-                Some((Problem::NoData, detail.to_owned()))
+                Some((Problem::NoData, Detail::with_fix(detail)))
             };
         }
 
@@ -508,14 +508,14 @@ impl Assembler<'_> {
         } else if situation.is_rollout && is_randomized && treated.events(self.first..) > 0.0 {
             let detail = "no event shows that the rollout chose its variant, and not another rule; check that its audience has \
                           traffic, and add the attributes that the flag's rules read to the spans, or feature_flag.result.reason";
-            Some((Problem::NoData, detail.to_owned()))
+            Some((Problem::NoData, Detail::with_fix(detail)))
         } else if is_randomized
             || coverage::presence(self.rule, &name, treated, situation).is_some()
         {
             present(&peers, sides, share)
         } else {
             // A rule may keep only a few idle users on control. The totals are the evidence then.
-            present(&peers, sides, share).map(|_| (Problem::Unspecified, String::new()))
+            present(&peers, sides, share).map(|_| (Problem::Unspecified, Detail::default()))
         }
     }
 
@@ -626,7 +626,7 @@ impl Assembler<'_> {
                     && is_failing(&side.pooled(situation.last - GRACE_PERIODS..));
 
                 (!has_past(&side) && (situation.last < situation.change + HORIZON || never_worked))
-                    .then(|| (Problem::NoData, detail.to_owned()))
+                    .then(|| (Problem::NoData, Detail::with_fix(detail)))
             });
 
         let warm_up = self.warm_up(&side, true);

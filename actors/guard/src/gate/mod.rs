@@ -295,6 +295,7 @@ pub fn require_variants(all: &mut [GuardCoverage], situation: &Situation) {
             "no request has named the flag; deploy the code that reads it, with OpenFeature's OpenTelemetry hook"
         };
         detail.clone_into(&mut coverage.detail);
+        coverage.has_fix = !is_early;
     }
 }
 

@@ -176,6 +176,7 @@ fn obstacle(inputs: &GuardInputs, check: &GateCheck, next: u32) -> Option<GuardC
         rule: check.rule.clone(),
         problem: problem.into(),
         detail,
+        has_fix: problem == Problem::NoData,
         ..GuardCoverage::default()
     })
 }

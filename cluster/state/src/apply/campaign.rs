@@ -6,6 +6,7 @@
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_SECONDS;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_campaign::Change as Step;
 use featureops_proto::log::{ChangeCampaign, DeleteRecord, Refusal};
 use featureops_proto::v1::campaign::State as Status;
@@ -485,7 +486,12 @@ impl State {
                 ..levels
             });
 
-            self.change_flag(ctx, flag, Change::Other("set autonomy"), "");
+            self.change_flag(
+                ctx,
+                flag,
+                Change::Other(ChangeKind::SetAutonomy.as_str()),
+                "",
+            );
             effects.push(flag_changed(flag));
         }
 

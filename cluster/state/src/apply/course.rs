@@ -1,6 +1,7 @@
 //! The course of a rollout that started at feature level 7 or later: its turns, and the rollback that undoes only it.
 
 use featureops_proto::internal::units::HOUR_MS;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::{
     Decision, Flag, GuardDecision, GuardHealth, GuardTurn, OnHarm, Rollout, RolloutCourse, Trip,
@@ -226,7 +227,7 @@ impl State {
         let change = if before.is_some() {
             Change::Set
         } else {
-            Change::Other("guardrail")
+            Change::Other(ChangeKind::Guardrail.as_str())
         };
 
         let version = self.change_flag(ctx, &flag, change, &name);

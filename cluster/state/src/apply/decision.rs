@@ -11,6 +11,7 @@
 
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::levels;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{Done, ExperimentRecord, OwnerRecord, Refusal, SubmitDecision, reply};
 use featureops_proto::v1::Experiment;
 use featureops_proto::v1::decision::{Action, Status};
@@ -386,7 +387,12 @@ impl State {
 
                 self.reallocate(experiment, runs, cause);
                 self.commit_policy_state(experiment, number);
-                self.change_flag(ctx, flag, Change::Other("reallocate"), &name);
+                self.change_flag(
+                    ctx,
+                    flag,
+                    Change::Other(ChangeKind::Reallocate.as_str()),
+                    &name,
+                );
                 effects.push(Effect::ExperimentChanged { number: experiment });
                 effects.push(flag_changed(flag));
             }

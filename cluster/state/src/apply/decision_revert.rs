@@ -4,6 +4,7 @@
 
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::levels;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::rule::Serve;
@@ -430,7 +431,12 @@ impl State {
             }
         }
 
-        self.change_flag(ctx, flag, Change::Other("revert decision"), &decision.name);
+        self.change_flag(
+            ctx,
+            flag,
+            Change::Other(ChangeKind::RevertDecision.as_str()),
+            &decision.name,
+        );
         effects.push(Effect::ExperimentChanged { number: experiment });
         effects.push(flag_changed(flag));
         Ok(())

@@ -1,6 +1,7 @@
 //! Closing an experiment's enrollment while its users' windows finish.
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{CloseEnrollment, ExperimentRecord, ExposureFact, Refusal};
 use featureops_proto::timestamp;
 use featureops_proto::v1::decision::{Action, Status};
@@ -74,7 +75,12 @@ impl State {
                 .for_each(|optimizer| optimizer.confirmation = None);
         }
 
-        self.change_flag(ctx, flag, Change::Other("close enrollment"), "");
+        self.change_flag(
+            ctx,
+            flag,
+            Change::Other(ChangeKind::CloseEnrollment.as_str()),
+            "",
+        );
         self.supersede(ctx, flag, effects);
         effects.push(flag_changed(flag));
     }

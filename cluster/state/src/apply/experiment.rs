@@ -2,6 +2,7 @@
 
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::targeting::serve_rest;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{
     ExperimentRecord, GenerationRecord, OwnerRecord, PauseExperiment, Refusal, StartExperiment,
     StopExperiment,
@@ -119,7 +120,7 @@ impl State {
         }
 
         self.mark_dirty(number);
-        self.change_flag(ctx, &flag, Change::Other("start"), "");
+        self.change_flag(ctx, &flag, Change::Other(ChangeKind::Start.as_str()), "");
         effects.push(flag_changed(&flag));
         let mut outcome = self.experiment_done(number, effects);
         outcome.detail = detail;
@@ -372,7 +373,7 @@ impl State {
             record.state = Phase::Paused as i32;
             record.version += 1;
         }
-        self.change_flag(ctx, &flag, Change::Other("pause"), "");
+        self.change_flag(ctx, &flag, Change::Other(ChangeKind::Pause.as_str()), "");
         self.supersede_growth(ctx, &flag, effects);
         effects.push(flag_changed(&flag));
         Ok(self.experiment_done(number, effects))
@@ -600,7 +601,7 @@ impl State {
         let change = if serve.is_some() {
             Change::Set
         } else {
-            Change::Other("stop")
+            Change::Other(ChangeKind::Stop.as_str())
         };
 
         if holds || serve.is_some() {

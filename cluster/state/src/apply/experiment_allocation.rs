@@ -2,6 +2,7 @@
 
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, Refusal, SetAllocation};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 
@@ -57,7 +58,12 @@ impl State {
             self.reallocate_everyone(ctx, number, runs)?;
         }
 
-        self.change_flag(ctx, &flag, Change::Other("set allocation"), "");
+        self.change_flag(
+            ctx,
+            &flag,
+            Change::Other(ChangeKind::SetAllocation.as_str()),
+            "",
+        );
         self.overrule(ctx, &flag, effects);
         if let Some(record) = self.experiment_mut(number) {
             record.version += 1;

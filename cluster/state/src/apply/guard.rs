@@ -5,6 +5,7 @@
 
 use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{
@@ -452,7 +453,7 @@ impl State {
         let change = if step.definition.is_some() {
             Change::Set
         } else {
-            Change::Other("guardrail")
+            Change::Other(ChangeKind::Guardrail.as_str())
         };
 
         if step.definition.is_some() {
@@ -584,15 +585,19 @@ impl State {
 
         // An edit that leaves a guardrail's pause in place must also leave the way to end it.
         let leaves_shares = |version: &FlagVersionRecord| {
-            has_same_shares && version.decision.is_empty() && version.change != "set allocation"
+            has_same_shares
+                && version.decision.is_empty()
+                && version.change != ChangeKind::SetAllocation
         };
 
         history
             .newest_first()
             .take_while(|version| version.flag_version > decision.flag_version_after)
             .all(|version| {
-                matches!(version.change.as_str(), "trip" | "resume")
-                    || is_undone(&version.decision)
+                matches!(
+                    ChangeKind::of(&version.change),
+                    Some(ChangeKind::Trip | ChangeKind::Resume)
+                ) || is_undone(&version.decision)
                     || leaves_shares(&version)
             })
     }
@@ -661,7 +666,7 @@ impl State {
             .map(|guard| guard.rules_before.clone())
             .unwrap_or_default();
 
-        let mut change = Change::Other("revert decision");
+        let mut change = Change::Other(ChangeKind::RevertDecision.as_str());
         if let Some(current) = record.definition.as_ref().filter(|_| !rules.is_empty()) {
             self.define_with_maps(
                 flag,

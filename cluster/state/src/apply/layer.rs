@@ -5,6 +5,7 @@ use std::sync::Arc;
 use featureops_proto::Collection;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::levels;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{
     DeleteHoldout, DeleteLayer, ExperimentRecord, HoldoutRecord, LayerRecord, Refusal, SetHoldout,
     SetLayer, SetLayerShare,
@@ -162,7 +163,7 @@ impl State {
         }
         self.holdout_changed(ctx, &flags, effects);
         for number in &changed {
-            self.replaced(ctx, *number, "holdout", effects);
+            self.replaced(ctx, *number, ChangeKind::Holdout.as_str(), effects);
         }
         let detail = detail::holdout(given.basis_points, given.everywhere);
 
@@ -205,7 +206,7 @@ impl State {
     /// Other users than before keep these flags' variants from before a ship.
     fn holdout_changed(&mut self, ctx: &Context, flags: &[Key], effects: &mut Vec<Effect>) {
         for flag in flags {
-            self.change_flag(ctx, flag, Change::Other("holdout"), "");
+            self.change_flag(ctx, flag, Change::Other(ChangeKind::Holdout.as_str()), "");
             effects.push(flag_changed(flag));
         }
     }
@@ -482,9 +483,9 @@ impl State {
         }
 
         let change = if want < have {
-            "shrink layer share"
+            ChangeKind::ShrinkLayerShare.as_str()
         } else {
-            "grow layer share"
+            ChangeKind::GrowLayerShare.as_str()
         };
 
         self.replaced(ctx, number, change, effects);

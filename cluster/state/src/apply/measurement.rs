@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, FlagRecord, PairRecord, Refusal};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::guard_rule::Source;
@@ -241,7 +242,12 @@ impl State {
             }
 
             // This opens the next measurement, and tells the flag's readers its number.
-            self.change_flag(ctx, &flag, Change::Other("recount users"), "");
+            self.change_flag(
+                ctx,
+                &flag,
+                Change::Other(ChangeKind::RecountUsers.as_str()),
+                "",
+            );
             effects.push(flag_changed(&flag));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{OversightRecord, Refusal, SetFlagAutonomy, SetOversight};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Oversight};
@@ -179,7 +180,12 @@ impl State {
         if let Some(record) = self.flag_mut(&key) {
             record.autonomy = Some(after);
         }
-        let version = self.change_flag(ctx, &key, Change::Other("set autonomy"), "");
+        let version = self.change_flag(
+            ctx,
+            &key,
+            Change::Other(ChangeKind::SetAutonomy.as_str()),
+            "",
+        );
         effects.push(flag_changed(&key));
         let number = self.flags.get(&key).map_or(0, |record| record.experiment);
 

@@ -9,6 +9,7 @@
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ChangeRollout, Refusal, SetFlag, StartRollout};
 use featureops_proto::v1::change_rollout_request::Action;
 use featureops_proto::v1::rollout::State as Phase;
@@ -271,7 +272,12 @@ impl State {
     ) -> u64 {
         if step.definition.is_none() {
             self.end_rollout(ctx, flag, Phase::Completed, String::new());
-            return self.change_flag(ctx, flag, Change::Other("complete rollout"), decision);
+            return self.change_flag(
+                ctx,
+                flag,
+                Change::Other(ChangeKind::CompleteRollout.as_str()),
+                decision,
+            );
         }
         self.define(flag, step.definition);
         self.follow_rule(flag);
@@ -502,7 +508,7 @@ impl State {
         }
 
         if !matches!(action, Action::Advance | Action::Cancel) {
-            self.change_flag(ctx, &flag, Change::Other("rollout"), "");
+            self.change_flag(ctx, &flag, Change::Other(ChangeKind::Rollout.as_str()), "");
         }
         effects.push(flag_changed(&flag));
         Ok(Outcome {

@@ -1,5 +1,6 @@
 //! Trips and resumes. A tripped flag serves its safe variant to all users until a person resumes it.
 
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{Done, Refusal, ResumeFlag, TripFlag};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
@@ -269,7 +270,7 @@ impl State {
             effects.push(Effect::ExperimentChanged { number });
         }
 
-        self.change_flag(ctx, key, Change::Other("trip"), decision);
+        self.change_flag(ctx, key, Change::Other(ChangeKind::Trip.as_str()), decision);
         effects.push(flag_changed(key));
     }
 
@@ -350,7 +351,12 @@ impl State {
 
         self.restart_rollout(ctx, key, decision);
         self.reset_guard(ctx, key);
-        self.change_flag(ctx, key, Change::Other("resume"), decision);
+        self.change_flag(
+            ctx,
+            key,
+            Change::Other(ChangeKind::Resume.as_str()),
+            decision,
+        );
         effects.push(flag_changed(key));
         Ok(())
     }

@@ -19,6 +19,7 @@ pub(crate) mod switch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{FlagHistoryRecord, FlagRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{Allocation, Flag, FlagVersionRecord};
@@ -59,10 +60,10 @@ pub enum Change {
 impl Change {
     const fn name(self) -> &'static str {
         match self {
-            Self::Set => "set",
-            Self::Archive => "archive",
-            Self::Revert => "revert",
-            Self::Import => "import",
+            Self::Set => ChangeKind::Set.as_str(),
+            Self::Archive => ChangeKind::Archive.as_str(),
+            Self::Revert => ChangeKind::Revert.as_str(),
+            Self::Import => ChangeKind::Import.as_str(),
             Self::Other(name) => name,
         }
     }
@@ -121,7 +122,7 @@ impl State {
         };
 
         // Reallocations are many and have their own record, the decision.
-        if change != Change::Other("reallocate") {
+        if change != Change::Other(ChangeKind::Reallocate.as_str()) {
             let is_told = self.feature_level() >= featureops_proto::internal::levels::CHANGES_TOLD;
             let history = self.histories.entry(key.clone()).or_insert_with(|| {
                 let (environment, flag) = key.clone();

@@ -4,6 +4,7 @@ use featureops_decision::analysis::bayes::Prior;
 use featureops_decision::analysis::running::Comparison;
 use featureops_decision::hygiene;
 pub use featureops_decision::hygiene::Finding;
+use featureops_proto::internal::words::FindingId;
 
 pub use super::{Guard, Line};
 use super::{guard, many_tests, power};
@@ -184,7 +185,7 @@ pub fn report_following<'a>(
 fn findings(data: &[Finding], report: &Report<'_>) -> Vec<Finding> {
     // The sample ratio is judged at the threshold that was asked for.
     let mismatch = report.srm().filter(|_| report.mismatches()).map(|p_value| Finding {
-        id: "sample_ratio",
+        id: FindingId::SampleRatio.as_str(),
         text: format!(
             "sample ratio mismatch: the variant sizes do not match the traffic split (p = {}), so the results \
              are unreliable",
@@ -197,7 +198,7 @@ fn findings(data: &[Finding], report: &Report<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = mismatch.into_iter().collect();
     found.extend(
         data.iter()
-            .filter(|finding| finding.id != "sample_ratio")
+            .filter(|finding| finding.id != FindingId::SampleRatio)
             .cloned(),
     );
 

@@ -2,6 +2,7 @@
 
 use featureops_decision::follow_up::Reading;
 use featureops_decision::verdict::{ArmVerdict, Assessment, USERS_MIN};
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::arm_decision::Verdict as Word;
 
 use super::{Headline, Sentence};
@@ -51,25 +52,30 @@ impl<'a> Automatic<'a> {
             .reading
             .is_some_and(|reading| reading.is_early_for(arm_verdict.arm));
         let (decision, label) = match arm_verdict.verdict {
-            Word::Ship => ("ship", "Ship: "),
-            Word::Kill => ("kill", "Kill: "),
-            Word::Blocked => ("blocked", "Blocked: "),
+            Word::Ship => (VerdictWord::Ship.as_str(), "Ship: "),
+            Word::Kill => (VerdictWord::Kill.as_str(), "Kill: "),
+            Word::Blocked => (VerdictWord::Blocked.as_str(), "Blocked: "),
             // No label, because the experiment may have ended.
-            Word::Unspecified | Word::Iterate | Word::KeepRunning => ("keep_running", ""),
+            Word::Unspecified | Word::Iterate | Word::KeepRunning => {
+                (VerdictWord::KeepRunning.as_str(), "")
+            }
         };
 
-        let is_undecided = decision == "keep_running";
-        let agrees = match tested.decision {
-            "blocked" if is_undecided => is_early,
+        let is_undecided = decision == VerdictWord::KeepRunning;
+        let agrees = match VerdictWord::of(tested.decision) {
+            Some(VerdictWord::Blocked) if is_undecided => is_early,
             // "Iterate" only adds that more users are unlikely to help.
-            "iterate" | "keep_running" => is_undecided && !is_early,
-            other => other == decision,
+            Some(VerdictWord::Iterate | VerdictWord::KeepRunning) => is_undecided && !is_early,
+            _ => tested.decision == decision,
         };
 
         let has_ended = is_undecided && report.over && self.reading.is_some();
         if agrees {
-            if has_ended && tested.decision == "keep_running" && arm_verdict.contrast.is_some() {
-                tested.decision = "iterate";
+            if has_ended
+                && tested.decision == VerdictWord::KeepRunning
+                && arm_verdict.contrast.is_some()
+            {
+                tested.decision = VerdictWord::Iterate.as_str();
             }
             if is_undecided && self.assessment.is_held(arm_verdict.arm) {
                 tested.sentences.insert(0, say(arm_verdict.reason.clone()));
@@ -93,10 +99,9 @@ impl<'a> Automatic<'a> {
             )));
         }
 
-        for line in lines
-            .iter()
-            .filter(|line| decision == "ship" && line.guard.is_some_and(|guard| !guard.kept))
-        {
+        for line in lines.iter().filter(|line| {
+            decision == VerdictWord::Ship && line.guard.is_some_and(|guard| !guard.kept)
+        }) {
             let metric = &line.metric.name;
             let margin = line.metric.guardrail.unwrap_or_default() * 100.0;
             notes.push(say(format!(
@@ -105,7 +110,11 @@ impl<'a> Automatic<'a> {
         }
 
         Headline {
-            decision: if has_ended { "iterate" } else { decision },
+            decision: if has_ended {
+                VerdictWord::Iterate.as_str()
+            } else {
+                decision
+            },
             sentences: vec![say(format!("{label}{}", arm_verdict.reason))],
             notes,
             is_tested: false,

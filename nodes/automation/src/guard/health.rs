@@ -205,11 +205,7 @@ fn telemetry_hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> String {
 
 /// Adds the likely fix to a problem of missing data.
 pub(super) fn add_hint(state: &State, plan: &GuardPlan, coverage: &mut GuardCoverage) {
-    let Some(rule) = coverage
-        .rule
-        .as_ref()
-        .filter(|_| !coverage.detail.contains(';'))
-    else {
+    let Some(rule) = &coverage.rule else {
         return;
     };
 

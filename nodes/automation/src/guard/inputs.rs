@@ -621,13 +621,13 @@ fn add_hints(core: &Core, plan: &GuardPlan, situation: &Situation, inputs: &mut 
     let needs_hint = |problem| {
         problem == Problem::NoData || (problem == Problem::Waiting && !situation.is_rollout)
     };
-    for coverage in inputs
-        .coverage
-        .iter_mut()
-        .filter(|coverage| needs_hint(coverage.problem()))
-    {
-        core.replica
-            .read(|state| health::add_hint(state, plan, coverage));
+    for coverage in &mut inputs.coverage {
+        // The mark is taken off, because decisions store their inputs.
+        let has_fix = std::mem::take(&mut coverage.has_fix);
+        if needs_hint(coverage.problem()) && !has_fix {
+            core.replica
+                .read(|state| health::add_hint(state, plan, coverage));
+        }
     }
 }
 

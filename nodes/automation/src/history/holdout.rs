@@ -5,6 +5,7 @@ use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::sample_ratio::{self, Shares};
 use featureops_history::plan::Subject;
 use featureops_history::query::note;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::query_experiment_request::Since;
 use featureops_proto::v1::{Experiment, QueryExperimentRequest, QueryResult};
 use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
@@ -270,7 +271,9 @@ impl Question {
         {
             let text = "the held-out users are not the holdout's share of all, so the comparison may be biased. They are recorded only when a \
                         node or a featureops SDK evaluates the flag, and only since the holdout applies";
-            result.notes.push(note("sample_ratio", text));
+            result
+                .notes
+                .push(note(FindingId::SampleRatio.as_str(), text));
         }
     }
 }

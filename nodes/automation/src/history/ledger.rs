@@ -4,6 +4,7 @@ use featureops_core::ingest::fixed_point::one;
 use featureops_history::plan::Subject;
 use featureops_history::query::{Answer, note};
 use featureops_proto::internal::levels;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{DecisionInputs, QueryNote, QueryResult};
 use featureops_state::history::WRITER;
 use featureops_state::{ExperimentView, State};
@@ -15,13 +16,13 @@ use crate::insights::Material;
 
 /// The findings that bias every metric, not only the primary one.
 const ABOUT_USERS: [&str; 7] = [
-    "sample_ratio",
-    "unmatched",
-    "link_conflicts",
-    "shared_devices",
-    "lost_links",
-    "unrecorded",
-    "units_in_two_arms",
+    FindingId::SampleRatio.as_str(),
+    FindingId::Unmatched.as_str(),
+    FindingId::LinkConflicts.as_str(),
+    FindingId::SharedDevices.as_str(),
+    FindingId::LostLinks.as_str(),
+    FindingId::Unrecorded.as_str(),
+    FindingId::UnitsInTwoArms.as_str(),
 ];
 
 /// The history lacks users if it has fewer than the ledger by this share and this number.

@@ -6,6 +6,7 @@ use featureops_decision::analysis::running::baseline;
 use featureops_decision::confidence::planned;
 use featureops_decision::draft::{Draft, points, units_needed, units_to_plan};
 use featureops_decision::follow_up;
+use featureops_proto::internal::words::ChecklistPoint;
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::{DecisionInputs, Experiment, ExperimentCheck, experiment};
 use featureops_state::State;
@@ -75,7 +76,7 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
     let mut found = points(&draft, needed, duration.as_ref().map(|left| left.days));
     for (point, needed) in found
         .iter_mut()
-        .filter(|point| is_unplanned && point.id == "size")
+        .filter(|point| is_unplanned && point.id == ChecklistPoint::Size)
         .zip(needed)
     {
         point.open = false;

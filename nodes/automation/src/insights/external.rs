@@ -2,6 +2,7 @@
 
 use featureops_decision::hygiene::Finding;
 use featureops_decision::internal::as_ledger;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::WeightRun;
 use featureops_proto::{timestamp, unix_ms};
 use featureops_state::{ExperimentView, State};
@@ -61,7 +62,7 @@ fn changed_split(view: &ExperimentView) -> Option<Finding> {
             "control's share of new users was {shares}. These shares come from the rows, so lost exposures would go unnoticed"
         );
         return Some(Finding {
-            id: "loaded_ramp",
+            id: FindingId::LoadedRamp.as_str(),
             text,
             blocks: false,
             arm: None,
@@ -75,7 +76,7 @@ fn changed_split(view: &ExperimentView) -> Option<Finding> {
     );
 
     Some(Finding {
-        id: "changed_split",
+        id: FindingId::ChangedSplit.as_str(),
         text,
         blocks: true,
         arm: None,
@@ -87,7 +88,9 @@ pub(super) fn adjust(view: &ExperimentView, findings: &mut Vec<Finding>) {
     if view.experiment.external.is_none() {
         return;
     }
-    findings.retain(|finding| !["no_traffic", "zombie"].contains(&finding.id));
+    findings.retain(|finding| {
+        ![FindingId::NoTraffic.as_str(), FindingId::Zombie.as_str()].contains(&finding.id)
+    });
     findings.extend(changed_split(view));
     let history = view
         .inputs

@@ -8,6 +8,7 @@ use featureops_decision::analysis::bayes::Posterior;
 use featureops_decision::analysis::effect::{Effect, Scale, Undefined};
 use featureops_decision::analysis::frequentist::Test;
 use featureops_decision::hygiene::Finding;
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::arm_decision::Verdict as Word;
 use featureops_proto::v1::{
@@ -21,11 +22,11 @@ use super::traffic::Traffic;
 
 /// Verdicts as the report words them.
 const WORDS: [(&str, Word); 5] = [
-    ("ship", Word::Ship),
-    ("iterate", Word::Iterate),
-    ("kill", Word::Kill),
-    ("keep_running", Word::KeepRunning),
-    ("blocked", Word::Blocked),
+    (VerdictWord::Ship.as_str(), Word::Ship),
+    (VerdictWord::Iterate.as_str(), Word::Iterate),
+    (VerdictWord::Kill.as_str(), Word::Kill),
+    (VerdictWord::KeepRunning.as_str(), Word::KeepRunning),
+    (VerdictWord::Blocked.as_str(), Word::Blocked),
 ];
 const METHODS: [(Method, Asked); 4] = [
     (Method::Fixed, Asked::Fixed),

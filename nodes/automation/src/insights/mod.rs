@@ -39,6 +39,7 @@ use featureops_decision::hygiene::{Finding, is_non_negative};
 use featureops_decision::internal::result::Context;
 use featureops_decision::{follow_up, sample_ratio};
 use featureops_proto::internal::levels;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::result_metric::{Form, Role};
@@ -419,7 +420,7 @@ fn analyze(
     let blocks = outcome
         .quality
         .iter()
-        .filter(|finding| finding.blocks && finding.id != "sample_ratio");
+        .filter(|finding| finding.blocks && finding.id != FindingId::SampleRatio);
 
     let seen = Seen {
         arms: variants
@@ -497,7 +498,7 @@ fn analyze(
             outcome
                 .quality
                 .iter()
-                .filter(|finding| finding.id != "sample_ratio")
+                .filter(|finding| finding.id != FindingId::SampleRatio)
                 .cloned(),
         );
 

@@ -11,6 +11,7 @@ use featureops_core::usage::read::flag_usage;
 use featureops_evaluation::flagd::always_decides;
 use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
 use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::words::ChecklistPoint;
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
@@ -157,7 +158,7 @@ pub fn points(core: &Core, environment: &str, id: &str) -> Vec<Point> {
     }
 
     let point = |open, text| Point {
-        id: "flag".to_owned(),
+        id: ChecklistPoint::Flag.as_str().to_owned(),
         open,
         text,
     };

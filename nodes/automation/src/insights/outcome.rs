@@ -6,6 +6,7 @@ use featureops_decision::internal::is_crossing_a_fault;
 use featureops_decision::internal::result::{Context, Judgement, is_from_history, judge_in};
 use featureops_proto::internal::number::lift as percent;
 use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::words::{FindingId, VerdictWord};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Role;
@@ -25,14 +26,18 @@ const OUTLOOK_DAYS: [i64; 3] = [0, 7, 28];
 const STALE_MS: i64 = 2 * 3_600_000;
 /// Findings that explain the numbers and ask for no action.
 const NOTES: [&str; 5] = [
-    "loaded_ramp",
-    "diluted",
-    "moved",
-    "incomplete_windows",
-    "outside_window",
+    FindingId::LoadedRamp.as_str(),
+    FindingId::Diluted.as_str(),
+    FindingId::Moved.as_str(),
+    FindingId::IncompleteWindows.as_str(),
+    FindingId::OutsideWindow.as_str(),
 ];
 /// Findings about when events reached the ledger; the history goes by their own times.
-const OF_LEDGER: [&str; 3] = ["late", "waiting_full", "ahead_of_exposure"];
+const OF_LEDGER: [&str; 3] = [
+    FindingId::Late.as_str(),
+    FindingId::WaitingFull.as_str(),
+    FindingId::AheadOfExposure.as_str(),
+];
 /// Shares of fewer events say nothing.
 const EVENTS_MIN: u64 = 100;
 
@@ -73,11 +78,11 @@ impl Outcome {
         {
             // Returning users always have events after their window.
             quality.extend(
-                (finding.id != "outside_window").then(|| super::hygiene::message(&finding)),
+                (finding.id != FindingId::OutsideWindow).then(|| super::hygiene::message(&finding)),
             );
-            let is_fault = finding.id == "diluted" && is_crossing_a_fault(&inputs);
+            let is_fault = finding.id == FindingId::Diluted && is_crossing_a_fault(&inputs);
             let is_note = (NOTES.contains(&finding.id) && !is_fault)
-                || (finding.id == "no_traffic" && view.rows > 0);
+                || (finding.id == FindingId::NoTraffic && view.rows > 0);
             let list = if is_note {
                 &mut found.result.notes
             } else {
@@ -148,12 +153,14 @@ fn applies(finding: &Finding, view: &ExperimentView, result: &ExperimentResult) 
             .is_some_and(|metric| metric.role() == Role::Guardrail)
     };
 
-    match finding.id {
-        id if OF_LEDGER.contains(&id) => !is_from_history(&view.inputs),
+    match FindingId::of(finding.id) {
+        _ if OF_LEDGER.contains(&finding.id) => !is_from_history(&view.inputs),
         // A metric of a later period, such as retention, has no events before users reach it.
-        "no_outcomes" => result.metrics.first().is_some_and(is_silent) && result.users > 0,
+        Some(FindingId::NoOutcomes) => {
+            result.metrics.first().is_some_and(is_silent) && result.users > 0
+        }
         // Rare and slow events need time, too.
-        "silent_guardrail" => {
+        Some(FindingId::SilentGuardrail) => {
             let is_due = |row: &&MetricResult| {
                 row.metric
                     .as_ref()
@@ -167,8 +174,10 @@ fn applies(finding: &Finding, view: &ExperimentView, result: &ExperimentResult) 
                 .filter(is_due)
                 .any(is_silent)
         }
-        "no_traffic" => view.experiment.enrollment_close_time.is_none(),
-        "zombie" => result.open_guardrails.is_empty() && result.verdict_time.is_none(),
+        Some(FindingId::NoTraffic) => view.experiment.enrollment_close_time.is_none(),
+        Some(FindingId::Zombie) => {
+            result.open_guardrails.is_empty() && result.verdict_time.is_none()
+        }
         _ => true,
     }
 }
@@ -346,10 +355,12 @@ fn outlook(view: &ExperimentView, found: &Judgement) -> Vec<DetectableEffect> {
 /// Whether the experiment can have no winner any more: each treatment is worse, was dropped, or has had its last look.
 pub(super) fn has_no_winner(result: &ExperimentResult) -> bool {
     !result.variants.is_empty()
-        && result
-            .variants
-            .iter()
-            .all(|variant| matches!(variant.verdict.as_str(), "kill" | "iterate"))
+        && result.variants.iter().all(|variant| {
+            matches!(
+                VerdictWord::of(&variant.verdict),
+                Some(VerdictWord::Kill | VerdictWord::Iterate)
+            )
+        })
 }
 
 /// Whether a closed experiment is inconclusive although all of its windows are complete.

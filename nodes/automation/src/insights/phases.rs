@@ -1,6 +1,7 @@
 //! The frozen results of an experiment's earlier phases.
 
 use featureops_decision::hygiene::Finding;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{DecisionInputs, Experiment, PhaseResult, experiment};
@@ -93,7 +94,7 @@ pub(super) fn totals(inputs: &DecisionInputs, arm: usize) -> ArmTotals {
 /// Users who came from another arm may still show its effect.
 pub fn moved(view: &ExperimentView, users: u64) -> Option<Finding> {
     (users > 0).then(|| Finding {
-        id: "moved",
+        id: FindingId::Moved.as_str(),
         text: format!(
             "{} of this phase's {} users had another variant in the previous phase. They count for their new one, so a \
              lasting effect of the old one can blur the result",

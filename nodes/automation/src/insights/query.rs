@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::experiment_result::Source;
 use featureops_proto::v1::{
     ExperimentResult, QueryExperimentRequest, QueryNote, QueryResult, QueryRow,
@@ -52,7 +53,7 @@ pub async fn add_to_query(automation: &Arc<Automation>, answer: &mut QueryResult
 
     answer.rows = rows;
     answer.notes.retain(|note| {
-        !["early", "no_interval"].contains(&note.id.as_str())
+        ![FindingId::Early.as_str(), FindingId::NoInterval.as_str()].contains(&note.id.as_str())
             || result.users == result.enrolled_users
     });
 
@@ -60,7 +61,7 @@ pub async fn add_to_query(automation: &Arc<Automation>, answer: &mut QueryResult
         let text = "users, means and totals are of everyone so far; lifts are the result's, which counts only users who have \
                     had time to convert";
         answer.notes.push(QueryNote {
-            id: "early".to_owned(),
+            id: FindingId::Early.as_str().to_owned(),
             text: text.to_owned(),
         });
     }

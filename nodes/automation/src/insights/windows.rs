@@ -1,6 +1,7 @@
 //! Findings about attribution windows that a result does not cover.
 
 use featureops_decision::hygiene::Finding;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment;
 use featureops_state::{ExperimentView, State};
@@ -52,7 +53,7 @@ pub fn older_rules(view: &ExperimentView, windows: &[Window], now_ms: i64) -> Op
     };
 
     Some(Finding {
-        id: "incomplete_windows",
+        id: FindingId::IncompleteWindows.as_str(),
         text: text.to_owned(),
         blocks: false,
         arm: None,

@@ -1,5 +1,6 @@
 //! Holds an uplift model's advice to the experiment's result. The model sees one metric, and cannot know what else a variant does.
 
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{ExperimentResult, ExperimentSummary, Uplift, UpliftReport};
@@ -40,7 +41,9 @@ fn objection(
         ),
         _ if !report.rules.is_empty() => return None,
         // Without rules, the advice is one variant for everyone.
-        _ if (treatment.verdict == "ship") == is_served || !(is_served || is_plain) => return None,
+        _ if (treatment.verdict == VerdictWord::Ship) == is_served || !(is_served || is_plain) => {
+            return None;
+        }
         _ => (format!("Decide by the experiment's result: {text}"), false),
     })
 }

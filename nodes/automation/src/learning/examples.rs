@@ -12,6 +12,7 @@ use featureops_learning::Kind;
 use featureops_learning::impact::{Change, Rollout};
 use featureops_learning::stale::{Decision, Lifetime, Report};
 use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::cleanup_decision::Action;
 use featureops_proto::v1::experiment::Policy;
@@ -104,9 +105,12 @@ impl Collector<'_> {
             }
             let versions = versions(replica, environment, key_of(&flag));
             for (before, version) in versions.iter().zip(versions.iter().skip(1)) {
-                let action = match (before.change.as_str(), version.change.as_str()) {
-                    (_, "archive") => Action::Archive,
-                    ("archive", _) => Action::Restore,
+                let action = match (
+                    ChangeKind::of(&before.change),
+                    ChangeKind::of(&version.change),
+                ) {
+                    (_, Some(ChangeKind::Archive)) => Action::Archive,
+                    (Some(ChangeKind::Archive), _) => Action::Restore,
                     _ => continue,
                 };
 
@@ -292,11 +296,18 @@ fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
         let (Some(before), Some(after)) = (previous, current) else {
             continue;
         };
-        if serves_alike(before, after) && !matches!(version.change.as_str(), "trip" | "start") {
+        if serves_alike(before, after)
+            && !matches!(
+                ChangeKind::of(&version.change),
+                Some(ChangeKind::Trip | ChangeKind::Start)
+            )
+        {
             continue;
         }
-        let mut is_rollback =
-            matches!(version.change.as_str(), "trip" | "revert") || after.disabled;
+        let mut is_rollback = matches!(
+            ChangeKind::of(&version.change),
+            Some(ChangeKind::Trip | ChangeKind::Revert)
+        ) || after.disabled;
         if let Some(watched) = edits.last_mut().filter(|last| time_ms < last.end_ms) {
             let [original, _] = &watched.flags;
             is_rollback |= serves_alike(original, after);
@@ -326,7 +337,7 @@ fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
 /// It counts as a failure if its kill switch was used, or if a ramp was stopped without shipping its variant.
 fn experiment_result(experiment: &Experiment, versions: &[FlagVersionRecord]) -> Option<Finished> {
     let trip = versions.iter().find(|version| {
-        version.change == "trip" && impact::runs_at(experiment, millis(version.time))
+        version.change == ChangeKind::Trip && impact::runs_at(experiment, millis(version.time))
     });
     let end_ms = millis(Some(trip.map_or(experiment.end_time, |trip| trip.time)?));
     let earlier = versions

@@ -11,6 +11,7 @@ use featureops_learning::stale::{
     self, Action, DailyUsage, FlagFacts, FlagHistory, FlagType, Import,
 };
 use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::stale_assessment::Category;
@@ -91,7 +92,8 @@ impl<'a> Evidence<'a> {
                 .iter()
                 .zip(versions.iter().skip(1))
                 .filter_map(|(before, after)| {
-                    (before.change == "archive" && after.flag_version <= flag.flag_version)
+                    (before.change == ChangeKind::Archive
+                        && after.flag_version <= flag.flag_version)
                         .then_some(after.time)
                 });
 
@@ -557,7 +559,7 @@ fn serving_changes(oldest_first: &[FlagVersionRecord], until_version: u64) -> Ch
                 }
                 true
             }
-            None => version.change == "stop",
+            None => version.change == ChangeKind::Stop,
         };
 
         changes = Changes {

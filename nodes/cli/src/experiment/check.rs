@@ -3,6 +3,7 @@
 use clap::Args;
 use featureops_automation::insights::message::days_text;
 use featureops_proto::Collection::Experiments;
+use featureops_proto::internal::words::ChecklistPoint;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -53,7 +54,7 @@ pub async fn warn_of_obstacles(session: &Session, key: &str) {
             for point in check
                 .points
                 .iter()
-                .filter(|point| point.id == "flag" && point.open)
+                .filter(|point| point.id == ChecklistPoint::Flag && point.open)
             {
                 progress(&format!("warning: {}", point.text));
             }

@@ -1,6 +1,7 @@
 //! `experiment stop`: ends an experiment and says what its users get from now on.
 
 use featureops_proto::Collection::Experiments;
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::{PERSONALIZED_ARM, v1};
 use featureops_terminal::calls;
@@ -124,12 +125,12 @@ pub async fn run(
     } in &result.variants
     {
         let served = default.as_ref() == Some(variant);
-        if verdict == "ship" && !served && contextual && variant == PERSONALIZED_ARM {
+        if *verdict == VerdictWord::Ship && !served && contextual && variant == PERSONALIZED_ARM {
             progress(&format!(
                 "warning: a stopped experiment no longer personalizes; a paused one does, and --ship \
                  {PERSONALIZED_ARM} keeps its rules. {reason}"
             ));
-        } else if verdict == "ship" && !served && !ships_model && !result.external {
+        } else if *verdict == VerdictWord::Ship && !served && !ships_model && !result.external {
             let command = if dry_run {
                 format!("experiment stop {key} --ship {variant}")
             } else {
@@ -139,7 +140,7 @@ pub async fn run(
             progress(&format!(
                 "warning: the winner is not shipped. {reason} To ship it: featureops {command}"
             ));
-        } else if verdict == "kill" && served && ship.is_none() {
+        } else if *verdict == VerdictWord::Kill && served && ship.is_none() {
             progress(&format!("warning: {reason}"));
         }
     }

@@ -228,6 +228,11 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
 
     let revives = args.update && before.as_ref().is_some_and(|stored| stored.archived);
     let replaces_variants = args.update && !args.fields.variant.is_empty();
+    let is_dropped = |name: &String| !flag.variants.contains_key(name);
+    let drops_variant = replaces_variants
+        && before
+            .as_ref()
+            .is_some_and(|stored| stored.variants.keys().any(is_dropped));
     let request = v1::SetFlagRequest {
         flag: Some(flag),
         update_mask: args
@@ -240,7 +245,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let flag = writer.change(request).await.map_err(|failure| match failure.exit {
         Exit::Conflict if guarded => failure
             .note("the file has an outdated etag: fetch the flag again, or remove the etag to overwrite"),
-        _ if replaces_variants && failure.message.contains("no such variant") => failure
+        Exit::Invalid if drops_variant => failure
             .note("--variant replaces all variants; repeat it for each one that stays, or use --put-variant"),
         _ => failure,
     })?;

@@ -1,5 +1,6 @@
 //! A query's result as tables.
 
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{QueryResult, QueryRow};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -73,7 +74,7 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
     // The result message says which users it counts, and a note of its own with the same id says the same.
     let is_said = |id: &str| {
         result.result.as_ref().is_some_and(|whole| {
-            id == "early"
+            id == FindingId::Early
                 || whole
                     .warnings
                     .iter()

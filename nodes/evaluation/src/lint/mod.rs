@@ -69,6 +69,8 @@ pub fn findings(
             shared: &shared,
             natures: &natures,
             found: Vec::new(),
+            is_malformed: false,
+            reported_values: BTreeSet::new(),
         };
 
         look.run(environment, &mut referred);
@@ -128,6 +130,10 @@ struct Look<'f> {
     shared: &'f BTreeMap<&'f str, Json>,
     natures: &'f Natures<'f>,
     found: Vec<Finding>,
+    /// The targeting is not JSON, which is reported already.
+    is_malformed: bool,
+    /// The values in the targeting that have a finding already.
+    reported_values: BTreeSet<String>,
 }
 
 impl Look<'_> {
@@ -146,15 +152,12 @@ impl Look<'_> {
         for (path, message) in crate::flagd::bucketing_warnings(self.flag, environment) {
             self.found("never-buckets", path, message);
         }
-        for (path, message) in crate::warnings(self.flag, environment) {
-            // What this page finds by itself it says in its own words: that the rule is no JSON, and which result is no variant.
-            let value = message.split("': ").next().unwrap_or_default();
-            let said = |found: &Finding| {
-                found.code == "targeting"
-                    && (found.message.starts_with("is not JSON")
-                        || found.message.contains(&format!("{value}'")))
-            };
-            if !self.found.iter().any(said) {
+        if self.is_malformed {
+            return;
+        }
+        for issue in crate::compile::issues(self.flag, environment) {
+            if self.reported_values.insert(issue.value.clone()) {
+                let (path, message) = crate::compile::warning(&issue);
                 self.found("targeting", path, message);
             }
         }
@@ -347,6 +350,7 @@ impl Look<'_> {
             Ok(rule) => rule,
             Err(error) => {
                 self.found("targeting", "targeting", format!("is not JSON: {error}"));
+                self.is_malformed = true;
                 return Some(Results {
                     computed: true,
                     ..Results::default()
@@ -384,6 +388,7 @@ impl Look<'_> {
                 "targeting",
                 format!("results in '{name}', which is not a variant"),
             );
+            self.reported_values.insert(name);
         }
 
         Some(results)

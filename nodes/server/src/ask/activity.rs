@@ -9,6 +9,7 @@ use featureops_language::request::Step;
 use featureops_language::{FlagState, Intent};
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::format::{key_of, plural};
@@ -140,14 +141,14 @@ fn edits(
             let diff = before
                 .zip(version.definition.as_ref())
                 .map(|(old, new)| describe::diff(&lines(old), &lines(new)));
-            let what = match (version.change.as_str(), &version.definition) {
+            let what = match (ChangeKind::of(&version.change), &version.definition) {
                 (_, Some(flag)) if version.flag_version == 1 => {
                     format!("created ({})", describe::serving(flag))
                 }
-                ("set", _) => "edited".to_owned(),
-                ("trip", _) => "killed".to_owned(),
-                ("resume", _) => "resumed".to_owned(),
-                (change, _) => change.to_owned(),
+                (Some(ChangeKind::Set), _) => "edited".to_owned(),
+                (Some(ChangeKind::Trip), _) => "killed".to_owned(),
+                (Some(ChangeKind::Resume), _) => "resumed".to_owned(),
+                _ => version.change.clone(),
             };
 
             let changed = diff
@@ -266,8 +267,13 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
             .filter(|version| version.time.unwrap_or_default().seconds < since);
         let was_killed = earlier
             .clone()
-            .find(|version| matches!(version.change.as_str(), "trip" | "resume"))
-            .is_some_and(|version| version.change == "trip");
+            .find(|version| {
+                matches!(
+                    ChangeKind::of(&version.change),
+                    Some(ChangeKind::Trip | ChangeKind::Resume)
+                )
+            })
+            .is_some_and(|version| version.change == ChangeKind::Trip);
 
         let state = match earlier
             .clone()
@@ -292,7 +298,7 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
 
     let recent_kills = versions
         .iter()
-        .filter(|version| version.change == "trip" && in_period(intent, version.time))
+        .filter(|version| version.change == ChangeKind::Trip && in_period(intent, version.time))
         .map(|version| version.time);
     let older_kills = older
         .edits

@@ -4,6 +4,7 @@ use featureops_core::definition;
 use featureops_core::targeting::share;
 use featureops_language::request::{Step, Verb};
 use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::experiment::{Policy, State};
@@ -200,7 +201,7 @@ fn ship(caller: &Caller, step: &Step, analysis: &v1::ExperimentAnalysis) -> Plan
     let winners: Vec<&String> = result
         .variants
         .iter()
-        .filter(|variant_result| variant_result.verdict == "ship")
+        .filter(|variant_result| variant_result.verdict == VerdictWord::Ship)
         .map(|variant_result| &variant_result.variant)
         .collect();
 

@@ -8,6 +8,7 @@ use featureops_core::usage::read;
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::internal::levels;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -402,7 +403,7 @@ fn lost_audiences(environment: &str, before: &State, old: &Flag, new: &Flag) -> 
     let versions = history
         .newest_first()
         .filter(|version| version.definition.is_some())
-        .take_while(|version| std::mem::replace(&mut is_edit, version.change == "set"))
+        .take_while(|version| std::mem::replace(&mut is_edit, version.change == ChangeKind::Set))
         .filter_map(|version| Some((version.flag_version, version.definition?)));
     let (version, lost) =
         featureops_core::targeting::recall::replaced_by_release(old, new, versions)?;

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_core::merge::{self, Changed, STATE, TARGETING, digests, part_of};
 use featureops_evaluation::UnitKey;
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{self, ImportBase};
 use featureops_proto::v1::import_flags_request::{Conflicts, ImportedSegment};
 use featureops_proto::v1::{Flag, ImportWarning, Segment};
@@ -58,7 +59,7 @@ fn base_of(state: &State, environment: &str, key: &str) -> Option<ImportBase> {
     let history = state.flag_history(environment, key)?;
     let imported = history
         .newest_first()
-        .find(|version| version.change == "import")?
+        .find(|version| version.change == ChangeKind::Import)?
         .definition?;
     let here = digests(&imported);
     imported.imported.then(|| ImportBase {

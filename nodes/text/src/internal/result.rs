@@ -1,6 +1,7 @@
 //! Formats an experiment's result for the command line, the console and `ask`. It judges nothing: every reading and
 //! sentence comes from the message.
 
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment_result::{Reading, Source};
 use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::result_metric::{Form, Role};
@@ -477,7 +478,7 @@ pub fn caution(result: &ExperimentResult, variant: &str) -> Option<Caution> {
     let is_sound = matches!(
         variant_result.reading(),
         Reading::Better | Reading::Inconclusive
-    ) && variant_result.verdict != "kill";
+    ) && variant_result.verdict != VerdictWord::Kill;
 
     if is_sound && lines.is_empty() {
         return None;

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{
@@ -14,12 +15,12 @@ use crate::results::{ADJUSTED_MEANS, narrative, primary_contrast};
 /// The reading that a verdict stands for, in a released message or in memory.
 #[must_use]
 pub fn reading_of(verdict: &str, early: bool) -> Reading {
-    match verdict {
-        "blocked" => Reading::Blocked,
-        "kill" | "worse" => Reading::Worse,
-        "mixed" => Reading::Mixed,
+    match VerdictWord::of(verdict) {
+        Some(VerdictWord::Blocked) => Reading::Blocked,
+        Some(VerdictWord::Kill | VerdictWord::Worse) => Reading::Worse,
+        Some(VerdictWord::Mixed) => Reading::Mixed,
         _ if early => Reading::Early,
-        "ship" | "better" => Reading::Better,
+        Some(VerdictWord::Ship | VerdictWord::Better) => Reading::Better,
         _ => Reading::Inconclusive,
     }
 }
@@ -47,7 +48,7 @@ fn of_verdicts(verdicts: &[ArmVerdict]) -> ExperimentResult {
     let variants: Vec<_> = verdicts.iter().map(variant_of).collect();
     let leader = variants
         .iter()
-        .find(|variant| variant.verdict == "ship")
+        .find(|variant| variant.verdict == VerdictWord::Ship)
         .or(variants.first())
         .cloned()
         .unwrap_or_default();

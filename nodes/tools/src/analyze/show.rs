@@ -4,6 +4,7 @@ use featureops_analysis::Method;
 use featureops_analysis::compare::Line;
 use featureops_analysis::report::{Report, method_word};
 use featureops_analysis::words::{effect, level, ln_p_text, p_of, p_text, value};
+use featureops_proto::internal::words::VerdictWord;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{count_text as count, part_text as part};
 
@@ -52,9 +53,9 @@ fn describe(page: &mut Page, report: &Report<'_>, write_effects: impl FnOnce(&mu
     for verdict in &report.verdicts {
         page.heading(&format!("{} against {control}", verdict.arm));
         for (at, sentence) in verdict.sentences.iter().enumerate() {
-            let tone = match (at, verdict.decision) {
-                (0, "ship") => Tone::Good,
-                (0, "kill" | "blocked") => Tone::Bad,
+            let tone = match (at, VerdictWord::of(verdict.decision)) {
+                (0, Some(VerdictWord::Ship)) => Tone::Good,
+                (0, Some(VerdictWord::Kill | VerdictWord::Blocked)) => Tone::Bad,
                 _ => Tone::Plain,
             };
 

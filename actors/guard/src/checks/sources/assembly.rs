@@ -8,7 +8,7 @@ use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardRule, GuardSeries}
 
 use super::remarks::{impossible_share, remark};
 use super::{Assembler, SHARED_BREACH_FALL_BASIS_POINTS, SHARED_BREACH_RISE_BASIS_POINTS};
-use crate::checks::coverage::Gap;
+use crate::checks::coverage::{Detail, Gap};
 use crate::checks::situation::Situation;
 use crate::checks::{coverage, query, routes};
 use crate::data::observed::{Evidence, Observed};
@@ -74,14 +74,14 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
         };
 
         problem = Problem::DominantUser;
-        detail = format!(
+        detail = Detail::with_fix(format!(
             "a very large user{whose} puts it beyond its limit, which the others do not; check that user's requests"
-        );
+        ));
     }
 
     let (variant, user_group) = dominant.unwrap_or_default();
-    if detail.is_empty() {
-        detail = remark(observed, &found, situation, is_tagged);
+    if detail.text.is_empty() {
+        detail.text = remark(observed, &found, situation, is_tagged);
     }
     if matches!(problem, Problem::NoData | Problem::Waiting)
         && found.series.is_empty()
@@ -94,7 +94,8 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
         rule: Some(rule.clone()),
         evidence: evidence.into(),
         problem: problem.into(),
-        detail,
+        detail: detail.text,
+        has_fix: detail.has_fix,
         variant,
         user_group: user_group as u32,
         user: String::new(),
@@ -182,7 +183,10 @@ fn all_traffic_against_limit<'a>(
     let detail =
         "an absolute limit needs a rate or a value; add per=METRIC, or report successes as 0";
     if all.has_events(first) && all.measured.is_count() {
-        gaps.push((ALL_TRAFFIC, Some((Problem::NoData, detail.to_owned()))));
+        gaps.push((
+            ALL_TRAFFIC,
+            Some((Problem::NoData, Detail::with_fix(detail))),
+        ));
     } else {
         found
             .series
@@ -290,13 +294,13 @@ fn main_problem(
     if problem == Problem::Unspecified && situation.last < warm_from.get() {
         let periods = warm_from.get() - situation.last;
         problem = Problem::WarmingUp;
-        detail = format!("it warms up for {periods} more periods");
+        detail = Detail::cause(format!("it warms up for {periods} more periods"));
     } else if problem != Problem::Unspecified
         && is_tagged
         && quantile_of(rule).is_some()
         && split.bins.len() + other.bins.len() == 0
     {
-        "its events have no histogram buckets; guard the mean instead".clone_into(&mut detail);
+        detail = Detail::with_fix("its events have no histogram buckets; guard the mean instead");
     }
 
     if let Some(value) = impossible_share(rule, &found.series)
@@ -305,7 +309,9 @@ fn main_problem(
         let percent = crate::report::names::digits(100.0 * value, 3);
         let fix = "report 1 for a failure and 0 for a success, or guard its mean";
         problem = Problem::NoData;
-        detail = format!("its rate reads {percent}%, which no share of events can; {fix}");
+        detail = Detail::with_fix(format!(
+            "its rate reads {percent}%, which no share of events can; {fix}"
+        ));
     }
 
     (problem, detail)

@@ -1,5 +1,6 @@
 //! Questions to the event history: any metric, any breakdown, and the change by day.
 
+use featureops_proto::internal::words::FindingId;
 use featureops_text::internal::sheet;
 use v1::condition::Operator;
 
@@ -192,11 +193,11 @@ fn rows(
 
 /// The API's sentences for these two notes name options of the command line.
 fn note_text(note: &v1::QueryNote) -> Markup {
-    match note.id.as_str() {
-        "early" => {
+    match FindingId::of(&note.id) {
+        Some(FindingId::Early) => {
             html! { "Some users joined too recently for the metric's whole window. A variant that only makes people act sooner therefore looks better." }
         }
-        "no_interval" => {
+        Some(FindingId::NoInterval) => {
             html! { "Some groups have too few users for an interval of the lift. The CSV file has the interval of the difference." }
         }
         _ => ui::prose(&note.text),

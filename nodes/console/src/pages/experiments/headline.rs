@@ -1,5 +1,6 @@
 //! A result in one line of plain words. It formats the message's readings and numbers, and judges nothing.
 
+use featureops_proto::internal::words::VerdictWord;
 use featureops_text::internal::result as format;
 use v1::experiment_result::Reading;
 
@@ -104,8 +105,8 @@ pub fn says_all(result: &v1::ExperimentResult) -> bool {
     let verdict = leader(result).map_or("", |leading_variant| leading_variant.verdict.as_str());
     match result.reading() {
         Reading::Mixed => !format::needs_direction(result),
-        Reading::Better => verdict == "ship",
-        Reading::Worse => verdict == "kill" && is_primary_worse(result),
+        Reading::Better => verdict == VerdictWord::Ship,
+        Reading::Worse => verdict == VerdictWord::Kill && is_primary_worse(result),
         // Its warning does.
         Reading::Blocked => result.warnings.iter().any(|warning| warning.blocks),
         Reading::Early | Reading::Inconclusive | Reading::Unspecified => false,

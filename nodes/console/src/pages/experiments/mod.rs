@@ -19,6 +19,7 @@ pub mod shipping;
 mod traffic;
 mod uplift;
 
+use featureops_proto::internal::words::ChecklistPoint;
 use featureops_text::check::ship_point;
 use featureops_text::results::fallback;
 use v1::experiment::State;
@@ -264,7 +265,7 @@ fn actions(
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
                 @for metric in metrics.iter().filter(|metric| key_of(&metric.name) == experiment.primary_metric) { p { "The goal is " (super::metrics::with_direction(cx, metric)) "." } }
-                @for point in check.points.iter().filter(|point| point.id == "flag" && point.open) { (shipping::notice(point)) }
+                @for point in check.points.iter().filter(|point| point.id == ChecklistPoint::Flag && point.open) { (shipping::notice(point)) }
                 (cx.field("autonomy", "Autonomy").initial(level as i32).hint(text::AUTONOMY_HINT).select(levels))
                 (change::reason(cx))
             })),

@@ -1,6 +1,7 @@
 //! What a person must know before shipping a variant: what speaks against it, and who would get it.
 
 use featureops_proto::PERSONALIZED_ARM;
+use featureops_proto::internal::words::VerdictWord;
 use featureops_text::check::{is_ship_point, ship_point};
 use featureops_text::internal::result as format;
 use featureops_text::results::fallback;
@@ -115,7 +116,7 @@ pub fn dialog(
     let winner = result
         .variants
         .iter()
-        .find(|variant_result| variant_result.verdict == "ship")
+        .find(|variant_result| variant_result.verdict == VerdictWord::Ship)
         .map(|winner| &winner.variant);
     let choices = experiment.arms.iter().enumerate().map(|(index, arm)| {
         let role = match index {

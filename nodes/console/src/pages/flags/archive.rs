@@ -1,5 +1,7 @@
 //! Archiving a flag, and bringing it back.
 
+use featureops_proto::internal::words::ChangeKind;
+
 use crate::pages::changes::submit as change;
 use crate::pages::prelude::*;
 
@@ -37,7 +39,7 @@ pub async fn restore_button(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let versions = cx.read(request).await?.versions;
     let last = versions
         .iter()
-        .filter(|version| version.change != "archive")
+        .filter(|version| version.change != ChangeKind::Archive)
         .find_map(|version| Some((version.flag_version, version.definition.as_ref()?)));
 
     Ok(

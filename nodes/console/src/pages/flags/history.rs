@@ -1,6 +1,7 @@
 //! A flag's versions, with what each changed.
 
 use featureops_text::internal::pages::dropped_changes_note;
+use featureops_proto::internal::words::ChangeKind;
 
 use super::review::diff;
 use crate::pages::changes;
@@ -74,7 +75,7 @@ fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Ma
     let definition = version
         .definition
         .as_ref()
-        .filter(|_| cx.may(Role::Edit) && version.change != "archive");
+        .filter(|_| cx.may(Role::Edit) && version.change != ChangeKind::Archive);
     let changes = definition
         .map(|definition| diff(Some(flag), definition))
         .filter(|changes| flag.archived || !changes.is_empty());

@@ -15,6 +15,7 @@ use featureops_history::tables::coverage::needed_properties;
 use featureops_history::tables::layouts::{self, MAX_LAYOUT_BYTES, has_property};
 use featureops_history::tables::settling;
 use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{
     AddedRows, CommitReplacementRequest, LoadedEvent, Metric, ReplacedRows, TableLayout,
     TablePeriod,
@@ -142,7 +143,13 @@ pub(super) async fn record_exposures(
         .read(|state| featureops_automation::insights::result(state, environment, key));
     let warnings = result.unwrap_or_default().warnings.into_iter();
     Ok(warnings
-        .filter(|warning| ["changed_split", "skipped_load"].contains(&warning.id.as_str()))
+        .filter(|warning| {
+            [
+                FindingId::ChangedSplit.as_str(),
+                FindingId::SkippedLoad.as_str(),
+            ]
+            .contains(&warning.id.as_str())
+        })
         .map(|warning| warning.text)
         .collect())
 }
