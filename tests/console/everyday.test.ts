@@ -304,7 +304,7 @@ test("a review folds the audiences of one exclusion away, and does not warn abou
   await tab.go("changes/exclusion");
   const shown = await tab.page.innerText("main");
   assert.match(shown, /\+.*age is less than 18, serve off/);
-  assert.doesNotMatch(shown, /leave out its overrides/);
+  assert.doesNotMatch(shown, /with an override/);
   assert.equal(await tab.page.locator("main tbody tr:visible, main .banner.warning").count(), 0);
 });
 

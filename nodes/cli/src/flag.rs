@@ -23,8 +23,10 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render;
 use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{Session, WriteArgs, principal_text, verb};
+use featureops_terminal::surroundings::now_ms;
 use featureops_text::format;
 use featureops_text::format::{key_of, value_of_json, value_text, word_of};
+use featureops_text::internal::serving;
 use featureops_text::json::quote_long_ids;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
@@ -404,11 +406,6 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         page.table(headings, flag.rules.iter().map(row).collect(), "no rules");
     }
 
-    if !flag.held_variants.is_empty() {
-        page.heading("Holdouts");
-        crate::layer::describe_held(page, &flag.held_variants);
-    }
-
     if let Some(allocation) = &flag.allocation {
         page.heading("Allocation of the running experiment");
         let rows = allocation
@@ -441,6 +438,7 @@ fn describe_settings(page: &mut Page, flag: &v1::Flag) {
     };
 
     page.facts([
+        ("users get", serving::line(flag, now_ms())),
         ("name", flag.name.clone()),
         ("type", word_of(flag.r#type().as_str_name(), "VALUE_TYPE_")),
         (

@@ -131,14 +131,10 @@ pub fn holdouts_text(experiment: &v1::Experiment) -> String {
 /// Says which variants held-out users keep from before a ship.
 pub fn describe_held(page: &mut Page, held_variants: &[v1::HeldVariant]) {
     for held in held_variants {
-        let holdout = &held.holdout;
-        let share = share_text(held.basis_points);
-        let variant = &held.variant;
-        let text = format!(
-            "holdout {holdout} ({share} of users) keeps {variant} from before experiment {} shipped, until it ends",
-            held.experiment
+        page.line(
+            Tone::Plain,
+            featureops_text::internal::serving::held_clause(held),
         );
-        page.line(Tone::Plain, text);
     }
 }
 

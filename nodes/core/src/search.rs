@@ -1,10 +1,11 @@
 //! Finds flags by words. It reads every flag of an environment under the state's lock, so it lives in an optimized crate.
 
-use featureops_evaluation::lint;
+use featureops_evaluation::lint::Serving;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::list_flag_matches_request::Filter;
 use featureops_state::State;
+use featureops_text::title;
 
 /// The keys, in order, of the flags that start with `prefix`, pass `filter` and contain all of the lowercase `words`.
 #[must_use]
@@ -16,29 +17,39 @@ pub fn flag_keys<'a>(
     words: &[&str],
 ) -> Vec<&'a str> {
     let flags = state.environment_flags(environment);
-    let found =
-        flags.filter(|record| record.flag.starts_with(prefix) && matches(record, filter, words));
+    let found = flags.filter(|record| {
+        record.flag.starts_with(prefix) && has_words(record, words) && passes(state, record, filter)
+    });
     found.map(|record| record.flag.as_str()).collect()
 }
 
-fn matches(record: &FlagRecord, filter: Filter, words: &[&str]) -> bool {
+/// A filter selects the flags that lists show with its label.
+fn passes(state: &State, record: &FlagRecord, filter: Filter) -> bool {
+    let wanted = match filter {
+        Filter::Unspecified => return !record.archived,
+        Filter::Archived => return record.archived,
+        Filter::Disabled => {
+            return !record.archived && record.definition.iter().any(|flag| flag.disabled);
+        }
+        Filter::InExperiment => Kind::InExperiment,
+        Filter::RollingOut => Kind::RollingOut,
+        Filter::Tripped => Kind::RolledBack,
+        Filter::Off => Kind::Off,
+    };
+    let Some(flag) = state.flag(&record.environment, &record.flag) else {
+        return false;
+    };
+
+    let now_ms = state.log_time_ms();
+    // A flag that serves a value such as 30 is labelled with that, and is off only if someone turned it off.
+    let serves_value = || !flag.disabled && title::served(&flag, now_ms).is_some();
+    Serving::of(&flag, now_ms).status().kind() == wanted && !serves_value()
+}
+
+fn has_words(record: &FlagRecord, words: &[&str]) -> bool {
     let Some(flag) = &record.definition else {
         return false;
     };
-    let passes = match filter {
-        Filter::Unspecified | Filter::Archived => true,
-        Filter::InExperiment => record.experiment != 0,
-        Filter::RollingOut => record
-            .rollout
-            .as_ref()
-            .is_some_and(|rollout| rollout.end_time.is_none()),
-        Filter::Tripped => record.trip.is_some(),
-        Filter::Disabled => flag.disabled,
-        Filter::Off => {
-            flag.disabled || record.experiment == 0 && lint::status(flag, 0).kind() == Kind::Off
-        }
-    };
-
     let texts = || {
         [
             &record.flag,
@@ -50,9 +61,7 @@ fn matches(record: &FlagRecord, filter: Filter, words: &[&str]) -> bool {
         .chain(&flag.tags)
     };
 
-    passes
-        && record.archived == (filter == Filter::Archived)
-        && words
-            .iter()
-            .all(|word| texts().any(|text| text.to_lowercase().contains(*word)))
+    words
+        .iter()
+        .all(|word| texts().any(|text| text.to_lowercase().contains(*word)))
 }

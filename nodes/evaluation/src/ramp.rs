@@ -139,6 +139,11 @@ impl Shares {
         self.at_start + (at - self.start) * self.a_second
     }
 
+    /// The growing variant's share at a second, rounded.
+    pub(crate) const fn basis_points(&self, second: i64) -> u32 {
+        ((self.weight(second) * BUCKETS as i64 + self.sum / 2) / self.sum) as u32
+    }
+
     /// Whether a unit's hash is in the growing part at a second.
     const fn grown_to(&self, hash: u32, second: i64) -> bool {
         // Sum and weight lie within 0 and 2^31 − 1.

@@ -1,6 +1,6 @@
 //! Says in a few words what an edit does to a flag, and what a flag serves.
 
-use featureops_evaluation::lint::{self, Audience};
+use featureops_evaluation::lint::{self, Audience, Qualifier, Serving};
 use featureops_proto::internal::flag::{definition, differing, off_variant, on_variant};
 use featureops_proto::v1::{Flag, ValueType};
 
@@ -18,9 +18,20 @@ pub fn of_edit(before: Option<&Flag>, after: &Flag) -> String {
     let Some(before) = before.filter(|flag| !flag.archived) else {
         return format!("Create the flag {key}");
     };
+    let edit_ms = after
+        .update_time
+        .as_ref()
+        .map_or(i64::MAX, featureops_proto::unix_ms);
     let [before, after] = [before, after].map(definition);
     let paths = differing(&before, &after);
-    let effect = effect(key, &before, &after);
+    let [old, new] = Serving::around(&before, &after, edit_ms);
+    let is_planned = |qualifier| matches!(qualifier, &Qualifier::PlannedRamp(_));
+    // A new ramp is compared with the end of the one that it replaces.
+    let effect = if new.qualifiers.iter().any(is_planned) {
+        effect(key, &before, &after)
+    } else {
+        effect(key, old.fixed(), new.fixed())
+    };
 
     // An effect on audiences tells what became of these.
     let is_told = |path: &&String| {
@@ -127,14 +138,10 @@ fn field_name(path: &str) -> Option<&'static str> {
 #[must_use]
 pub fn served(flag: &Flag, now_ms: i64) -> Option<String> {
     use featureops_proto::v1::flag_status::Kind;
-    let kind = lint::status(flag, now_ms).kind();
-    let shares =
-        matches!(kind, Kind::Off | Kind::On).then(|| lint::shares_of_everyone_else(flag))?;
-    let is_same_for_all = flag.disabled
-        || flag
-            .rules
-            .iter()
-            .all(|rule| lint::shares(flag, &rule.conditions) == shares);
+    let serving = Serving::of(flag, now_ms);
+    let kind = serving.status().kind();
+    let shares = matches!(kind, Kind::Off | Kind::On).then(|| serving.shares(&[]))?;
+    let is_same_for_all = serving.audiences().len() == 1;
 
     if shares.len() != 1 || !is_same_for_all {
         return (kind == Kind::On && flag.r#type() != ValueType::Boolean)

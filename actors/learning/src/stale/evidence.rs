@@ -384,14 +384,18 @@ impl<'a> Evidence<'a> {
             .contradiction()
             .or(doubt)
             .map(|reason| (Category::Review, reason.into()));
-        self.in_use()
+        self.in_use(facts)
             .map(|reason| (Category::Healthy, reason))
             .or(review)
     }
 
-    fn in_use(&self) -> Option<String> {
+    fn in_use(&self, facts: &FlagFacts) -> Option<String> {
         let flag = self.flag;
-        Some(if flag.running_experiment {
+        Some(if let Some(holdout) = &facts.holdout {
+            format!(
+                "Holdout {holdout} keeps some users on the variant from before an experiment shipped"
+            )
+        } else if flag.running_experiment {
             "An experiment is running on this flag".into()
         } else if self.is_kept() {
             format!("Kept or restored in the last {KEEP_DAYS} days")

@@ -9,6 +9,9 @@ pub struct FlagFacts {
     /// Why a flag without references may still be in the code.
     doubt: Option<String>,
     pub import: Option<Import>,
+    /// The holdout that keeps a variant from before a ship, where that and no running experiment keeps the flag in use.
+    #[doc(hidden)]
+    pub holdout: Option<String>,
 }
 
 /// The import of a flag that is older than its arrival here.
@@ -38,6 +41,7 @@ impl FlagFacts {
             history,
             doubt,
             import: None,
+            holdout: None,
         }
     }
 

@@ -157,6 +157,9 @@ impl<'a> Evidence<'a> {
         };
 
         let mut facts = FlagFacts::new(history, self.scans.doubt(key, arrived_ms));
+        if flag.allocation.is_none() {
+            facts.holdout = flag.held_variants.first().map(|held| held.holdout.clone());
+        }
         if flag.origin.is_some() {
             let import = facts.import.insert(Import::default());
             let is_unchanged = changes.last_ms.is_none();

@@ -80,16 +80,16 @@ pub async fn list(cx: &Context) -> Result<Page> {
         let key = key_of(&flag.name);
         let mut cells = row![
             html! { a.key href=(cx.url(&format!("flags/{key}/environments"))) { (names::of_flag(flag)) } },
-            flags::list::serving(flag)
+            flags::list::serving(cx, flag)
         ];
 
         for id in &compared {
             cells.push(match flag_in(cx, id, key).await? {
                 Some(other) if definition(&other) == definition(flag) && other.forced == flag.forced => {
-                    flags::list::serving(&other)
+                    flags::list::serving(cx, &other)
                 }
                 Some(other) => {
-                    html! { (flags::list::serving(&other)) p { (ui::badge(Tone::Warning, "Differs")) } }
+                    html! { (flags::list::serving(cx, &other)) p { (ui::badge(Tone::Warning, "Differs")) } }
                 }
                 None => html! { span.muted { "Not there" } },
             });

@@ -389,6 +389,9 @@ fn turn_on(
     let before = featureops_evaluation::lint::status(
         &Flag {
             trip: None,
+            rollout_undone: false,
+            rollout_basis_points: flag.rollout_basis_points.filter(|_| !flag.rollout_undone),
+            held_variants: Vec::new(),
             ..flag.clone()
         },
         0,

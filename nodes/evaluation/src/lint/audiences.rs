@@ -1,10 +1,10 @@
-//! What each audience of a flag gets, worked out from its rules alone.
+//! What each audience of a flag gets, worked out from its rules alone. A ramp counts as it ends.
+//! [`super::Serving`] says what users get at a given time.
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::flag::{fixed_variant, off_variant, serves_safe};
+use featureops_proto::internal::flag::{fixed_variant, serves_safe};
 use featureops_proto::v1::condition::Operator;
-use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, FlagStatus, Rule};
 
@@ -167,67 +167,7 @@ pub fn shares_of_everyone_else(flag: &Flag) -> Shares {
 #[doc(hidden)]
 #[must_use]
 pub fn status(flag: &Flag, now_ms: i64) -> FlagStatus {
-    let plain = |kind: Kind| FlagStatus {
-        kind: kind.into(),
-        basis_points: 0,
-    };
-
-    let is_growing = |serve: &Serve| matches!(serve, Serve::Ramp(ramp) if ramp.end_time.is_some_and(|end| end.seconds > now_ms / 1_000));
-    match () {
-        () if flag.archived => return plain(Kind::Archived),
-        () if flag.trip.is_some() => return plain(Kind::RolledBack),
-        () if flag.disabled => return plain(Kind::Off),
-        () if flag.allocation.is_some() => return plain(Kind::InExperiment),
-        () if flag.rollout_basis_points.is_some() && !flag.rollout_undone => {
-            return FlagStatus {
-                kind: Kind::RollingOut.into(),
-                basis_points: flag.rollout_basis_points(),
-            };
-        }
-        () if !flag.targeting.is_empty() => return plain(Kind::Targeted),
-        () if flag
-            .rules
-            .iter()
-            .filter_map(|rule| rule.serve.as_ref())
-            .any(is_growing) =>
-        {
-            return plain(Kind::RollingOut);
-        }
-        () => {}
-    }
-
-    let is_on =
-        |variant: &str| !variant.is_empty() && off_variant(flag).is_none_or(|off| off != variant);
-    let share = |conditions: &[Condition]| {
-        let on: f64 = shares(flag, conditions)
-            .iter()
-            .filter(|(name, _)| is_on(name))
-            .map(|(_, share)| share)
-            .sum();
-
-        (on * f64::from(crate::BUCKETS)).round() as u32
-    };
-
-    let basis_points = share(&[]);
-    let unmet = (!flag.prerequisites.is_empty()).then(|| flag.default_variant());
-    let mut exceptions = flag.forced.values().map(String::as_str).chain(unmet);
-    if flag
-        .rules
-        .iter()
-        .any(|rule| share(&rule.conditions) != basis_points)
-        || exceptions.any(|variant| u32::from(is_on(variant)) * crate::BUCKETS != basis_points)
-    {
-        return plain(Kind::Targeted);
-    }
-
-    match basis_points {
-        0 => plain(Kind::Off),
-        crate::BUCKETS => plain(Kind::On),
-        _ => FlagStatus {
-            kind: Kind::Share.into(),
-            basis_points,
-        },
-    }
+    super::Serving::of(flag, now_ms).status()
 }
 
 /// What the [`Audience`] with these conditions gets.

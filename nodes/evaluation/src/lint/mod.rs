@@ -6,6 +6,7 @@
 mod audiences;
 mod nature;
 mod partition;
+mod serving;
 mod shadow;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ pub use nature::{Nature, Natures};
 pub use partition::{Part, opposite, partition};
 use serde_json::{Value as Json, json};
 #[doc(hidden)]
+pub use serving::{Qualifier, Serving, ramp_basis_points};
 #[doc(hidden)]
 pub use shadow::contradiction;
 pub use shadow::covers;

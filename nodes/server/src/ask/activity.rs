@@ -143,7 +143,10 @@ fn edits(
                 .map(|(old, new)| describe::diff(&lines(old), &lines(new)));
             let what = match (ChangeKind::of(&version.change), &version.definition) {
                 (_, Some(flag)) if version.flag_version == 1 => {
-                    format!("created ({})", describe::serving(flag))
+                    format!(
+                        "created ({})",
+                        describe::serving(flag, version.time.unwrap_or_default().seconds)
+                    )
                 }
                 (Some(ChangeKind::Set), _) => "edited".to_owned(),
                 (Some(ChangeKind::Trip), _) => "killed".to_owned(),
@@ -280,7 +283,7 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
             .find_map(|version| version.definition.as_ref())
         {
             _ if was_killed => "killed".to_owned(),
-            Some(flag) => describe::serving(flag),
+            Some(flag) => describe::serving(flag, since),
             None if versions.last().is_some_and(|first| first.flag_version == 1) => {
                 "it did not exist yet".to_owned()
             }
@@ -293,7 +296,7 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
     lines.extend(
         caller
             .flag(key)
-            .map(|flag| format!("Now: {}", describe::serving(&flag))),
+            .map(|flag| format!("Now: {}", describe::serving(&flag, caller.now()))),
     );
 
     let recent_kills = versions

@@ -150,9 +150,9 @@ fn status(caller: &Caller, setup: &Setup, intent: &Intent, values: &Values) -> A
     let flag = &setup.flag;
     let now = caller.now();
     let key = key_of(&flag.name);
-    let mut lines = audiences::of_flag(flag, intent, values);
+    let mut lines = audiences::of_flag(flag, intent, values, now);
     lines.push(format!("{key} is {}.", search::state_text(flag, now)));
-    let mut facts = vec![format!("users get: {}", describe::serving(flag))];
+    let mut facts = vec![format!("users get: {}", describe::serving(flag, now))];
     facts.extend(setup.lines().into_iter().skip(1));
     facts.extend((!flag.team.is_empty()).then(|| format!("team: {}", flag.team)));
     facts.extend(
@@ -306,7 +306,10 @@ async fn explain(caller: &Caller, setup: &Setup, context: &Struct) -> Result<Ask
             .map(|step| format!("  {}: {}", step.subject, step.finding)),
     );
 
-    lines.push(format!("In general: {}", describe::serving(flag)));
+    lines.push(format!(
+        "In general: {}",
+        describe::serving(flag, caller.now())
+    ));
     let used = flag
         .rules
         .iter()

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::segment_service_server::SegmentService as _;
-use featureops_evaluation::lint;
+use featureops_evaluation::lint::{self, Qualifier, Serving};
 use featureops_language::request::Step;
 use featureops_language::{Intent, USER};
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::{self, Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use featureops_text::internal::cut::Cut;
+use featureops_text::internal::serving;
 use featureops_text::words;
 use tonic::Status;
 
@@ -38,7 +39,7 @@ fn groups(intent: &Intent, values: &Values) -> Vec<Vec<Condition>> {
 }
 
 /// What the parts of a group get, and whether any of them and all of them get more than "off".
-fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
+fn served(flag: &Flag, group: &[Condition], now: i64) -> (String, [bool; 2]) {
     const INSIDE: &str = "inside";
     const MAX_PARTS: usize = 8;
     let serve = Some(v1::rule::Serve::Variant(INSIDE.to_owned()));
@@ -51,7 +52,8 @@ fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
         ..Flag::default()
     };
 
-    let mut parts = lint::partition(&probe, flag);
+    let described = Serving::of(flag, now * 1_000);
+    let mut parts = lint::partition(&probe, described.fixed());
     parts.retain(|part| part.before.contains_key(INSIDE));
     let off = off_variant(flag).filter(|_| !is_setting(flag));
     let is_off = |variant: &String| variant.is_empty() || Some(variant) == off;
@@ -64,6 +66,8 @@ fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
             .all(|part| !part.after.is_empty() && !part.after.keys().any(is_off)),
     ];
 
+    let is_ruled = |rule: &Rule| lint::covers(&rule.conditions, group);
+    let reaches_experiment = !flag.rules.iter().any(is_ruled);
     let Some(rest) = parts.pop() else {
         return (String::new(), reach);
     };
@@ -75,17 +79,23 @@ fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
         format!(
             "if also {}: {}; ",
             words::audience(&part).unwrap_or_default(),
-            describe::shares(flag, &part.after)
+            serving::shares(flag, &part.after)
         )
     };
 
     let listed: String = parts.into_iter().take(MAX_PARTS).map(line).collect();
-    let rest = describe::shares(flag, &rest.after);
+    let rest = serving::shares(flag, &rest.after);
     let text = match count {
         0 => rest,
         1..=MAX_PARTS => format!("{listed}otherwise {rest}"),
         _ => format!("{listed}further rules decide for the others"),
     };
+
+    let is_closed = described.qualifiers.contains(&Qualifier::ClosedEnrollment);
+    if is_closed && reaches_experiment {
+        let closed = serving::clause(&Qualifier::ClosedEnrollment);
+        return (format!("{text}, but {closed}"), [true, false]);
+    }
 
     let required = flag.prerequisites.iter().map(|prerequisite| {
         format!(
@@ -104,13 +114,13 @@ fn served(flag: &Flag, group: &[Condition]) -> (String, [bool; 2]) {
     }
 }
 
-pub fn of_flag(flag: &Flag, intent: &Intent, values: &Values) -> Vec<String> {
+pub fn of_flag(flag: &Flag, intent: &Intent, values: &Values, now: i64) -> Vec<String> {
     let line = |group: &Vec<Condition>| {
         format!(
             "If {}, {} serves: {}",
             words::conditions(group),
             key_of(&flag.name),
-            served(flag, group).0
+            served(flag, group, now).0
         )
     };
     groups(intent, values)
@@ -128,13 +138,13 @@ pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<St
         let mut settings = Vec::new();
         let mut off = Vec::new();
         for flag in &flags {
-            let (text, reach) = served(flag, group);
+            let (text, reach) = served(flag, group, caller.now());
             let is_unmet = |prerequisite: &v1::Prerequisite| {
                 let other = flags
                     .iter()
                     .find(|other| key_of(&other.name) == prerequisite.flag);
                 other.is_some_and(|other| {
-                    !served(other, group).1[0]
+                    !served(other, group, caller.now()).1[0]
                         && off_variant(other)
                             .is_some_and(|off| !prerequisite.variants.contains(off))
                 })
@@ -269,7 +279,7 @@ pub async fn segment(caller: &Caller, step: &Step, values: &Values) -> Result<Ve
             format!(
                 "Used by {}: {}",
                 key_of(&flag.name),
-                describe::serving(flag)
+                describe::serving(flag, caller.now())
             )
         })
         .collect();

@@ -118,7 +118,8 @@ pub fn give(
                 let what = Some(differences(callers.each_ref(), [one, other]))
                     .filter(|all| !all.is_empty())?
                     .join(", ");
-                let [one, other] = [one, other].map(describe::serving);
+                let [one, other] =
+                    [one, other].map(|flag| describe::serving(flag, callers[0].now()));
                 format!("  {key} differs in: {what}\n    {first}: {one}\n    {second}: {other}")
             }
             [Some(_), None] => format!("  {key} is only in {first}"),

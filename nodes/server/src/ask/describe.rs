@@ -1,12 +1,10 @@
 //! Describes a flag's setup as a status, a diff or a runbook.
 
 use featureops_core::refusal::clip;
-use featureops_evaluation::lint;
 use featureops_proto::v1::{Flag, Guard, GuardRule, Rollout, Schedule, Webhook};
 use featureops_text::format::{key_of, plural, share_text, shell_word, value_text};
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::moment_text;
-use featureops_text::words;
 use prost_types::Timestamp;
 
 use super::Caller;
@@ -158,57 +156,9 @@ impl Setup {
     }
 }
 
-/// Shares by variant, with the values of a number flag.
-pub fn shares(flag: &Flag, shares: &lint::Shares) -> String {
-    let named = |(variant, share): (&String, &f64)| {
-        let value = flag
-            .variants
-            .get(variant)
-            .filter(|_| flag.r#type() == featureops_proto::v1::ValueType::Number);
-        (
-            value.map_or_else(
-                || variant.clone(),
-                |value| format!("{variant} ({})", value_text(value)),
-            ),
-            *share,
-        )
-    };
-    words::shares(&shares.iter().map(named).collect())
-}
-
-/// Who gets what, in one line.
-pub fn serving(flag: &Flag) -> String {
-    let all = lint::audiences(flag, flag);
-    let is_uniform = all
-        .iter()
-        .all(|audience| Some(&audience.after) == all.last().map(|last| &last.after));
-    let part = |audience: &lint::Audience| match audience.conditions.as_slice() {
-        [] if is_uniform => Some(shares(flag, &audience.after)),
-        [] => Some(format!("everyone else: {}", shares(flag, &audience.after))),
-        _ if is_uniform => None,
-        conditions => Some(format!(
-            "{}: {}",
-            words::conditions(conditions),
-            shares(flag, &audience.after)
-        )),
-    };
-
-    let is_ramp = flag
-        .rules
-        .iter()
-        .any(|rule| matches!(rule.serve, Some(featureops_proto::v1::rule::Serve::Ramp(_))));
-
-    let state = match flag.trip {
-        Some(_) => "killed, ",
-        None if is_ramp => "at the end of its ramp, ",
-        None => "",
-    };
-
-    format!(
-        "{state}{}",
-        all.iter().filter_map(part).collect::<Vec<_>>().join("; ")
-    )
-    .replace(char::is_control, " ")
+/// Who gets what at this second, in one line.
+pub fn serving(flag: &Flag, now: i64) -> String {
+    featureops_text::internal::serving::line(flag, now.saturating_mul(1_000))
 }
 
 /// A time, and how long ago that was.

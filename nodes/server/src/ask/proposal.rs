@@ -18,9 +18,11 @@ pub fn audiences(
     after: &Flag,
     direction: Option<Direction>,
     variant: &str,
+    now: i64,
 ) -> Result<Vec<String>, String> {
     let key = key_of(&after.name);
-    let all = lint::partition(before, after);
+    let [old, new] = lint::Serving::around(before, after, now * 1_000);
+    let all = lint::partition(old.fixed(), new.fixed());
     let rest = if all.len() > 1 {
         "everyone else"
     } else {

@@ -631,11 +631,12 @@ async fn removal(caller: &Caller, key: &str) -> Result<Vec<String>, Status> {
         _ => "is not stale, so it is not known to be safe to remove",
     };
 
-    let mut items = Vec::from_iter(
-        caller
-            .flag(key)
-            .map(|flag| format!("Users get: {}", super::describe::serving(&flag))),
-    );
+    let mut items = Vec::from_iter(caller.flag(key).map(|flag| {
+        format!(
+            "Users get: {}",
+            super::describe::serving(&flag, caller.now())
+        )
+    }));
 
     items.extend(found.stale_time.map(|time| {
         format!(

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagService as _;
 use featureops_automation::memory::embeddings;
 use featureops_core::offload;
-use featureops_core::targeting::share::{ALL, share};
 use featureops_core::usage::read;
+use featureops_evaluation::lint::Serving;
 use featureops_language::{FlagState, Intent, is_typo, words};
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::stale_assessment::Category;
 use featureops_proto::v1::{self, AskResponse, Flag, FlagVersionRecord};
 use featureops_text::format::key_of;
@@ -25,33 +26,18 @@ use crate::services::stale::StaleFlags;
 
 pub const MAX_RESULTS: usize = 100;
 
-pub fn state(flag: &Flag, now: i64) -> FlagState {
-    let off = off_variant(flag).map_or("", String::as_str);
-    let mut off_shares = BTreeSet::new();
-    let is_exhaustive = flag.rules.iter().any(|rule| {
-        off_shares.insert(share(flag, rule, off, now));
-        rule.conditions.is_empty()
-    });
-
-    if !is_exhaustive || !flag.prerequisites.is_empty() {
-        off_shares.insert(
-            ALL * u32::from(
-                flag.default_variant
-                    .as_ref()
-                    .is_none_or(|default| default == off),
-            ),
-        );
-    }
-
-    match Vec::from_iter(off_shares).as_slice() {
-        _ if flag.archived => FlagState::Archived,
-        _ if flag.trip.is_some() => FlagState::Killed,
-        _ if flag.disabled => FlagState::Off,
-        _ if flag.allocation.is_some() => FlagState::Experiment,
-        [ALL] if flag.targeting.is_empty() && !is_setting(flag) => FlagState::Off,
-        [ALL] if flag.targeting.is_empty() => FlagState::Full,
-        [0] if flag.targeting.is_empty() => FlagState::Full,
-        _ => FlagState::Partial,
+/// Who gets the flag, in the terms of a question. A rollout or a ramp counts by whom it has reached.
+pub fn state(serving: &Serving<'_>) -> FlagState {
+    let flag = serving.flag();
+    match serving.status().kind() {
+        Kind::Archived => FlagState::Archived,
+        Kind::RolledBack if flag.trip.is_some() => FlagState::Killed,
+        Kind::InExperiment => FlagState::Experiment,
+        _ => match serving.reach().kind() {
+            Kind::Off if flag.disabled || !is_setting(flag) => FlagState::Off,
+            Kind::Off | Kind::On => FlagState::Full,
+            _ => FlagState::Partial,
+        },
     }
 }
 
@@ -61,9 +47,11 @@ pub fn is_setting(flag: &Flag) -> bool {
 }
 
 pub fn state_text(flag: &Flag, now: i64) -> &'static str {
-    match state(flag, now) {
+    let serving = Serving::of(flag, now * 1_000);
+    match state(&serving) {
         FlagState::Archived => "archived",
         FlagState::Killed => "killed",
+        _ if serving.status().kind() == Kind::RolledBack => "rolled back",
         FlagState::Off => "off",
         FlagState::Experiment => "in an experiment",
         FlagState::Full | FlagState::Partial if is_setting(flag) => "serving values",
@@ -282,14 +270,15 @@ fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64
             .all(|wanted| wanted.values.iter().any(|value| values.contains(value)))
     };
 
-    let mut actual = state(flag, now);
+    let serving = Serving::of(flag, now * 1_000);
+    let gets_off = |rule: &v1::Rule| {
+        let variants = serving.shares(&rule.conditions);
+        variants.keys().eq(off_variant(flag))
+    };
+    let mut actual = state(&serving);
     if !intent.audience.is_empty() {
         match flag.rules.iter().find(names_audience) {
-            Some(rule)
-                if off_variant(flag).is_some_and(|off| share(flag, rule, off, now) == ALL) =>
-            {
-                actual = FlagState::Off
-            }
+            Some(rule) if gets_off(rule) => actual = FlagState::Off,
             None if intent.state.is_none() || actual == FlagState::Partial => return false,
             _ => {}
         }
@@ -306,6 +295,7 @@ fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64
             FlagState::Full | FlagState::Partial | FlagState::Experiment
         ),
         Some(FlagState::Off) => matches!(actual, FlagState::Off | FlagState::Killed),
+        Some(FlagState::Killed) => serving.status().kind() == Kind::RolledBack,
         Some(wanted) => wanted == actual,
     }
 }
@@ -401,14 +391,14 @@ fn report(caller: &Caller, intent: &Intent, flags: &[Flag]) -> AskResponse {
             .unwrap_or_default();
 
         let is_plain = matches!(
-            state(flag, caller.now()),
+            state(&Serving::of(flag, caller.now() * 1_000)),
             FlagState::Full | FlagState::Off | FlagState::Killed | FlagState::Archived
         ) && !is_setting(flag);
 
         let shares = if is_plain {
             String::new()
         } else {
-            format!(" ({})", super::describe::serving(flag))
+            format!(" ({})", super::describe::serving(flag, caller.now()))
         };
 
         let owner = match owners(flag).join(", ") {

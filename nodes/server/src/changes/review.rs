@@ -19,6 +19,7 @@ use featureops_state::store::parse_record_name;
 use featureops_state::{Shards, State};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::cut::Cut;
+use featureops_text::internal::serving;
 use featureops_text::words;
 
 use super::action::{action, guardrails, segment_of};
@@ -81,6 +82,10 @@ pub fn of(
     add_segments(&mut review, environment, before, after, commands);
     add_guardrails(&mut review, environment, before, after, commands);
 
+    let apply_ms = change
+        .apply_time
+        .as_ref()
+        .map_or(before.log_time_ms(), featureops_proto::unix_ms);
     let mut shown = 0;
     for key in change.flags.iter().take(MAX_FLAGS) {
         if review.diff.len()
@@ -118,7 +123,7 @@ pub fn of(
             .filter(|_| commands.iter().any(starts));
 
         if let Some(end) = &end {
-            add_audiences(&mut review, key, &old, end);
+            add_audiences(&mut review, key, &old, end, apply_ms);
             review
                 .warnings
                 .extend(rollout_warnings(environment, before, after, end));
@@ -128,9 +133,9 @@ pub fn of(
                 ..flag.clone()
             });
 
-            add_audiences(&mut review, key, &old, &new);
+            add_audiences(&mut review, key, &old, &new, apply_ms);
         } else {
-            add_audiences(&mut review, key, &old, &new);
+            add_audiences(&mut review, key, &old, &new, apply_ms);
         }
 
         if old.trip.is_some() && new.trip.is_none() {
@@ -609,20 +614,9 @@ fn add_list_change(review: &mut ChangeReview, key: &str, lists: [Option<(Shards,
     }
 }
 
-fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
-    let is_closed = |flag: &Flag| {
-        flag.allocation
-            .as_ref()
-            .is_some_and(|allocation| allocation.enrollment_closed)
-    };
-    let [for_old, for_new] = [old, new].map(|flag| {
-        let mut for_new_users = flag.clone();
-        for_new_users
-            .allocation
-            .take_if(|allocation| allocation.enrollment_closed);
-        for_new_users
-    });
-    let audiences = lint::partition(&for_old, &for_new);
+fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag, apply_ms: i64) {
+    let [before, after] = lint::Serving::around(old, new, apply_ms);
+    let audiences = lint::partition(before.fixed(), after.fixed());
     if audiences.iter().all(|part| part.before == part.after) && old.targeting == new.targeting {
         return;
     }
@@ -642,16 +636,20 @@ fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
             after: part.after,
         }));
 
-    if is_closed(old) || is_closed(new) {
-        review.notes.push(format!(
-            "{key}: the shares leave out the users who enrolled before its experiment was closed. They keep their variant until it ends."
-        ));
-    }
-    if !new.prerequisites.is_empty() || !new.forced.is_empty() {
-        review.notes.push(format!(
-            "{key}: the shares leave out its overrides and prerequisites, which come first."
-        ));
-    }
+    // What has gone needs a note only if the earlier shares leave its users out.
+    let earlier = before.qualifiers.iter().filter(|qualifier| {
+        let is_same_kind =
+            |later| std::mem::discriminant(later) == std::mem::discriminant(*qualifier);
+        qualifier.is_exception() && !after.qualifiers.iter().any(is_same_kind)
+    });
+    review.notes.extend(
+        earlier
+            .map(|qualifier| format!("{key}, before the change: {}.", serving::clause(qualifier))),
+    );
+    let later = after.qualifiers.iter();
+    review
+        .notes
+        .extend(later.map(|qualifier| format!("{key}: {}.", serving::clause(qualifier))));
 }
 
 /// The findings about rules that the change adds.

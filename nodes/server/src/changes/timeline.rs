@@ -37,7 +37,8 @@ fn title(step: &Step) -> String {
     }
 }
 
-fn served(flag: &Flag) -> TimelineStep {
+fn served(serving: &lint::Serving<'_>) -> TimelineStep {
+    let flag = serving.fixed();
     let mut parts = lint::partition(flag, flag);
     let omitted = parts.len().saturating_sub(MAX_AUDIENCES);
     if omitted > 0 {
@@ -69,11 +70,25 @@ fn served(flag: &Flag) -> TimelineStep {
     }
 }
 
+fn served_after(step: &Step, now_ms: i64) -> TimelineStep {
+    let resumed = Flag {
+        trip: None,
+        ..step.after.clone()
+    };
+    let due_ms = step
+        .schedule
+        .time
+        .as_ref()
+        .map_or(now_ms, featureops_proto::unix_ms);
+    let [_, after] = lint::Serving::around(&step.before, &resumed, due_ms.max(now_ms));
+    served(&after)
+}
+
 /// Empty without steps. `present` names the state that they start from.
-pub fn describe(steps: &[Step], present: &str) -> Vec<TimelineStep> {
+pub fn describe(steps: &[Step], present: &str, now_ms: i64) -> Vec<TimelineStep> {
     let now = steps.first().map(|first| TimelineStep {
         title: present.to_owned(),
-        ..served(&first.before)
+        ..served(&lint::Serving::of(&first.before, now_ms))
     });
 
     let later = steps.iter().map(|step| TimelineStep {
@@ -89,10 +104,7 @@ pub fn describe(steps: &[Step], present: &str) -> Vec<TimelineStep> {
                 ""
             },
         failure: step.failure.clone().unwrap_or_default(),
-        ..served(&Flag {
-            trip: None,
-            ..step.after.clone()
-        })
+        ..served_after(step, now_ms)
     });
 
     now.into_iter().chain(later).collect()
@@ -296,6 +308,7 @@ pub fn add_to(
                 } else {
                     BEFORE_STEPS
                 },
+                state.log_time_ms(),
             ));
         }
     }
@@ -328,9 +341,11 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
             .take(MAX_FLAGS)
             .filter_map(|key| Timeline::of(state, environment, key))
         {
-            today
-                .timeline
-                .extend(describe(&Vec::from_iter(timeline), BEFORE_STEPS));
+            today.timeline.extend(describe(
+                &Vec::from_iter(timeline),
+                BEFORE_STEPS,
+                state.log_time_ms(),
+            ));
         }
     } else {
         return;

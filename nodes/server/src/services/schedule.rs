@@ -159,9 +159,10 @@ impl ScheduleService for Schedules {
                 .into_iter()
                 .flatten();
 
+            let now_ms = self.0.log_time_ms();
             timeline = self
                 .0
-                .beside(move || describe(&Vec::from_iter(steps), BEFORE_STEPS))
+                .beside(move || describe(&Vec::from_iter(steps), BEFORE_STEPS, now_ms))
                 .await?;
         }
 

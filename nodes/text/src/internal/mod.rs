@@ -14,6 +14,7 @@ pub mod proposal;
 pub mod result;
 pub mod review;
 pub mod rule_text;
+pub mod serving;
 pub mod sheet;
 pub mod uplift;
 pub mod zone;

@@ -47,7 +47,7 @@ pub async fn restore_button(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             (hidden("version", &number.to_string()))
             (hidden("etag", &flag.etag))
             p { "The flag serves again as it did before it was archived:" }
-            div { (super::list::serving(definition)) }
+            div { (super::list::serving(cx, definition)) }
             (change::reason(cx))
         })) } },
     )

@@ -1,5 +1,7 @@
 //! The list of flags, with each one's status in several environments.
 
+use featureops_evaluation::lint::{Qualifier, Serving};
+use featureops_text::internal::serving::sentence;
 use v1::list_flag_matches_request::{Filter, Order};
 use v1::list_flag_matches_response::Summary;
 
@@ -223,43 +225,12 @@ fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Markup {
 }
 
 /// What users get who match no rule's conditions, and how many rules serve others.
-pub fn serving(flag: &v1::Flag) -> Markup {
-    let shares = featureops_evaluation::lint::shares_of_everyone_else(flag);
-    let is_serving = !flag.archived && !flag.disabled && flag.trip.is_none();
-    let targeted = flag
-        .rules
-        .iter()
-        .take_while(|rule| !rule.conditions.is_empty())
-        .count() as u64;
-
-    let is_closed = flag
-        .allocation
-        .as_ref()
-        .is_some_and(|allocation| allocation.enrollment_closed);
-
-    let exceptions = [
-        (
-            !flag.prerequisites.is_empty(),
-            "Only if its prerequisites are met",
-        ),
-        (!flag.forced.is_empty(), "Unless a user has an override"),
-        (
-            is_closed,
-            "Only for enrolled users, because enrollment is closed",
-        ),
-    ];
-
-    let exceptions = Vec::from_iter(
-        exceptions
-            .into_iter()
-            .filter(|(applies, _)| is_serving && *applies),
-    );
-
-    let is_ramp = flag
-        .rules
-        .iter()
-        .find(|rule| rule.conditions.is_empty())
-        .is_some_and(|rule| matches!(rule.serve, Some(v1::rule::Serve::Ramp(_))));
+pub fn serving(cx: &Context, flag: &v1::Flag) -> Markup {
+    let serving = Serving::of(flag, cx.now_ms);
+    let mut audiences = serving.audiences();
+    let (_, shares) = audiences.pop().unwrap_or_default();
+    let targeted = audiences.len() as u64;
+    let has_exception = targeted > 0 || serving.qualifiers.iter().any(Qualifier::is_exception);
 
     let name = |variant: &String| {
         if variant.is_empty() {
@@ -277,10 +248,10 @@ pub fn serving(flag: &v1::Flag) -> Markup {
     html! {
         @match variants.as_slice() {
             [] => span.muted { "By JsonLogic targeting" },
-            [only] => { (ui::chip(only)) @if (targeted == 0 && exceptions.is_empty()) || !is_serving { span.muted { " for everyone" } } }
-            _ => { @if is_ramp { small { "Ramps to" } } (chart::split(&variants, &weights)) }
+            [only] => { (ui::chip(only)) @if !has_exception { span.muted { " for everyone" } } }
+            _ => (chart::split(&variants, &weights)),
         }
-        @if is_serving && targeted > 0 { small { "Unless " @if targeted == 1 { "its rule matches" } @else { "one of " (targeted) " rules matches" } } }
-        @for (_, text) in exceptions { small { (text) } }
+        @if targeted > 0 { small { "Unless " @if targeted == 1 { "its rule matches" } @else { "one of " (targeted) " rules matches" } } }
+        @for qualifier in &serving.qualifiers { small { (sentence(qualifier)) } }
     }
 }

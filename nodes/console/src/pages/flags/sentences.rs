@@ -1,5 +1,6 @@
 //! A flag's rules as sentences: who, and what they get.
 
+use featureops_evaluation::lint::ramp_basis_points;
 use v1::rule::Serve;
 
 use crate::pages::prelude::*;
@@ -53,7 +54,7 @@ pub fn split<'a>(flag: &v1::Flag, parts: impl Iterator<Item = (&'a str, u32)>) -
     chart::coloured_split(&parts)
 }
 
-pub fn served(flag: &v1::Flag, rule: &v1::Rule) -> Markup {
+pub fn served(flag: &v1::Flag, rule: &v1::Rule, now_ms: i64) -> Markup {
     html! { @match &rule.serve {
         Some(Serve::Variant(name)) => (variant(flag, name)),
         Some(Serve::Split(served_split)) => {
@@ -62,7 +63,7 @@ pub fn served(flag: &v1::Flag, rule: &v1::Rule) -> Markup {
         }
         Some(Serve::Ramp(ramp)) => {
             (variant(flag, &ramp.variant)) " from " (text::share(ramp.start_basis_points)) " to " (text::share(ramp.end_basis_points.unwrap_or(10_000)))
-            small { (text::moment(ramp.start_time)) " to " (text::moment(ramp.end_time)) }
+            small { (text::moment(ramp.start_time)) " to " (text::moment(ramp.end_time)) ", now at " (text::share(ramp_basis_points(ramp, now_ms))) }
         }
         None => {}
     } }

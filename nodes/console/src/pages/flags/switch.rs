@@ -22,6 +22,15 @@ const fn direction(kind: Kind) -> Option<&'static str> {
     }
 }
 
+/// The flag's status for its switch, which still works after a rollout was undone.
+fn position(cx: &Context, flag: &v1::Flag) -> Kind {
+    let serving = lint::Serving::of(flag, cx.now_ms);
+    match serving.status().kind() {
+        Kind::RolledBack if flag.trip.is_none() => serving.reach().kind(),
+        kind => kind,
+    }
+}
+
 fn url(environment: &str, key: &str, to: &str) -> String {
     url_in(environment, &format!("flags/{key}/release"), &[("to", to)])
 }
@@ -29,7 +38,11 @@ fn url(environment: &str, key: &str, to: &str) -> String {
 /// For a row of the list.
 pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag, status: &v1::FlagStatus) -> Markup {
     let key = key_of(&flag.name);
-    let to = direction(status.kind());
+    let to = if environment == cx.environment {
+        direction(position(cx, flag))
+    } else {
+        direction(status.kind())
+    };
     let is_on = to == Some("off");
     html! { @match to.filter(|_| cx.has_changes() && cx.may_request(environment) && cx.may_change(&flag.team)) {
         Some(to) => a.switch.on[is_on] data-sheet href=(url(environment, key, to)) aria-label={ "Turn " (to) " " (key) " in " (environment) } {},
@@ -39,7 +52,7 @@ pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag, status: &v1::Fla
 
 /// For the flag's own page.
 pub fn button(cx: &Context, flag: &v1::Flag) -> Markup {
-    let to = direction(lint::status(flag, cx.now_ms).kind())
+    let to = direction(position(cx, flag))
         .filter(|_| cx.has_changes() && cx.may_request(&cx.environment));
     html! { @if let Some(to) = to { a.button data-sheet href=(url(&cx.environment, cx.key(), to)) { "Turn " (to) } } }
 }
@@ -47,14 +60,11 @@ pub fn button(cx: &Context, flag: &v1::Flag) -> Markup {
 /// The edit, and the label of the button that confirms it. `None` until a variant is chosen.
 fn asked(cx: &Context, flag: &v1::Flag) -> Result<Option<(Edit, &'static str)>> {
     let variant = cx.form.text("variant");
-    let kept = lint::status(
-        &v1::Flag {
-            disabled: false,
-            ..flag.clone()
-        },
-        cx.now_ms,
-    )
-    .kind();
+    let turned_on = v1::Flag {
+        disabled: false,
+        ..flag.clone()
+    };
+    let kept = position(cx, &turned_on);
 
     Ok(Some(match cx.form.raw("to") {
         "off" => (Edit::TurnOff(Audience::default()), "Turn off"),

@@ -3,6 +3,7 @@
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::plain_condition;
 use featureops_proto::internal::levels;
+use featureops_text::internal::serving::sentence;
 
 use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix};
 use super::{exceptions, review, sentences, variant_choices};
@@ -147,7 +148,7 @@ fn rule_line(
 
     let gets = rule
         .as_ref()
-        .map(|rule| sentences::served(flag, rule))
+        .map(|rule| sentences::served(flag, rule, cx.now_ms))
         .unwrap_or_default();
 
     let line = html! { span.sentence data-check={ (prefix(index)) ".sentence" } { (sentences::line(index + 1, who, gets)) } };
@@ -161,32 +162,39 @@ fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
         flag.default_variant()
     };
 
+    // The other lines show the rules, overrides and prerequisites, and all apply once the flag is on.
+    let remaining = v1::Flag {
+        variants: flag.variants.clone(),
+        default_variant: Some(default.to_owned()),
+        allocation: flag.allocation.clone(),
+        held_variants: flag.held_variants.clone(),
+        ..v1::Flag::default()
+    };
+    let serving = lint::Serving::of(&remaining, cx.now_ms);
+    let is_fallback = rules.iter().any(|rule| rule.conditions.is_empty());
+    let is_enrolling = flag
+        .allocation
+        .iter()
+        .any(|running| !running.enrollment_closed);
     let who = html! {
-        @if rules.iter().any(|rule| rule.conditions.is_empty()) {
+        @if is_fallback {
             span.muted { "Fallback, for a request that has no key to split by" @if !flag.prerequisites.is_empty() { " or fails a prerequisite" } }
         } @else {
             strong { @if rules.is_empty() && flag.targeting.is_empty() { "Everyone" } @else { "Everyone else" } }
-            @match &flag.allocation {
-                Some(running_experiment) if running_experiment.enrollment_closed => small { "Enrollment is closed: enrolled users keep their variant, and all others get " (default) },
-                Some(_) => small { "An experiment assigns these users" },
-                None => {}
-            }
+            @if is_enrolling { small { "An experiment assigns these users" } }
+            @for qualifier in &serving.qualifiers { small { (sentence(qualifier)) } }
         }
     };
 
-    let gets = flag.allocation.as_ref().map_or_else(
-        || sentences::variant(flag, default),
-        |allocation| {
-            sentences::split(
-                flag,
-                allocation
-                    .variants
-                    .iter()
-                    .map(String::as_str)
-                    .zip(allocation.weights_basis_points.iter().copied()),
-            )
-        },
-    );
+    let shares = serving.shares(&[]);
+    let parts = shares
+        .iter()
+        .map(|(variant, share)| (variant.as_str(), basis_points(share * 100.0)));
+    let gets = match shares.keys().next() {
+        _ if is_fallback => sentences::variant(flag, default),
+        Some(only) if shares.len() == 1 => sentences::variant(flag, only),
+        _ => sentences::split(flag, parts),
+    };
 
     let line = html! { span.sentence data-check="default" { (sentences::line("", who, gets)) } };
     let field = cx

@@ -75,6 +75,7 @@ async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -
         (Kind::Rollout, _) if thing.progress() != Progress::CannotFinish => {
             return rollout(cx, flag).await;
         }
+        (Kind::Ramp, _) if !is_stopped => return ramp(cx, thing).await,
         (Kind::Schedule, _) => return schedule(cx, thing).await,
         (Kind::Experiment, Some(found)) if !is_stopped => return experiment(cx, found).await,
         (Kind::Experiment, _) => (key_of(&thing.name).to_owned(), "Experiment"),
@@ -117,6 +118,19 @@ async fn schedule(cx: &Context, thing: &UnderWay) -> Result<Markup> {
         &cx.flag_name(flag_of(thing)),
         html! { (description) @if !description.is_empty() && !thing.cause.is_empty() { ". " } (cause(thing)) },
         when,
+    ))
+}
+
+async fn ramp(cx: &Context, thing: &UnderWay) -> Result<Markup> {
+    let key = flag_of(thing);
+    let name = cx.name("flags", key);
+    let flag = cx.read(v1::GetFlagRequest { name }).await?;
+    let served = featureops_text::internal::serving::line(&flag, cx.now_ms);
+    Ok(item(
+        &cx.url(&path_of(thing)),
+        &cx.flag_name(key),
+        html! { "Users get: " (served) ". " (cause(thing)) },
+        ui::badge(Tone::Info, "Ramp"),
     ))
 }
 

@@ -55,12 +55,15 @@ pub struct Earlier {
 }
 
 /// Resuming serves the rules as they are, which may reach more users than the request names.
-fn resume_hint(flag: &Flag, intent: &Intent) -> String {
+fn resume_hint(flag: &Flag, intent: &Intent, now: i64) -> String {
     let key = &intent.flag;
-    let rules = describe::serving(&Flag {
-        trip: None,
-        ..flag.clone()
-    });
+    let rules = describe::serving(
+        &Flag {
+            trip: None,
+            ..flag.clone()
+        },
+        now,
+    );
     let killed = format!(
         "{key} is killed, so it serves \"{}\" to everyone.",
         flag.safe_variant()
@@ -196,6 +199,7 @@ pub fn build(
         return Err(resume_hint(
             before.as_ref().map_or(&setup.flag, |before| &before.flag),
             intent,
+            caller.now(),
         ));
     }
 
@@ -215,7 +219,8 @@ pub fn build(
         steps: earlier_steps + steps.len(),
     });
 
-    let audiences = super::proposal::audiences(&first, &outcome, request.direction, &variant)?;
+    let audiences =
+        super::proposal::audiences(&first, &outcome, request.direction, &variant, caller.now())?;
     if setup.flag.trip.is_some() && intent.action != Action::Kill {
         notes.push(format!(
             "{key} is killed, and serves \"{}\" until someone resumes it.",

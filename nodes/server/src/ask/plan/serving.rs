@@ -617,7 +617,7 @@ impl Planner<'_> {
             };
             if grant::check(self.caller.grant(), &self.caller.environment, &needed.flag).is_ok() {
                 let variants = needed.variants.join(" or ");
-                let serving = crate::ask::describe::serving(&other);
+                let serving = crate::ask::describe::serving(&other, self.caller.now());
                 self.notes.push(format!(
                     "The shares hold only for users who get {variants} from {}, which serves: {serving}.",
                     needed.flag
