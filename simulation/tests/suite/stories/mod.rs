@@ -13,6 +13,7 @@ mod inputs;
 mod matrix;
 mod operations;
 mod rollouts;
+mod serving;
 mod tables;
 mod timed_changes;
 mod undoing;

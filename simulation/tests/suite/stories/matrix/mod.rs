@@ -2,6 +2,7 @@
 //!
 //! `docs/development/stories.md` says how to run it and how to extend it.
 
+mod answers;
 mod cells;
 mod checks;
 mod completeness;
@@ -16,10 +17,22 @@ mod step;
 mod view;
 mod world;
 
+use featureops_simulation::story::{Person, Story};
+
 use self::report::Report;
 use super::generated;
 
 const SAMPLE_SIZE: usize = 300;
+
+/// Lets a guardrail undo a rollout of `cart`, and returns an admin.
+pub fn undo_a_rollout(story: &Story) -> Person<'_> {
+    let world = world::World::prepare(story, situations::named("new"), world::Actor::Author);
+    world.colleague_runs(
+        "rollout start cart --guardrail fault:rate --stages 25:1d,100 --on-harm undo",
+    );
+    situations::harm_until(&world, 80, |view| view.cart().rollout_undone);
+    world.colleague
+}
 
 #[test]
 fn every_cell_keeps_the_promises() {

@@ -205,6 +205,33 @@ const PLANTS: [Plant; CHECKS.len()] = {
             Command("resume cart --reason Fixed"),
         )
         .by(Actor::Agent),
+        plant(
+            "a stated share is the real one",
+            "shipped",
+            "nothing",
+            Observed(|record| {
+                let answers = record.answers[0].flag.as_mut().unwrap();
+                answers.ask = answers.ask.replace("80% on, 20% off", "100% on");
+            }),
+        ),
+        plant(
+            "a filter lists its label",
+            "ramp",
+            "nothing",
+            Observed(|record| {
+                let filtered = &mut record.answers[0].flag.as_mut().unwrap().filtered;
+                filtered.iter_mut().for_each(|(_, keys)| keys.clear());
+            }),
+        ),
+        plant(
+            "all places agree on an experiment",
+            "shipped",
+            "nothing",
+            Observed(|record| {
+                let answers = record.answers[0].experiment.as_mut().unwrap();
+                answers.ask = answers.ask.replace("shipped on", "shipped off");
+            }),
+        ),
     ]
 };
 

@@ -329,7 +329,7 @@ fn import_a_share(world: &World<'_>) {
     world.colleague_runs(&format!("flag import {path} --overwrite"));
 }
 
-fn harm_until(world: &World<'_>, percent: usize, has_happened: fn(&View) -> bool) {
+pub fn harm_until(world: &World<'_>, percent: usize, has_happened: fn(&View) -> bool) {
     world.settle();
     for _ in 0..10 {
         world.harm_for_a_minute(percent);

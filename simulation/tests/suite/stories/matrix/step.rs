@@ -5,6 +5,7 @@ use featureops_simulation::story::{HOUR, MINUTE, SECOND};
 use featureops_terminal::render::json_line;
 use featureops_text::format::key_of;
 
+use super::answers::Answers;
 use super::crowd::Users;
 use super::doors::{self, Answer, Browser, Door};
 use super::operations::{self, Operation};
@@ -81,6 +82,8 @@ pub struct Record {
     /// The answer to a request for what was refused for lack of approval.
     pub request: Option<Answer>,
     pub later: Option<Later>,
+    /// After the operation, and after harm or a wait.
+    pub answers: Vec<Answers>,
 }
 
 impl Record {
@@ -452,8 +455,22 @@ pub fn play(world: &World<'_>, step: Step, view: View, sabotage: Option<&str>) -
         after,
         request,
         later: None,
+        answers: Vec::new(),
     };
+    if is_observed {
+        let earlier = (operation.name != "nothing").then_some(&record.before);
+        record
+            .answers
+            .push(Answers::take(world, earlier, &record.after));
+    }
     record.later = follow(world, &record);
+    if let Some(later) = &record.later
+        && matches!(step.then, Then::Wait | Then::Harm)
+    {
+        record
+            .answers
+            .push(Answers::take(world, Some(&record.after), &later.view));
+    }
 
     if record.before.served[CART] != record.after.served[CART] {
         if !operation.keeps_order {

@@ -1,5 +1,6 @@
 //! The promises, as checks of any operation in any situation. None knows the right answer for a single cell.
 
+mod answers;
 mod consequences;
 mod edits;
 mod exceptions;
@@ -31,7 +32,7 @@ const fn check(name: &'static str, run: fn(&Record) -> Vec<Finding>) -> Check {
     Check { name, run }
 }
 
-pub const CHECKS: [Check; 18] = [
+pub const CHECKS: [Check; 21] = [
     check("other users keep their variant", edits::other_users),
     check("other fields keep their value", edits::other_fields),
     check("the write takes effect", edits::effect),
@@ -56,6 +57,9 @@ pub const CHECKS: [Check; 18] = [
     ),
     check("outsiders change nothing", rules::teams),
     check("a pause holds", rules::pause),
+    check("a stated share is the real one", answers::stated_shares),
+    check("a filter lists its label", answers::filtered_lists),
+    check("all places agree on an experiment", answers::experiments),
 ];
 
 /// What the step has broken, apart from the exceptions, each with the name of its check.

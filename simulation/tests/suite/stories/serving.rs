@@ -1,0 +1,128 @@
+//! Every place states the share that a flag serves now, whatever decides it.
+
+use featureops_simulation::story::{HOUR, Story};
+use featureops_text::span::moment_text;
+
+use super::matrix::undo_a_rollout;
+use super::{assert_says, users_with};
+
+const USERS: usize = 1_000;
+
+#[track_caller]
+fn assert_near(users: usize, percent: usize) {
+    assert!(
+        users.abs_diff(percent * USERS / 100) < 50,
+        "{users} of {USERS} is not {percent}%"
+    );
+}
+
+#[test]
+fn a_ramp_counts_with_its_present_share() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        person.run("flag create search");
+        let hour = story.now_ms() / 3_600_000;
+        let [start, end] = [-300, 700].map(|hours| {
+            moment_text(featureops_proto::timestamp_if_set((hour + hours) * 3_600_000).as_ref())
+        });
+        person.run(&format!(r#"flag set search --update --rule 'always -> ramp on from 0% at "{start}" to 100% at "{end}" else off'"#));
+        assert_near(users_with(&person, "search", USERS), 30);
+
+        for line in [
+            "flag get search",
+            "ask 'Is search on?'",
+            "flag on search --share 50% --dry-run",
+        ] {
+            let said = person.run(line);
+            assert!(
+                said.contains("30% on") || said.contains(" 30.0") || said.contains(" 30.1"),
+                "{said}"
+            );
+            assert!(!said.contains("100% on"), "{said}");
+        }
+        assert_says(
+            &person.run("flag list --status rolling-out"),
+            "search Rolling out (30",
+        );
+        assert_says(&person.run("flag list --status off"), "no flag matches");
+
+        story.jump(701 * HOUR);
+        assert_says(
+            &person.run("flag list --status rolling-out"),
+            "no flag matches",
+        );
+        assert_says(
+            &person.run("ask 'Is search on?'"),
+            "search is on for everyone",
+        );
+    });
+}
+
+#[test]
+fn holdouts_and_layers_count_and_are_named() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        for line in [
+            "flag create checkout",
+            "metric set purchase --kind proportion",
+            "holdout set q3 --share 30% --everywhere true",
+            "experiment run checkout --metric purchase",
+            "experiment stop checkout-test --ship on",
+        ] {
+            person.run(line);
+        }
+        assert_near(users_with(&person, "checkout", USERS), 70);
+        let asked = person.run("ask 'Is checkout on?'");
+        assert_says(&asked, "checkout is on for some users");
+        assert_says(
+            &asked,
+            "70% on, 30% off. Holdout q3 (30% of users) keeps off",
+        );
+        assert_says(&person.run("flag list"), "checkout 70%");
+        assert_says(&person.run("stale explain checkout"), "Holdout q3 keeps");
+
+        for line in [
+            "flag create banner",
+            "layer set top",
+            "experiment create banner-test --flag banner --arm off --arm on --established on --primary-metric purchase --policy fixed --layer top --layer-share 40%",
+            "experiment start banner-test",
+        ] {
+            person.run(line);
+        }
+        // Half of the layer's 40%, among the 70% outside the holdout.
+        assert_near(users_with(&person, "banner", USERS), 14);
+        for line in [
+            "flag get banner",
+            "ask 'Is banner on?'",
+            "flag off banner --dry-run",
+        ] {
+            assert_says(&person.run(line), "14% on, 86% off");
+        }
+        assert_says(
+            &person.run("flag get banner"),
+            "40% of the users of layer top",
+        );
+    });
+}
+
+#[test]
+fn an_undone_rollout_is_listed_as_rolled_back() {
+    Story::play(1, |story| {
+        let person = undo_a_rollout(story);
+        assert_says(
+            &person.run("flag list --status rolled-back"),
+            "cart Rolled back",
+        );
+        assert!(
+            !person
+                .run("flag list --status rolling-out")
+                .contains("cart")
+        );
+        assert!(!person.run("flag list --status off").contains("cart"));
+        assert_says(&person.run("ask 'Is cart on?'"), "cart is rolled back");
+        assert_says(
+            &person.run("ask 'Which flags are killed?'"),
+            "cart: rolled back",
+        );
+    });
+}
