@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use featureops_decision::special::normal_cdf;
-use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::internal::words::VerdictWord;
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryEstimate, MemoryForecast};
 
 use crate::entry::is_evidence;

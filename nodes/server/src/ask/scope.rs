@@ -44,7 +44,7 @@ pub fn is_by(caller: &Caller, step: &Step, principal: Option<&Principal>) -> boo
 }
 
 pub fn is_on(flag: &Flag, now: i64) -> bool {
-    let state = search::state(flag, now);
+    let state = search::state(&featureops_evaluation::lint::Serving::of(flag, now * 1_000));
     !matches!(
         state,
         FlagState::Off | FlagState::Killed | FlagState::Archived

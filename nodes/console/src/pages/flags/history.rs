@@ -1,7 +1,7 @@
 //! A flag's versions, with what each changed.
 
-use featureops_text::internal::pages::dropped_changes_note;
 use featureops_proto::internal::words::ChangeKind;
+use featureops_text::internal::pages::dropped_changes_note;
 
 use super::review::diff;
 use crate::pages::changes;
