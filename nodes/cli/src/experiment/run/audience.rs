@@ -2,7 +2,7 @@
 
 use featureops_analysis::run;
 use featureops_proto::Collection::Segments;
-use featureops_proto::v1::{self, Experiment, Segment, SegmentClause};
+use featureops_proto::v1::{Experiment, Segment, SegmentClause};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::{Session, progress};
 use featureops_text::format::key_of;

@@ -238,7 +238,8 @@ fn a_request_from_before_a_removal_cannot_bring_the_variant_back() {
 
         // The new review shows that `c` has no traffic now.
         operator.run("change refresh split");
-        assert_eq!(approve("split").exit_code, 0);
+        let etag = operator.json("change show split")["etag"].clone();
+        assert_eq!(approve(&format!("split --etag {etag}")).exit_code, 0);
         shop.exclusions.clear();
         take(shop, &[Step::Edit("flag set f --update --owner web")]);
         assert_eq!(weights(shop), [4_000, 3_000, 3_000]);
@@ -271,7 +272,8 @@ fn the_revert_of_a_ship_names_what_was_built_on_it() {
                 .iter()
                 .find(|made| is_ship(made.action(), made.status()));
             let revert = format!("decision revert {}", key_of(&ship.unwrap().name));
-            assert_eq!(operator.attempt(&format!("{revert} --dry-run")).stderr, "");
+            let rehearsal = operator.attempt(&format!("{revert} --dry-run"));
+            assert_eq!(rehearsal.stderr, "dry run: nothing was written\n");
 
             operator.run("flag set f --update --default b");
             assert_says(
