@@ -471,7 +471,7 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::None,
         parameters: &[
             optional("topic", "string", ""),
-            optional("since", "string", "A date. Bounds the end, as does until."),
+            optional("since", "string", "Earliest end date."),
             optional("until", "string", ""),
             optional("author", "string", ""),
             optional("metric", "string", ""),

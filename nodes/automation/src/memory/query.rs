@@ -17,6 +17,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, environment_of, id_of};
 use featureops_state::State;
 use featureops_text::format::plural;
+use featureops_text::nearest::nearest;
 use tonic::Status;
 
 use super::{current, search, summary};
@@ -194,9 +195,13 @@ impl Run<'_> {
 
     /// A note for each name in the filter that no experiment has.
     fn unknown_names(&self, all: &[Candidate]) -> Vec<String> {
-        let offer = |known: BTreeSet<&str>| match known.len() {
-            0 => String::new(),
-            count => {
+        let offer = |name: &str, known: BTreeSet<&str>| match (
+            nearest(name, known.iter().copied()),
+            known.len(),
+        ) {
+            (Some(near), _) => format!(" Did you mean {near}?"),
+            (None, 0) => String::new(),
+            (None, count) => {
                 let names = Vec::from_iter(known.into_iter().take(MAX_OFFERED)).join(", ");
                 let more = count.saturating_sub(MAX_OFFERED);
                 let rest = if more > 0 {
@@ -213,7 +218,7 @@ impl Run<'_> {
             if !condition.metric.is_empty()
                 && !all.iter().any(|found| found.measures(&condition.metric))
             {
-                let known = offer(query::metrics_of(all));
+                let known = offer(&condition.metric, query::metrics_of(all));
                 notes.push(format!(
                     "No experiment measures the metric \"{:.128}\".{known}",
                     condition.metric
@@ -227,7 +232,7 @@ impl Run<'_> {
         let people: BTreeSet<&str> = people.filter(|person| !person.is_empty()).collect();
         for name in [&self.filter.author, &self.filter.ended_by] {
             if !name.is_empty() && !people.iter().any(|person| query::is_person(name, person)) {
-                let known = offer(people.clone());
+                let known = offer(name, people.clone());
                 notes.push(format!(
                     "No person named \"{name:.128}\" has started or stopped an experiment.{known}"
                 ));
@@ -247,7 +252,7 @@ impl Run<'_> {
         let is_known = flag.is_empty()
             || all.iter().any(|found| found.entry.flag == *flag)
             || self.state.flag(self.environment, flag).is_some();
-        notes.extend((!is_known).then(|| format!("There is no flag \"{flag:.128}\".")));
+        notes.extend((!is_known).then(|| format!("The flag \"{flag:.128}\" is not known.")));
         notes
     }
 }

@@ -10,7 +10,7 @@ use featureops_proto::v1::metric_condition::Direction;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::session::Session;
-use featureops_text::internal::outcome::{conditions_text, effect_text, total_text};
+use featureops_text::internal::outcome::{conditions_text, effect_text, order_text, total_text};
 use featureops_text::internal::result::reading_text;
 use featureops_text::span::{moment_text, parse_moment};
 use prost_types::Timestamp;
@@ -205,7 +205,11 @@ pub async fn run(session: &Session, args: FindArgs) -> Result<(), Failure> {
 
     let limit = args.limit;
     let filter = filter(args);
-    let conditions = conditions_text(&filter);
+    let mut conditions = conditions_text(&filter);
+    if order != Order::Unspecified {
+        conditions += &format!(", {}", order_text(order));
+    }
+
     let request = v1::FindExperimentsRequest {
         parent: session.parent(),
         filter: Some(filter),

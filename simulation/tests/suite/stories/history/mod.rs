@@ -235,7 +235,7 @@ fn a_token_for_one_flag_counts_only_its_experiments() {
         let misspelt = reader.run("experiment find --metric cart-usd");
         assert_says(
             &misspelt,
-            "No experiment measures the metric \"cart-usd\". There are: cart-used.",
+            "No experiment measures the metric \"cart-usd\". Did you mean cart-used?",
         );
     });
 }
