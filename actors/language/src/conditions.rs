@@ -11,7 +11,7 @@ use crate::grammar::{Match, take};
 use crate::periods::{self, Tense};
 use crate::request::{Event, Names, Request, Step, Verb};
 use crate::token::{self, Kind, Token};
-use crate::{Action, Clarification, FlagState, Parser};
+use crate::{Action, Clarification, FlagState, Parser, USER};
 
 const EVENTS: [(&str, Event); 6] = [
     ("ask_was_created", Event::Created),
@@ -63,6 +63,8 @@ impl Step {
     /// Whether the handler of this question narrows its answer by such a condition. A story checks each entry on a node.
     pub(crate) fn reads(&self, filter: Filter) -> bool {
         use Filter::*;
+        let mut audience = self.intent.audience.iter();
+        let names_user = audience.any(|condition| condition.attribute == USER);
         let filters: &[Filter] = match (self.verb, self.intent.action) {
             _ if self.is_about_experiments() => &[Period, Audience],
             (Verb::Flag, Action::Search) => &[Period, Author, Owner, Tag, Audience, State],
@@ -75,7 +77,9 @@ impl Step {
             // What waits is listed however long it has waited.
             (Verb::Approvals, _) if self.value.is_empty() => &[],
             (Verb::Approvals | Verb::Digest | Verb::Unused, _) => &[Period],
-            (Verb::Audience | Verb::Segment | Verb::Segments | Verb::Breakdown, _) => &[Audience],
+            (Verb::Audience | Verb::Breakdown, _) => &[Audience],
+            // Only a named user is tested for membership.
+            (Verb::Segment | Verb::Segments, _) if names_user => &[Audience],
             _ => &[],
         };
         filters.contains(&filter)
@@ -249,7 +253,9 @@ pub fn unread(tokens: &[Token], step: &Step, environment: &str) -> Vec<Range<usi
     for (at, token) in tokens.iter().enumerate() {
         let is_unread = match &token.kind {
             Kind::Environment(name) => name != environment,
-            Kind::Condition(_) => !step.reads(Filter::Audience) && token.raw != step.key,
+            Kind::Condition(condition) => {
+                !step.reads(Filter::Audience) && !condition.values.contains(&step.key)
+            }
             _ => false,
         };
         found.extend(is_unread.then_some(at..at + 1));
@@ -261,7 +267,7 @@ pub fn unread(tokens: &[Token], step: &Step, environment: &str) -> Vec<Range<usi
     let is_about_now = !tokens.has("ask_past_tense") && step.verb != Verb::Usage;
     let is_condition = |range: &Range<usize>| {
         let phrase = tokens.get(range.clone()).unwrap_or_default();
-        !(is_about_now && phrase.is("ask_present"))
+        !((is_about_now || tokens.has("ask_one")) && phrase.is("ask_present"))
     };
     let periods = ["two_dates", "period"].map(|rule| tokens.locate(rule, 0));
     found.extend(periods.into_iter().flatten().filter(is_condition));
@@ -469,6 +475,9 @@ impl Parser {
         let (rest, given) = self.detach(&crate::chat::tidy(text));
         let tokens = self.tokens(&rest).unwrap_or_default();
         let mut step = Step::of(Verb::Comparison, "");
+        if tokens.has("ask_only_there") {
+            "only".clone_into(&mut step.value);
+        }
         let apart = tokens.locate("ask_state_apart", 0);
         step.intent.state = apart
             .clone()

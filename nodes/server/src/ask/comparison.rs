@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use featureops_language::{FlagState, Intent};
+use featureops_language::FlagState;
+use featureops_language::request::Step;
 use featureops_proto::internal::flag::{differing, serving};
 use featureops_proto::v1::{AskResponse, Flag};
 use featureops_text::format::{key_of, plural};
@@ -54,7 +55,7 @@ pub fn give(
     caller: &Caller,
     mut named: Vec<String>,
     keys: &[String],
-    conditions: &Intent,
+    step: &Step,
     existing: &[String],
 ) -> Result<AskResponse, Status> {
     named.extend((named.len() == 1).then(|| caller.environment.clone()));
@@ -89,6 +90,9 @@ pub fn give(
         }
     }
 
+    let conditions = &step.intent;
+    let is_only = step.value == "only";
+    all.retain(|_, pair| !is_only || matches!(pair, [Some(_), None]));
     all.retain(|_, pair| {
         let is_on = |flag: &Option<Flag>| {
             flag.as_ref()
@@ -109,6 +113,7 @@ pub fn give(
     let state = match conditions.state {
         Some(FlagState::On) => format!(" on only in {first}"),
         Some(_) => format!(" on only in {second}"),
+        None if is_only => format!(" that only {first} has"),
         None => String::new(),
     };
     let labels = scope::labels(conditions);

@@ -102,7 +102,7 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
         }
 
         let owned = caller.clone();
-        let conditions = read.steps.first().cloned().unwrap_or_default().intent;
+        let conditions = read.steps.first().cloned().unwrap_or_default();
         let mut response = offload(&caller.host, move |_| {
             comparison::give(&owned, named, &keys, &conditions, &environments)
         })

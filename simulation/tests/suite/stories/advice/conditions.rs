@@ -58,6 +58,7 @@ fn company(story: &Story) -> Person<'_> {
         "flag create coupons --owner sam",
         "flag set wallet --update --tag mobile",
         "flag on wallet",
+        "segment set locals --clause 'country = \"FR\"'",
         "flag on coupons --environment staging",
         "ask 'turn off wallet in 20 days' --yes",
     ] {
@@ -136,7 +137,8 @@ fn ordinary_conditions_select_the_right_items() {
                 "Which flags are on in staging but off in production?",
                 "coupons",
             ),
-            ("List staging flags", "coupons wallet"),
+            ("Which staging flags are on?", "coupons"),
+            ("Which flags are only in staging?", ""),
         ] {
             check(sentence, expected);
         }
