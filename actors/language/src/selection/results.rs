@@ -8,6 +8,7 @@ use crate::token::{Kind, Token, merge};
 /// A superlative whose meaning depends on what it is said of: the biggest win, drop or test.
 #[derive(Clone, Copy)]
 pub(super) enum Size {
+    Top,
     Biggest,
     Smallest,
     OfImpact,
@@ -52,6 +53,7 @@ impl Reader {
             ("ask_list_shortest", Order::Shortest),
         ];
 
+        let is_top = self.has("ask_list_best") && !self.has("ask_list_by_lift");
         for (rule, order) in orders {
             let current = self.step.selection.order;
             if current.is_none_or(|current| current == order) && self.claim_all(rule) {
@@ -60,7 +62,7 @@ impl Reader {
         }
         if self.step.selection.order.is_some() {
             self.claim_all("ask_list_rank");
-            return None;
+            return is_top.then_some(Size::Top);
         }
 
         let biggest = if self.has("ask_list_gain") {
@@ -95,8 +97,8 @@ impl Reader {
 
         let order = match size {
             // "Our top losers" are the worst.
-            None if has_lost && selection.order == Some(Order::Best) => Some(Order::Worst),
-            None => selection.order,
+            Some(Size::Top) if has_lost => Some(Order::Worst),
+            None | Some(Size::Top) => selection.order,
             Some(Size::Smallest) if has_lost => Some(Order::Best),
             Some(Size::Smallest) if has_won || self.has("ask_list_gain") => Some(Order::Worst),
             Some(Size::Smallest) => None,
@@ -109,7 +111,7 @@ impl Reader {
         };
 
         self.step.selection.order = order;
-        if order.is_some() && size.is_some() {
+        if order.is_some() && matches!(size, Some(Size::Smallest)) {
             self.claim_all("ask_list_smallest");
         }
         if matches!(order, Some(Order::Best | Order::Worst | Order::Largest)) {
