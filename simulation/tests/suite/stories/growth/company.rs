@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::questions::Door;
 use crate::stories::matrix::doors::{Browser, mcp};
 
-pub const FLAGS_PER_FILE: usize = 1_000;
+const FLAGS_PER_FILE: usize = 1_000;
 const USERS: usize = 200;
 /// More than the 100 versions that a flag keeps.
 const EDITS: usize = 101;
@@ -26,7 +26,7 @@ const SWITCH: &str = "--type boolean --variant on=true --variant off=false --def
 const RESULTS_HEADER: &str = "Test name,Hypothesis,Primary metric,Lift,SE\n";
 
 pub struct Size {
-    pub flags: usize,
+    flags: usize,
     /// Besides production and staging.
     previews: usize,
     segments: usize,
@@ -219,18 +219,19 @@ impl<'a> Company<'a> {
         }
     }
 
-    fn add_definitions(&self, size: &Size) {
+    pub fn add_flags(&self, environment: &str, keys: impl Iterator<Item = String>) {
         let flag = json!({
             "owner": "growth",
             "variants": {"on": true, "off": false},
             "defaultVariant": "off",
             "safeVariant": "off",
         });
-        let flags = (0..size.flags).map(|number| (feature(number), flag.clone()));
-        self.apply("production", "flags", flags);
+        self.apply(environment, "flags", keys.map(|key| (key, flag.clone())));
+    }
 
-        let drafts = (0..40).map(|number| (format!("draft-{number}"), flag.clone()));
-        self.apply("staging", "flags", drafts);
+    fn add_definitions(&self, size: &Size) {
+        self.add_flags("production", (0..size.flags).map(feature));
+        self.add_flags("staging", (0..40).map(|number| format!("draft-{number}")));
 
         let segments = (0..size.segments).map(|number| {
             let clause = format!("account = \"a{number}\"");

@@ -96,7 +96,7 @@ fn unrelated_items_leave_an_answer_unchanged_or_add_a_notice() {
         assert!(faults.is_empty(), "{}", faults.join("\n\n"));
 
         counts_cover_the_whole_list(&company);
-        a_large_change_fits_an_agents_context(&company, &size);
+        a_large_change_fits_an_agents_context(&company);
     });
 }
 
@@ -117,8 +117,12 @@ fn counts_cover_the_whole_list(company: &Company<'_>) {
     assert_says(&answer, "Only the last 1,000 decisions on busy are kept");
 }
 
-fn a_large_change_fits_an_agents_context(company: &Company<'_>, size: &Size) {
-    let text = company.call_tool("list_changes", r#"{"flag": "feature-0000"}"#);
+fn a_large_change_fits_an_agents_context(company: &Company<'_>) {
+    company.add_flags(
+        "production",
+        (0..400).map(|number| format!("late-{number}")),
+    );
+    let text = company.call_tool("list_changes", r#"{"flag": "late-0"}"#);
     assert!(text.len() < 50_000, "{} characters", text.len());
 
     let reply: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -126,10 +130,7 @@ fn a_large_change_fits_an_agents_context(company: &Company<'_>, size: &Size) {
     let first = changes.last().unwrap();
     let shown = first["flags"].as_array().unwrap().len() as u64;
     let left_out = first["leftOut"]["flags"].as_u64().unwrap();
-    assert_eq!(
-        shown + left_out,
-        size.flags.min(company::FLAGS_PER_FILE) as u64
-    );
+    assert_eq!(shown + left_out, 400);
 }
 
 #[test]
