@@ -1,5 +1,6 @@
 //! The one description of how an experiment stands or ended. Lists, filters and answers select by its fields.
 
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::experiment_outcome::Variant;
 use featureops_proto::v1::experiment_result::Reading;
@@ -33,7 +34,10 @@ pub fn judgement(effect: &MemoryEffect) -> Reading {
 
 fn is_decided(variant: &VariantResult) -> bool {
     variant.reading() == Reading::Mixed
-        || matches!(variant.verdict.as_str(), "ship" | "kill" | "iterate")
+        || matches!(
+            VerdictWord::of(&variant.verdict),
+            Some(VerdictWord::Ship | VerdictWord::Kill | VerdictWord::Iterate)
+        )
 }
 
 /// Describes an experiment of this cluster, in any state. `result` is that of the summary's analysis.

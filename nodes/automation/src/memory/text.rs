@@ -2,6 +2,7 @@
 
 use featureops_memory::outcome::judgement;
 use featureops_memory::{forecast, patterns};
+use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
     DaysLeft, GoalDesign, GoalHypothesis, MemoryEffect, MemoryEstimate, MemoryForecast,
@@ -112,7 +113,8 @@ fn effect(effect: &MemoryEffect) -> String {
             };
 
             // A runner-up is better than control, although the recommendation is not to ship it.
-            let is_runner_up = judgement(effect) == Reading::Better && verdict == "iterate";
+            let is_runner_up =
+                judgement(effect) == Reading::Better && verdict == VerdictWord::Iterate;
             let verdict = if is_runner_up {
                 reading_text(Reading::Better).to_owned()
             } else {

@@ -4,6 +4,7 @@
 
 use featureops_language::request::{Event, Step};
 use featureops_language::{FlagState, Intent};
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::{Flag, FlagVersionRecord, Principal};
 use featureops_text::format::key_of;
 
@@ -68,9 +69,9 @@ pub fn is_event(event: Event, versions: &[FlagVersionRecord]) -> bool {
         Event::Created => version.flag_version == 1,
         Event::TurnedOn => is_on == Some(true) && was_on != Some(true),
         Event::TurnedOff => is_on == Some(false) && was_on == Some(true),
-        Event::Killed => version.change == "trip",
-        Event::Resumed => version.change == "resume",
-        _ => version.change == "archive",
+        Event::Killed => version.change == ChangeKind::Trip,
+        Event::Resumed => version.change == ChangeKind::Resume,
+        _ => version.change == ChangeKind::Archive,
     }
 }
 

@@ -196,11 +196,8 @@ pub fn build(
         && intent.action == Action::Enable
         && (steps.is_empty() || request.restores)
     {
-        return Err(resume_hint(
-            before.as_ref().map_or(&setup.flag, |before| &before.flag),
-            intent,
-            caller.now(),
-        ));
+        let killed = before.as_ref().map_or(&setup.flag, |before| &before.flag);
+        return Err(resume_hint(killed, intent, caller.now()));
     }
 
     let (outcome, variant) = outcome.unwrap_or_else(|| (setup.flag.clone(), String::new()));
