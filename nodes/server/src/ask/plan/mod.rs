@@ -140,9 +140,7 @@ pub fn build(
         .map(|earlier_plan| earlier_plan.setup.clone())
         .or_else(|| Setup::read(caller, key));
 
-    let earlier_steps = previous
-        .as_ref()
-        .map_or(0, |earlier_plan| earlier_plan.steps);
+    let earlier_steps = previous.as_ref().map_or(0, |plan| plan.steps);
     if before.as_ref().is_some_and(|setup| setup.flag.archived) {
         return Err(format!(
             "{key} is archived, and old code may still read it. Choose another name."
@@ -216,8 +214,8 @@ pub fn build(
         steps: earlier_steps + steps.len(),
     });
 
-    let audiences =
-        super::proposal::audiences(&first, &outcome, request.direction, &variant, caller.now())?;
+    let now = caller.now();
+    let audiences = super::proposal::audiences(&first, &outcome, request.direction, &variant, now)?;
     if setup.flag.trip.is_some() && intent.action != Action::Kill {
         notes.push(format!(
             "{key} is killed, and serves \"{}\" until someone resumes it.",
@@ -230,7 +228,6 @@ pub fn build(
     }
     if steps.is_empty() {
         let state = unchanged_state(request.verb);
-
         return Ok(AskResponse {
             notes,
             ..answer(&[format!("Nothing to change: {key} {state}.")])
