@@ -1,6 +1,6 @@
 //! Every condition of a question narrows the answer, or is reported as unused.
 
-use featureops_simulation::story::{DAY, Person, Story};
+use featureops_simulation::story::{DAY, HOUR, Person, Story};
 
 const QUESTIONS: [&str; 20] = [
     "what changed",
@@ -143,7 +143,7 @@ fn ordinary_conditions_select_the_right_items() {
             check(sentence, expected);
         }
 
-        story.skip(DAY);
+        story.skip(DAY + 12 * HOUR);
         check("What changed yesterday by priya?", "invoices");
         check("What changed last year?", "");
     });
