@@ -16,8 +16,8 @@ use crate::stories::unwrapped;
 
 /// A group's share may miss a stated share by this many standard deviations.
 const TOLERANCE: f64 = 4.0;
-/// The few users whom an override or the segment `beta` serves.
-const NAMED_USERS: f64 = 3.0;
+/// The segment `beta` lists at most this many users of the crowd.
+const LISTED_USERS: usize = 2;
 
 /// Shares of 1 by variant.
 type Stated = BTreeMap<String, f64>;
@@ -29,7 +29,8 @@ fn fits(view: &View, users: Range<usize>, share: f64) -> bool {
         .iter()
         .filter(|served| served.variant == "on");
     let deviation = (count * share * (1.0 - share)).sqrt();
-    (on.count() as f64 - count * share).abs() <= TOLERANCE * deviation + NAMED_USERS
+    let named_users = (LISTED_USERS + view.cart().forced.len()) as f64;
+    (on.count() as f64 - count * share).abs() <= TOLERANCE * deviation + named_users
 }
 
 /// Whether each group of the crowd has one of these shares of `on`. A single share is compared with the whole crowd.
@@ -89,7 +90,9 @@ fn shares_in_line(text: &str) -> Vec<f64> {
 
 /// The shares of `on` that the page's list of rules shows. A rule that serves one variant shows no number.
 fn shares_on_page(page: &str) -> Vec<f64> {
-    let words: Vec<&str> = page.split_whitespace().collect();
+    // The dialog Release comes earlier, and shows the split that a new experiment would have.
+    let (_, rules) = page.split_once("Who, first match wins").unwrap();
+    let words: Vec<&str> = rules.split_whitespace().collect();
     let stated = words
         .windows(2)
         .filter(|pair| ["on", "at"].contains(&pair[0]));
