@@ -38,7 +38,7 @@ class Scenarios(unittest.TestCase):
         self.assertIn("+ rule", ask(self.node, "who changed checkout?")["text"])
 
         ask(self.node, "create a flag called banner")
-        found = ask(self.node, "Show me all flags related to checkout that were modified last week")
+        found = ask(self.node, "Show me all flags related to checkout that were modified in the last week")
         self.assertEqual(found["flags"], ["checkout"])
         self.assertNotIn("flags", ask(self.node, "which flags changed before 2020-01-01?"))
         self.assertEqual(ask(self.node, "which flags are off?")["flags"], ["banner"])

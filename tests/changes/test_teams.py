@@ -229,7 +229,7 @@ class Teams(NodeTest):
             self.assertIn("team pay", node.refused(f"segment add {segment} --unit kim", "cleo"))
         asked = node.read("change submit --request-approval --reason x -- segment add inner --unit kim", "anna")
         self.assertEqual(asked["flags"], ["checkout"])
-        self.assertIn("a scheduled change of checkout", str(asked["review"]["notes"]))
+        self.assertIn("a scheduled change of checkout", str(asked["review"]["warnings"]))
 
     def test_a_flags_audit_filter_finds_each_kind_of_refusal(self):
         node = self.node

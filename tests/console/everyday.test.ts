@@ -296,6 +296,9 @@ test("a stage that waits for a person is approved on the flag's page", async () 
 
 test("a review folds the audiences of one exclusion away, and does not warn about an override", async () => {
   const rules = ["plan", "country", "platform", "language"].flatMap((attribute) => ["--rule", `${attribute} = "a" -> on`]);
+  // An attribute that no rule reads and no user has would get a warning of its own.
+  node.run("flag create adults");
+  node.run("flag on adults --for", "age >= 18");
   node.run("flag create layered");
   node.run("flag set layered --update", ...rules);
   node.run("flag force layered --unit qa-1 --variant on");

@@ -22,7 +22,7 @@ const MIN_COSINE: f64 = 0.2;
 const KEYWORD_WEIGHT: f64 = 0.15;
 /// Added to a score of at most 1, so that an experiment with every word of the query precedes all that only resemble it.
 const ALL_WORDS_BONUS: f64 = 1.0;
-/// The same for the experiment whose id is the query.
+/// Added for the experiment whose id is the query, so that it comes first.
 const SAME_ID_BONUS: f64 = 3.0;
 
 /// Reads text that is already stemmed.

@@ -259,7 +259,9 @@ fn time_formats() {
             .contains("ambiguous")
     );
 
-    assert!(values::time("2024-05-16 07:08:00 CET").is_err());
+    assert!(values::time("2024-05-16 07:08:00 XYZ").is_err());
+    let in_berlin = values::time("2024-05-16 09:08:00 Europe/Berlin");
+    assert_eq!(in_berlin.map(|time| time.seconds), Ok(1_715_843_280));
 }
 
 #[test]

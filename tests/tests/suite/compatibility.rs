@@ -19,13 +19,14 @@ const TRANSIENT: &[&str] = &["logTime", "position", "bytes", "rows", "ownerEpoch
 
 /// Derived results that the releases got wrong, as (command, field). A status had its own interval, which differed from
 /// the analysis, and memory counted an undecided experiment as a win. Both are checked against the right values instead.
-/// A verdict's sentence has been rewritten.
+/// A verdict's sentence has been rewritten, and control no longer counts as shipped when nothing was.
 const CORRECTED: &[(&str, &str)] = &[
     ("experiment status", ".contrasts[].lower:"),
     ("experiment status", ".contrasts[].upper:"),
     ("experiment status", ".contrasts[].standardError:"),
     ("experiment status", ".decisions[].reason:"),
     ("memory search", ".shrunken."),
+    ("memory search", ".shippedVariant: was \"off\", is null"),
     ("memory stats", ".improvement."),
     ("memory stats", ".successRate."),
     ("memory stats", ".wins:"),

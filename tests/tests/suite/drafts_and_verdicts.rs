@@ -80,7 +80,8 @@ impl Shop<'_> {
     async fn remembered(&self) -> Value {
         for _ in 0..300 {
             let effect = self.json("memory search")["matches"][0]["entry"]["effects"][0].clone();
-            if !effect.is_null() {
+            let summaries = self.json("experiment summary list");
+            if !effect.is_null() && !summaries["summaries"][0].is_null() {
                 return effect;
             }
             tokio::time::sleep(Duration::from_millis(200)).await;

@@ -276,7 +276,7 @@ fn add_segments(
         );
 
         if !users.is_empty() {
-            review.notes.push(format!(
+            review.warnings.push(format!(
                 "The segment {key} is used by {}.",
                 users.join(", ")
             ));

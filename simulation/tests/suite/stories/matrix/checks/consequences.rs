@@ -265,6 +265,7 @@ pub fn no_false_warning(record: &Record) -> Vec<Finding> {
     let is_plain = has_simple_rules && cart.prerequisites.is_empty() && before.holdouts.is_empty();
     let is_idle = !before.has_automation() && before.requests.is_empty() && before.is_serving();
     let is_first_release = cart.flag_version == 1
+        && !operation.command.starts_with("segment")
         && matches!(operation.users, Users::Country(_) | Users::EveryoneElse);
     let is_everyday = operation.share.is_some()
         || operation.command.starts_with("flag force")
