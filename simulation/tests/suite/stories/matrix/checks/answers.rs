@@ -17,7 +17,7 @@ use crate::stories::unwrapped;
 /// A group's share may miss a stated share by this many standard deviations.
 const TOLERANCE: f64 = 4.0;
 /// The segment `beta` lists at most this many users of the crowd.
-const LISTED_USERS: usize = 2;
+const LISTED_USERS: usize = 3;
 
 /// Shares of 1 by variant.
 type Stated = BTreeMap<String, f64>;
