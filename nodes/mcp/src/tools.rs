@@ -194,7 +194,7 @@ pub const TOOLS: &[Tool] = &[
             required(
                 "context",
                 "object",
-                "The user's targetingKey and attributes.",
+                "The evaluation context: targetingKey and the user's attributes.",
             ),
         ],
         method: "EvaluationService/Explain",
@@ -226,7 +226,7 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[optional(
             "names",
             "array",
-            "For example edit_flag or start_rollout.",
+            "For example edit_flag, start_rollout, create_experiment, archive_flag.",
         )],
         method: "",
         build: |args| json!(args.get("names")),
@@ -506,7 +506,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "list_incidents",
-        description: "List regressions, with likely causes and the action taken.",
+        description: "List detected regressions with their likely causes and the action taken.",
         effect: Effect::None,
         parameters: &[optional("flag", "string", ""), PAGE],
         method: "IncidentService/ListIncidents",
@@ -722,22 +722,14 @@ impl Tool {
             .map(|parameter| parameter.name)
             .collect();
 
-        // Every agent pays for the list of tools, so it leaves out what says nothing: an empty list, and a hint that the
-        // protocol defines only for tools that write.
-        let mut schema = rmcp::model::object(
-            json!({"type": "object", "properties": properties, "additionalProperties": false}),
-        );
-        if !required.is_empty() {
-            schema.insert("required".to_owned(), json!(required));
-        }
-        let mut hints = ToolAnnotations::new()
+        let schema = json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false});
+        let hints = ToolAnnotations::new()
             .read_only(self.effect == Effect::None)
+            .destructive(self.effect == Effect::MovesTraffic)
             .open_world(false);
-        if self.effect != Effect::None {
-            hints = hints.destructive(self.effect == Effect::MovesTraffic);
-        }
 
-        rmcp::model::Tool::new(self.name, self.description, schema).with_annotations(hints)
+        rmcp::model::Tool::new(self.name, self.description, rmcp::model::object(schema))
+            .with_annotations(hints)
     }
 
     pub fn request(&self, environment: &str, mut values: JsonObject) -> Result<Value, String> {

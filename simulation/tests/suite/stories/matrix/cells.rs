@@ -209,7 +209,7 @@ fn refusal_at_home(cell: &Cell, record: &Record) -> Option<(&'static str, Findin
     let may_conflict = record.has_colleague_edited && is_whole;
     let is_expected = cell.is_at_home() && cell.actor == Actor::Author && !may_conflict;
     let finding = Finding {
-        cause: format!("the door '{}' refused it", cell.step.door.name()),
+        cause: format!("it was refused when sent by '{}'", cell.step.door.name()),
         evidence: record.answer.text.clone(),
     };
     (is_expected && !record.answer.is_done)
