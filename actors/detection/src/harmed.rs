@@ -7,6 +7,8 @@
 const TOLERATED_ODDS_FACTOR: f64 = 1.2;
 /// The log likelihood ratio that shows harm. It allows for a look every five seconds, at several windows.
 const MIN_LOG_RATIO: f64 = 10.0;
+/// What is enough for failures. Unlike slow requests, they do not depend on an estimated threshold.
+const MIN_LOG_RATIO_OF_FAILURES: f64 = 7.0;
 const MIN_HARMED_USERS: u64 = 4;
 /// Bad requests must be this many times as frequent as in control. Slower tests find smaller harm.
 const MIN_RATE_FACTOR: f64 = 2.0;
@@ -67,6 +69,23 @@ fn log_ratio(in_variant: u64, in_control: u64, odds: f64) -> f64 {
 /// The log evidence of harm, if it is enough to act on. `share` is the variant's among both sides' users.
 #[must_use]
 pub fn evidence(control: &Tally, variant: &Tally, share: f64, tolerance: Tolerance) -> Option<f64> {
+    any_evidence(control, variant, share, tolerance).filter(|evidence| *evidence >= MIN_LOG_RATIO)
+}
+
+/// As [`evidence`], for failed requests.
+#[doc(hidden)]
+#[must_use]
+pub fn evidence_of_failures(
+    control: &Tally,
+    variant: &Tally,
+    share: f64,
+    tolerance: Tolerance,
+) -> Option<f64> {
+    any_evidence(control, variant, share, tolerance)
+        .filter(|evidence| *evidence >= MIN_LOG_RATIO_OF_FAILURES)
+}
+
+fn any_evidence(control: &Tally, variant: &Tally, share: f64, tolerance: Tolerance) -> Option<f64> {
     let is_beyond_limit = variant.harmed_users >= MIN_HARMED_USERS
         && control.requests > 0
         && variant.bad_rate() >= MIN_RATE_FACTOR * control.bad_rate()
@@ -82,7 +101,7 @@ pub fn evidence(control: &Tally, variant: &Tally, share: f64, tolerance: Toleran
     // A variant that only makes more requests also has more users with a bad one.
     let request_odds = variant.requests as f64 / control.requests as f64;
     let of_requests = log_ratio(variant.bad_requests, control.bad_requests, request_odds);
-    Some(of_users.min(of_requests)).filter(|evidence| *evidence >= MIN_LOG_RATIO)
+    Some(of_users.min(of_requests))
 }
 
 #[cfg(test)]

@@ -105,12 +105,23 @@ pub struct Policy {
     pub seeks_small_breaches: bool,
     /// Earlier policies recorded the same as "gross harm".
     pub says_serious_harm: bool,
+
+    /// Every route of a service that reads the flag is compared with its past, and a change in the mix of routes holds nothing.
+    pub judges_all_routes: bool,
+    /// A value per user is also tested on the number of users who have any.
+    pub counts_buyers: bool,
+    /// Probable harm that lasts opens an incident, and serious harm at the smallest share rolls back.
+    pub follows_doubts: bool,
+    /// A rise that control shares, and that followed no increase, pauses a rollout before it steps it back.
+    pub waits_out_outages: bool,
+    /// A large user is blamed only if the other users are within the limit.
+    pub compares_other_users: bool,
 }
 
 impl Policy {
     pub const LIVE: Self = Self {
-        name: "guard/6",
-        version: 6,
+        name: "guard/7",
+        version: 7,
         left_out: None,
         has_gate: true,
         checks_large_users: true,
@@ -143,6 +154,24 @@ impl Policy {
         totals_give_way: true,
         seeks_small_breaches: true,
         says_serious_harm: true,
+        judges_all_routes: true,
+        counts_buyers: true,
+        follows_doubts: true,
+        waits_out_outages: true,
+        compares_other_users: true,
+    };
+
+    /// The policy of feature level 9.
+    #[doc(hidden)]
+    pub const GUARD_6: Self = Self {
+        name: "guard/6",
+        version: 6,
+        judges_all_routes: false,
+        counts_buyers: false,
+        follows_doubts: false,
+        waits_out_outages: false,
+        compares_other_users: false,
+        ..Self::LIVE
     };
 
     /// The policy of feature level 8.
@@ -154,7 +183,7 @@ impl Policy {
         totals_give_way: false,
         seeks_small_breaches: false,
         says_serious_harm: false,
-        ..Self::LIVE
+        ..Self::GUARD_6
     };
 
     /// The policy of feature level 7.
@@ -205,8 +234,9 @@ impl Policy {
         ..Self::GUARD_3
     };
 
-    const NEWEST_FIRST: [Self; 5] = [
+    const NEWEST_FIRST: [Self; 6] = [
         Self::LIVE,
+        Self::GUARD_6,
         Self::GUARD_5,
         Self::GUARD_4,
         Self::GUARD_3,

@@ -249,8 +249,14 @@ impl Counter {
 
         let both_basis_points = variant.basis_points + self.test.arms.first()?.basis_points;
         let share = f64::from(variant.basis_points) / f64::from(both_basis_points);
+        let is_prompt = self.test.is_prompt && !self.reads_latency();
+        let test = if is_prompt {
+            harmed::evidence_of_failures
+        } else {
+            harmed::evidence
+        };
         let evidence = |(_, control, variant): &(i64, Sums, Sums)| {
-            harmed::evidence(&control.tally(), &variant.tally(), share, self.tolerance())
+            test(&control.tally(), &variant.tally(), share, self.tolerance())
                 .filter(|_| u64::from(variant.requests) >= self.test.rule.minimum_events)
         };
 
@@ -263,10 +269,13 @@ impl Counter {
                 .last()
         };
 
-        WINDOW_SLOTS
-            .into_iter()
-            .filter_map(window)
-            .find_map(evidence)?;
+        // A fixed window dilutes harm that began inside it, so the prompt test tries every start.
+        if !self.test.is_prompt {
+            WINDOW_SLOTS
+                .into_iter()
+                .filter_map(window)
+                .find_map(evidence)?;
+        }
 
         // The shortest span with enough evidence lies within the harm, so its reading is not diluted.
         let (slot, control, treated) = spans.iter().find(|span| evidence(span).is_some())?;

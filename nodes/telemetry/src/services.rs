@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 
 use featureops_state::services::{
-    self, BUCKETS, EXCEPTIONS, FAILED_TRACES, FLAG_READERS, SERVICE_HISTORY, SERVICES, SUMS,
+    self, BUCKETS, EXCEPTIONS, FAILED_TRACES, FLAG_READERS, MERGED_ROUTES, SERVICE_HISTORY,
+    SERVICE_ROUTES, SERVICES, SUMS,
 };
 use featureops_state::store::AggregateKind;
 
@@ -11,19 +12,24 @@ use crate::attributes::Attributes;
 use crate::buffer::{Buffer, OTHER};
 use crate::{clip, hash, status};
 
-/// The aggregates that need feature level 7 or 8.
-pub const SERVICE_KINDS: [&AggregateKind; 5] = [
+/// The aggregates that need feature level 7 or a later one.
+pub const SERVICE_KINDS: [&AggregateKind; 6] = [
     &SERVICES,
     &SERVICE_HISTORY,
     &EXCEPTIONS,
     &FAILED_TRACES,
     &FLAG_READERS,
+    &SERVICE_ROUTES,
 ];
 pub const MAX_SERVICE_BYTES: usize = 64;
 /// Per environment.
 const MAX_TEMPLATES: usize = 200;
 /// Per variant and period.
 const MAX_TRACES: usize = 2;
+/// The routes that are stored by name: of one service, of all services that read a flag, and of all others.
+const MAX_ROUTES_OF_SERVICE: usize = 500;
+const MAX_ROUTES_OF_READERS: usize = 2_000;
+const MAX_OTHER_ROUTES: usize = 1_000;
 
 /// What a failed span tells about its cause.
 #[derive(Clone)]
@@ -63,11 +69,11 @@ impl Failure {
 }
 
 impl Buffer {
-    /// Adds a server's or a consumer's span to its service's totals.
+    /// Adds a server's or a consumer's span to the totals of its service, and to those of its route.
     pub fn record_service(
         &mut self,
         environment: &str,
-        span: &Attributes<'_>,
+        (span, route): (&Attributes<'_>, &str),
         time_ms: i64,
         weight: f64,
         ms: f64,
@@ -101,9 +107,35 @@ impl Buffer {
             &values,
         ) & self.add(&SERVICE_HISTORY, &[environment, service], time_ms, &values);
 
-        if !has_room {
+        let (route_sums, _) = values.split_at(SUMS);
+        let is_named = self.admit_service_route(environment, service, route);
+        let route = if is_named { route } else { MERGED_ROUTES };
+        let labels = [environment, service, route];
+        let has_route = self.add(&SERVICE_ROUTES, &labels, time_ms, route_sums);
+
+        if !(has_room && has_route) {
             self.count(environment, "details_over_limit", 1);
         }
+    }
+
+    /// Services that read a flag have their own room, and no service can take all of it.
+    fn admit_service_route(&mut self, environment: &str, service: &str, route: &str) -> bool {
+        let is_reader = self.admit(["readers", environment, ""], hash(service), 0);
+        let (group, limit) = if is_reader {
+            ("readers", MAX_ROUTES_OF_READERS)
+        } else {
+            ("", MAX_OTHER_ROUTES)
+        };
+
+        self.admit(
+            ["routes of", environment, service],
+            hash(route),
+            MAX_ROUTES_OF_SERVICE,
+        ) && self.admit(
+            ["service routes", environment, group],
+            hash(&(service, route)),
+            limit,
+        )
     }
 
     /// Notes that a span's own service has read a flag.
@@ -120,6 +152,11 @@ impl Buffer {
             MAX_SERVICE_BYTES,
         );
 
+        self.admit(
+            ["readers", environment, ""],
+            hash(service),
+            SERVICES.max_series,
+        );
         if !self.add(
             &FLAG_READERS,
             &[environment, flag, service],

@@ -167,6 +167,8 @@ table! {
     EXCLUSIONS = 10, below: "a policy may give such a variant traffic again";
     /// Reverting a decision leaves later decisions applied, and unrelated edits do not prevent it.
     SINGLE_REVERTS = 10, below: "it also reverts later moves, and any edit of the flag prevents the revert of a ship";
+    /// The policy `guard/7`, and the sums of every route of a service.
+    ALL_ROUTES = 10, below: "`guard/6` decides, and judges requests that read no flag as one sum per service";
 }
 
 table! {

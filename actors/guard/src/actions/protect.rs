@@ -758,6 +758,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         new_version: inputs.new_version.clone(),
         harmed_users: inputs.harmed_users.clone(),
         user_checks: inputs.user_checks.clone(),
+        lasting_doubt: inputs.lasting_doubt.clone(),
         ..*inputs
     }
 }

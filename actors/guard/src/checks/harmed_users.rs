@@ -33,8 +33,9 @@ pub fn reading(counts: &HarmedUsers) -> Option<GuardReading> {
         relative: limit(rule),
         absolute: rule.minimum_change,
     };
+    // Counts are stored only if they pass the test of their time, so the lowest threshold also replays earlier policies.
     Some(GuardReading {
-        log_evidence: harmed::evidence(&control, &variant, counts.share, tolerance)?,
+        log_evidence: harmed::evidence_of_failures(&control, &variant, counts.share, tolerance)?,
         rule: Some(rule.clone()),
         variant: counts.variant.clone(),
         value: variant.mean(),

@@ -39,12 +39,13 @@ pub const LEVEL: u32 = levels::GUARDED_FLAGS;
 /// The feature level of evidence without a split, holds that end by themselves, and reserved series.
 pub const EVIDENCE_LEVEL: u32 = levels::GUARD_EVIDENCE;
 /// The policies whose holds last until their owner releases them, with their feature levels.
-const RELEASING_POLICIES: [(&str, u32); 5] = [
+const RELEASING_POLICIES: [(&str, u32); 6] = [
     ("guard/2", EVIDENCE_LEVEL),
     ("guard/3", crate::guards::rollouts::LEVEL),
     ("guard/4", crate::guards::rollouts::COURSE_LEVEL),
     ("guard/5", crate::guards::rollouts::RELEASE_LEVEL),
     ("guard/6", crate::guards::rollouts::PER_USER_LEVEL),
+    ("guard/7", levels::ALL_ROUTES),
 ];
 /// Flags with guardrails of their own. From [`EVIDENCE_LEVEL`] on, archived ones do not count.
 const MAX_GUARDS: usize = 1_000;

@@ -1,5 +1,7 @@
 //! What is kept of each service's requests for rollouts and incidents, from feature level 7 on.
 
+use featureops_proto::internal::levels;
+
 use crate::events::telemetry::{Histogram, LOGS};
 use crate::guards::rollouts::{COURSE_LEVEL, RELEASE_LEVEL};
 use crate::store::{AggregateKind, Merge};
@@ -39,6 +41,21 @@ pub const SERVICE_HISTORY: AggregateKind = AggregateKind {
     periods: SERVICE_DAYS.periods,
     ..SERVICES
 };
+/// The first [`SUMS`] columns of [`SERVICES`] by environment, service and route, whether or not the requests read a flag.
+/// All flags share them.
+#[doc(hidden)]
+pub const SERVICE_ROUTES: AggregateKind = AggregateKind {
+    name: "telemetry-service-routes",
+    level: levels::ALL_ROUTES,
+    columns: &[Merge::Sum; SUMS],
+    periods: 4 * 3_600,
+    max_series: 3_500,
+    max_points: 400_000,
+    ..SERVICES
+};
+/// In [`SERVICE_ROUTES`], a service's routes that had no room of their own.
+#[doc(hidden)]
+pub const MERGED_ROUTES: &str = "(other)";
 /// By environment, flag and service, for a day: the spans that record an evaluation, and those of them that give its reason.
 pub const FLAG_READERS: AggregateKind = AggregateKind {
     name: "telemetry-flag-readers",

@@ -67,6 +67,8 @@ pub struct UserTest {
     pub attribute: String,
     /// When the flag or its shares last changed. Earlier requests do not count.
     pub since_ms: i64,
+    /// Whether the test is that of `guard/7`, which needs less evidence for failures.
+    pub is_prompt: bool,
 }
 
 /// The flags that guard the same events of a metric.
@@ -299,6 +301,7 @@ impl State {
             arms: plan.arms.clone(),
             attribute,
             since_ms,
+            is_prompt: self.feature_level() >= featureops_proto::internal::levels::ALL_ROUTES,
         })
     }
 

@@ -92,6 +92,7 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::guards::series::EVALUATIONS,
     &crate::guards::series::ROUTE_LOGS,
     &crate::guards::series::INCOMPLETE_TRACES,
+    &crate::guards::services::SERVICE_ROUTES,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

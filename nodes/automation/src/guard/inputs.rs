@@ -14,6 +14,7 @@ use featureops_guard::sources::{self, Evidence, Observed, PAST_PERIODS, Situatio
 use featureops_guard::totals::Comparison;
 use featureops_guard::versions::Policy;
 use featureops_guard::{ALL_TRAFFIC, evidence, hold_fast_ramp};
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
@@ -355,7 +356,8 @@ fn policy(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> Policy {
             });
 
     let mut policy = match state.feature_level() {
-        rollouts::PER_USER_LEVEL.. if has_current_records => Policy::LIVE,
+        levels::ALL_ROUTES.. if has_current_records => Policy::LIVE,
+        rollouts::PER_USER_LEVEL.. if has_current_records => Policy::GUARD_6,
         rollouts::RELEASE_LEVEL.. if has_current_records => Policy::GUARD_5,
         rollouts::COURSE_LEVEL.. if has_current_records => Policy::GUARD_4,
         rollouts::LEVEL.. => Policy::GUARD_3,

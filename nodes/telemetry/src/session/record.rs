@@ -244,9 +244,10 @@ impl Session<'_> {
 
         point.failure = failed.then(|| Failure::new(trace, exception));
         if is_request {
+            let [_, route] = super::route(name, attributes);
             self.buffer.lock().record_service(
                 environment,
-                attributes,
+                (attributes, &route),
                 time_ms,
                 weight,
                 duration_ms,
