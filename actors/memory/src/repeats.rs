@@ -15,7 +15,6 @@ use crate::text::{spaced, stems};
 const ROUNDING: f64 = 0.000_51;
 /// Two downloads may be in different time zones.
 const SAME_DAY_SECONDS: u64 = 86_400;
-const MAX_CANDIDATES: usize = 256;
 const MAX_NAMED: usize = 20;
 /// Words of a hypothesis that do not say what changes.
 const FILLER: &str = "add show offer use try test introduce display put raise increase improve lift boost help our new variant least \
@@ -89,24 +88,80 @@ fn has_other_results(left: &MemoryEntry, right: &MemoryEntry) -> bool {
     left.effects.iter().any(is_changed)
 }
 
+/// What two copies of a named experiment share beside the name. Many rows may have one name, so it alone would not narrow a search.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Trait {
+    /// In steps of [`ROUNDING`].
+    Lift(i64),
+    Day(i64),
+    Text { text: String, is_dated: bool },
+}
+
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Name(String),
+    Named(String, Trait),
     /// The description, and the first lift in millionths.
     Content(String, i64),
 }
 
-fn keys(entry: &MemoryEntry) -> impl Iterator<Item = Key> {
+fn content_key(entry: &MemoryEntry) -> Key {
     let lift = entry.effects.first().map_or(0.0, |effect| effect.lift);
-    let content = Key::Content(spaced(&entry.description), (lift * 1e6).round() as i64);
-    name(entry).map(Key::Name).into_iter().chain([content])
+    Key::Content(spaced(&entry.description), (lift * 1e6).round() as i64)
+}
+
+/// An entry's lifts and day, and those up to `steps` away.
+fn figures(entry: &MemoryEntry, steps: i64) -> Vec<Trait> {
+    let around = |step: i64| step.saturating_sub(steps)..=step.saturating_add(steps);
+    let lifts = entry
+        .effects
+        .iter()
+        .flat_map(|effect| around((effect.lift / ROUNDING).floor() as i64));
+    let days = entry
+        .end_time
+        .iter()
+        .flat_map(|time| around(time.seconds.div_euclid(SAME_DAY_SECONDS as i64)));
+    lifts.map(Trait::Lift).chain(days.map(Trait::Day)).collect()
+}
+
+/// The keys under which an entry is filed.
+fn keys(entry: &MemoryEntry) -> Vec<Key> {
+    let mut keys = vec![content_key(entry)];
+    if let Some(name) = name(entry) {
+        let text = Trait::Text {
+            text: spaced(&entry.description),
+            is_dated: entry.end_time.is_some(),
+        };
+        let traits = figures(entry, 0).into_iter().chain([text]);
+        keys.extend(traits.map(|shared| Key::Named(name.clone(), shared)));
+        keys.push(Key::Name(name));
+    }
+    keys
+}
+
+/// The keys of every entry of the same name for which [`is_same`] can hold.
+fn namesake_keys(entry: &MemoryEntry) -> BTreeSet<Key> {
+    let Some(name) = name(entry) else {
+        return BTreeSet::new();
+    };
+
+    // The description decides only where one of the two has no date.
+    let mut traits = figures(entry, 1);
+    for is_dated in [false, true] {
+        if !(entry.description.is_empty() || is_dated && entry.end_time.is_some()) {
+            let text = spaced(&entry.description);
+            traits.push(Trait::Text { text, is_dated });
+        }
+    }
+    let key = |shared| Key::Named(name.clone(), shared);
+    traits.into_iter().map(key).collect()
 }
 
 /// Experiments, by what another copy of them would share.
 #[derive(Default)]
 struct Known {
     entries: Vec<MemoryEntry>,
-    positions: BTreeMap<Key, Vec<usize>>,
+    positions: BTreeMap<Key, BTreeSet<usize>>,
 }
 
 impl Known {
@@ -117,13 +172,15 @@ impl Known {
     }
 
     fn push(&mut self, entry: MemoryEntry) {
-        for key in keys(&entry) {
-            self.positions
-                .entry(key)
-                .or_default()
-                .push(self.entries.len());
-        }
         self.entries.push(entry);
+        self.file(self.entries.len() - 1);
+    }
+
+    /// Call it again when the entry has gained a result, a date or a description.
+    fn file(&mut self, at: usize) {
+        for key in self.entries.get(at).map(keys).unwrap_or_default() {
+            self.positions.entry(key).or_default().insert(at);
+        }
     }
 
     /// The place of the same experiment. Each place is given once, because the rows of one import are different experiments.
@@ -135,10 +192,9 @@ impl Known {
                     .get(*at)
                     .is_some_and(|known| is_same(known, entry))
         };
-        let found = keys(entry)
-            .filter_map(|key| self.positions.get(&key))
-            .flat_map(|positions| positions.iter().copied().take(MAX_CANDIDATES))
-            .find(is_copy)?;
+        let first_under = |key: &Key| self.positions.get(key)?.iter().copied().find(is_copy);
+        let namesake = namesake_keys(entry).iter().filter_map(first_under).min();
+        let found = namesake.or_else(|| first_under(&content_key(entry)))?;
         claimed.insert(found);
         Some(found)
     }
@@ -195,6 +251,9 @@ pub fn distinct(ran_here: Vec<MemoryEntry>, imports: Vec<Vec<MemoryEntry>>) -> V
             match at.and_then(|at| known.entries.get_mut(at)) {
                 Some(kept) => complete(kept, entry),
                 None => new.push(entry),
+            }
+            if let Some(at) = at {
+                known.file(at);
             }
         }
         new.into_iter().for_each(|entry| known.push(entry));
@@ -306,4 +365,47 @@ pub fn lost_before<'a>(
 
     let has_won = results.iter().any(|(_, effect)| is_win(effect));
     results.first().copied().filter(|_| !has_won)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROWS: u32 = 600;
+
+    /// Runs of one test, a week apart and each with another lift.
+    fn reruns(source: &str) -> Vec<MemoryEntry> {
+        let rerun = |number: u32| MemoryEntry {
+            id: "Subject line".to_owned(),
+            source: source.to_owned(),
+            end_time: Some(featureops_proto::timestamp(i64::from(number + 1) * 604_800_000)),
+            effects: vec![MemoryEffect {
+                lift: f64::from(number) / 500.0,
+                standard_error: 0.01,
+                ..MemoryEffect::default()
+            }],
+            ..MemoryEntry::default()
+        };
+        (0..ROWS).map(rerun).collect()
+    }
+
+    #[test]
+    fn a_repeat_is_found_among_any_number_of_namesakes() {
+        let mut rounded = reruns("second");
+        for entry in &mut rounded {
+            entry.end_time = None;
+            entry.effects[0].lift += 0.000_5;
+        }
+        let mut corrected = reruns("second");
+        for entry in &mut corrected {
+            entry.effects[0].lift -= 5.0;
+        }
+
+        for again in [reruns("second"), rounded, corrected] {
+            let found = overlap(&again, Vec::new(), reruns("first"));
+            assert_eq!(found.known.unwrap().count, ROWS);
+            let all = distinct(Vec::new(), vec![again, reruns("first")]);
+            assert_eq!(all.len(), ROWS as usize);
+        }
+    }
 }
