@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use featureops_core::usage::rule_attributes::{is_attribute, variables};
 use featureops_core::{Core, definition, refusal};
-use featureops_evaluation::lint::{Audience, audiences};
+use featureops_evaluation::lint::{Audience, Serving, audiences};
 use featureops_evaluation::{CompiledFlag, Context, Snapshot, compile, evaluate_flag};
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
@@ -13,11 +13,12 @@ use prost_types::Struct;
 use tonic::Status;
 
 /// Whether the draft gives the variant that means off to more users, and no other variant to anybody new.
-pub(super) fn is_withdrawal(before: &Flag, after: &Flag) -> bool {
+pub(super) fn is_withdrawal(before: &Flag, after: &Flag, now_ms: i64) -> bool {
     let Some(off) = featureops_proto::internal::flag::off_variant(before) else {
         return false;
     };
-    let audiences = audiences(before, after);
+    let [present, drafted] = Serving::around(before, after, now_ms);
+    let audiences = audiences(present.fixed(), drafted.fixed());
     let gives_nothing = |audience: &Audience| {
         let has_not_grown = |(variant, share): (&String, &f64)| {
             variant == off || audience.before.get(variant).is_some_and(|had| share <= had)

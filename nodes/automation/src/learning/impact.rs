@@ -703,7 +703,7 @@ pub fn assess_with(
         },
     );
 
-    if draft::is_withdrawal(current, &next) {
+    if draft::is_withdrawal(current, &next, now_ms) {
         suggest_no_rollout(&mut assessment);
     }
 

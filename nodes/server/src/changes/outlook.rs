@@ -1,6 +1,6 @@
 //! The rollout that would carry out an assessed draft, and what to expect of it.
 
-use featureops_evaluation::lint::{audiences, opposite};
+use featureops_evaluation::lint::{Serving, audiences, opposite};
 use featureops_guard::gate::outlook::{Outlook, Usual, predict};
 use featureops_guard::{ALL_TRAFFIC, Bin};
 use featureops_proto::internal::PRODUCTION;
@@ -285,14 +285,17 @@ pub fn advise(
     if assessment.recommended_stages.is_empty() || assessment.recommended_start_share >= 1.0 {
         return;
     }
-    let wanted = wanted_stages(assessment, present_share(before, after));
+
+    // A running ramp counts as far as it has come.
+    let [present, drafted] = Serving::around(before, after, state.log_time_ms());
+    let wanted = wanted_stages(assessment, present_share(present.fixed(), drafted.fixed()));
     recommend(
         assessment,
         &stages(&wanted, 0, true, state.telemetry_period_ms()),
         &[],
     );
 
-    let Some(release) = release(before, after).filter(|_| !assessment.new_flag) else {
+    let Some(release) = release(present.fixed(), drafted.fixed()).filter(|_| !assessment.new_flag) else {
         let note = "No single rollout carries out this draft, because a rollout gives one variant of an existing flag to one audience. \
                     Save the other edits first, and join several audiences in a segment.";
         return assessment.notes.push(note.to_owned());
