@@ -148,11 +148,47 @@ fn rule_line(
 
     let gets = rule
         .as_ref()
-        .map(|rule| sentences::served(flag, rule, cx.now_ms))
+        .map(|rule| {
+            with_holdouts(cx, flag, rule)
+                .unwrap_or_else(|| sentences::served(flag, rule, cx.now_ms))
+        })
         .unwrap_or_default();
 
     let line = html! { span.sentence data-check={ (prefix(index)) ".sentence" } { (sentences::line(index + 1, who, gets)) } };
     editable(cx, is_open, line, fields)
+}
+
+/// What a rule serves that does not apply to held-out users. `None` for any other rule.
+fn with_holdouts(cx: &Context, flag: &v1::Flag, rule: &v1::Rule) -> Option<Markup> {
+    let is_held = |held: &v1::HeldVariant| held.shipped_rules.contains(&rule.id);
+    if !flag.held_variants.iter().any(is_held) {
+        return None;
+    }
+
+    let alone = v1::Flag {
+        variants: flag.variants.clone(),
+        default_variant: flag.default_variant.clone(),
+        held_variants: flag.held_variants.clone(),
+        rules: vec![v1::Rule {
+            conditions: Vec::new(),
+            ..rule.clone()
+        }],
+        ..v1::Flag::default()
+    };
+    let serving = lint::Serving::of(&alone, cx.now_ms);
+    let is_holdout = |qualifier: &&lint::Qualifier| matches!(qualifier, lint::Qualifier::Held(_));
+    let holdouts: Vec<_> = serving.qualifiers.iter().filter(is_holdout).collect();
+    let shares = serving.shares(&[]);
+    let parts = shares
+        .iter()
+        .map(|(variant, share)| (variant.as_str(), basis_points(share * 100.0)));
+
+    (!holdouts.is_empty() && shares.len() > 1).then(|| {
+        html! {
+            (sentences::split(flag, parts))
+            @for holdout in holdouts { small { (sentence(holdout)) } }
+        }
+    })
 }
 
 fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {

@@ -78,6 +78,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
         let name = html! { @if entry.source.is_empty() { (cx.link("experiments", &entry.id)) } @else { strong { (entry.id) } " " span.tag { (entry.source) } } };
         let effects = html! {
             @for effect in shown.iter().take(EFFECTS_MAX) { (result(cx, effect)) }
+            @if shown.is_empty() { span.muted { "Not measured" } }
             @if shown.len() > EFFECTS_MAX { small { "and " (shown.len() - EFFECTS_MAX) " more" } }
         };
         let about = html! {
