@@ -8,6 +8,8 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, progress};
 use featureops_text::format::{count_text, number_text, plural, word_of};
+use featureops_text::internal::consequences::with_nearest;
+use featureops_text::nearest::misspelt;
 use featureops_text::span::moment_text;
 use featureops_tools::facts::load;
 
@@ -126,7 +128,25 @@ fn event_line(page: &mut Page, event: &v1::RecentEvent) {
     );
 }
 
+/// An event may be awaited before its first arrival, so only a slip gets a warning.
+async fn warn_of_slip(session: &Session, name: &str) -> Result<(), Failure> {
+    let events = received(session).await?.events;
+    let known = || events.iter().map(|event| event.name.as_str());
+    if known().all(|other| other != name)
+        && let Some(meant) = misspelt(name, known())
+    {
+        let statement = format!("No '{name}' event has been received");
+        let warnings = session.client.warnings();
+        warnings.print(&with_nearest(&statement, Some(meant)));
+    }
+    Ok(())
+}
+
 async fn tail(session: &Session, name: Option<&str>, follow: bool) -> Result<(), Failure> {
+    if let Some(name) = name {
+        warn_of_slip(session, name).await?;
+    }
+
     let mut after = 0;
     loop {
         let mut recent = session

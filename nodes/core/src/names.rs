@@ -34,6 +34,9 @@ const TELEMETRY_MS: i64 = 3_600_000;
 const SPAN_SERIES: [&str; 2] = ["server_spans.error", "server_spans.duration"];
 /// Bounds the comparisons of one write, which can import thousands of flags.
 const MAX_FINDINGS: usize = 50;
+/// Bounds the calls of [`check_slip`] for one list in a request.
+#[doc(hidden)]
+pub const MAX_CHECKED_NAMES: usize = 50;
 
 /// What the commands newly name and this node does not know. Call it before they apply, and outside the state's lock.
 #[must_use]
@@ -94,9 +97,20 @@ pub fn check_slip(core: &Core, parent: &str, kind: NameKind, name: &str) {
             let sent = core.usage.samples.attributes(environment).sent;
             sent.into_iter().map(|seen| seen.name).collect()
         }
+        NameKind::Property => {
+            let read = |state: &State| state.received_events(environment);
+            let received = core.replica.read(read).events;
+            received.iter().flat_map(properties_of).cloned().collect()
+        }
+        NameKind::Team => core.replica.read(|state| {
+            let teams = state.stored_in::<v1::Team>(CLUSTER, "");
+            teams.map(|team| team.id).collect()
+        }),
         _ => BTreeSet::new(),
     };
-    check.compare(parent, kind, name, &known, false);
+
+    // The other names may be of something that is yet to arrive.
+    check.compare(parent, kind, name, &known, kind == NameKind::Team);
     consequences::report(check.findings, None);
 }
 

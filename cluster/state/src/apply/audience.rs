@@ -17,7 +17,7 @@ use crate::state::{Key, key};
 const RULE_PREFIX: &str = "outside-";
 
 /// The id of an experiment's rule.
-pub(super) fn rule_id(experiment: u32) -> String {
+pub(crate) fn rule_id(experiment: u32) -> String {
     format!("{RULE_PREFIX}{experiment}")
 }
 

@@ -3,7 +3,7 @@
 
 mod added_metrics;
 mod applied_file;
-mod audience;
+pub(crate) mod audience;
 mod audited;
 pub(crate) mod budgets;
 mod campaign;

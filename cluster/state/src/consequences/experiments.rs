@@ -9,6 +9,7 @@ use super::picture::{ExperimentPicture, FlagPicture, Picture};
 use super::reach::Named;
 use super::{Finding, Kind, Mover};
 use crate::State;
+use crate::apply::audience::rule_id;
 use crate::experiments::optimizer::{has_phases, phase_start_ms};
 
 fn finding(record: &ExperimentRecord, kind: Kind) -> Finding {
@@ -47,6 +48,14 @@ pub(super) fn compare(old: &FlagPicture, new: &FlagPicture, named: Named) -> Vec
         [old, new].map(|picture| live(&picture.record).is_none_or(|flag| flag.disabled));
     if is_off && !was_off {
         kinds.push(Kind::ExperimentSwitchedOff);
+    }
+
+    let rule = rule_id(after.record.number);
+    let has_audience = |picture: &FlagPicture| {
+        live(&picture.record).map(|flag| flag.rules.iter().any(|held| held.id == rule))
+    };
+    if has_audience(old) == Some(true) && has_audience(new) == Some(false) {
+        kinds.push(Kind::ExperimentAudienceLost { rule });
     }
 
     // A new phase enrolls everyone anew, and one follows every kill switch.

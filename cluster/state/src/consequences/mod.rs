@@ -54,6 +54,7 @@ pub enum NameKind {
     Flag,
     Environment,
     Person,
+    Team,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +94,10 @@ pub enum Kind {
         variant: String,
     },
     ExperimentSwitchedOff,
+    /// The rule that kept everyone else out of the experiment is gone.
+    ExperimentAudienceLost {
+        rule: String,
+    },
     /// The event history stops, or keeps events for fewer days than the phase needs.
     ExperimentHistoryLost {
         metrics: Vec<String>,

@@ -74,6 +74,7 @@ fn consequence(finding: &Finding) -> Consequence {
             holdout, variant, ..
         } => message.names = vec![holdout.clone(), variant.clone()],
         Kind::RepeatsLoss { experiment, .. } => message.names = vec![experiment.clone()],
+        Kind::ExperimentAudienceLost { rule } => message.names = vec![rule.clone()],
         Kind::ExperimentRestarted { users } => message.enrolled_users = *users,
         Kind::EnrolledUsersMoved { by, users } => {
             let (cause, id) = cause(by);
@@ -143,6 +144,7 @@ const fn name_kind(kind: NameKind) -> &'static str {
         NameKind::Flag => "flag",
         NameKind::Environment => "environment",
         NameKind::Person => "person",
+        NameKind::Team => "team",
     }
 }
 
@@ -160,6 +162,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::SafeVariantLost { .. } => Code::SafeVariantLost,
         Kind::ExperimentRestarted { .. } => Code::ExperimentRestarted,
         Kind::ExperimentValueChanged { .. } => Code::ExperimentValueChanged,
+        Kind::ExperimentAudienceLost { .. } => Code::ExperimentAudienceLost,
         Kind::ExperimentSwitchedOff => Code::ExperimentSwitchedOff,
         Kind::ExperimentHistoryLost { .. } => Code::ExperimentMetricsLost,
         Kind::EnrolledUsersMoved { .. } => Code::EnrolledUsersMoved,

@@ -31,6 +31,7 @@ fn unknown_name(finding: &Finding, kind: NameKind, name: &str, nearest: Option<&
         NameKind::Property => format!("No event has had the property '{name}'"),
         NameKind::Flag => format!("There is no flag '{name}'"),
         NameKind::Environment => return unknown_environment(&name, nearest),
+        NameKind::Team => format!("There is no team '{name}'"),
         NameKind::Person => format!("No token has the name '{name}'"),
     };
     with_nearest(&statement, nearest)
@@ -113,6 +114,7 @@ pub fn sentence(finding: &Finding) -> String {
         Kind::ExperimentValueChanged { variant } => format!(
             "This changes the value of '{variant}' during an experiment, which blocks its recommendation for good. Stop {id} and start a new one."
         ),
+        Kind::ExperimentAudienceLost { rule } => lost_audience(flag, id, rule),
         Kind::ExperimentSwitchedOff => format!(
             "{flag} is in an experiment. Its users lose their variants while the flag is off, which dilutes the result, and no user can enter; consider stopping {id}."
         ),
@@ -249,6 +251,12 @@ fn lost_history(finding: &Finding, metrics: &[String], retention_days: Option<u3
         "The result of experiment {} in {} rests on the event history. {when}, its present phase loses late events and users' past{lost}.",
         key_of(&finding.subject),
         finding.environment()
+    )
+}
+
+fn lost_audience(flag: &str, experiment: &str, rule: &str) -> String {
+    format!(
+        "This removes the rule {rule} of {flag}, which keeps experiment {experiment} to its audience. Any user whom no other rule serves can then enter it."
     )
 }
 

@@ -25,7 +25,9 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, Name};
 use featureops_serving::history::{self, clickhouse};
 use featureops_serving::host::Host;
+use featureops_core::names::{MAX_CHECKED_NAMES, check_slip};
 use featureops_state::State;
+use featureops_state::consequences::NameKind;
 use featureops_state::history::{CHECK_LEVEL, HISTORY};
 use featureops_state::store::{CLUSTER, put_record};
 use tokio::sync::mpsc;
@@ -65,6 +67,22 @@ fn authorize(
     }
     host.replica
         .read(|state| host.history.files(state).map(drop))
+}
+
+/// Warns of a misspelt property, which would leave no event. The caller's own events bring their own properties.
+fn check_event_filter(
+    host: &Host,
+    environment: &str,
+    request: &QueryExperimentRequest,
+    own_events: &OwnEvents,
+) {
+    if !own_events.is_empty() {
+        return;
+    }
+    let parent = featureops_proto::internal::names::environment(environment);
+    for condition in request.event_filter.iter().take(MAX_CHECKED_NAMES) {
+        check_slip(host, &parent, NameKind::Property, &condition.attribute);
+    }
 }
 
 async fn answer(
@@ -346,6 +364,7 @@ impl HistoryService for Histories {
         let own_events = self
             .add_events(OwnEvents::default(), &environment, &mut request)
             .await?;
+        check_event_filter(&self.0, &environment, &request, &own_events);
         Box::pin(answer(
             Arc::clone(&self.0),
             request,
@@ -372,6 +391,7 @@ impl HistoryService for Histories {
         while let Some(mut more) = messages.message().await? {
             own_events = self.add_events(own_events, &environment, &mut more).await?;
         }
+        check_event_filter(&self.0, &environment, &request, &own_events);
         let host = Arc::clone(&self.0);
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {

@@ -17,7 +17,9 @@ use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, allocation_history, decision};
 use featureops_proto::{Collection, unix_ms};
 use featureops_serving::host::Host;
+use featureops_core::names::{MAX_CHECKED_NAMES, check_slip};
 use featureops_state::State;
+use featureops_state::consequences::NameKind;
 use featureops_text::format::key_of;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -116,6 +118,9 @@ impl OverviewService for Overviews {
     ) -> Reply<v1::ListFlagMatchesResponse> {
         let grant = granted(request.extensions()).cloned();
         let request = request.into_inner();
+        for team in request.teams.iter().take(MAX_CHECKED_NAMES) {
+            check_slip(&self.0, &request.parent, NameKind::Team, team);
+        }
         if request.summaries {
             featureops_core::usage::flush(&self.0).await;
         }
