@@ -94,7 +94,10 @@ enum Trait {
     /// In steps of [`ROUNDING`].
     Lift(i64),
     Day(i64),
-    Text { text: String, is_dated: bool },
+    Text {
+        text: String,
+        is_dated: bool,
+    },
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -378,7 +381,9 @@ mod tests {
         let rerun = |number: u32| MemoryEntry {
             id: "Subject line".to_owned(),
             source: source.to_owned(),
-            end_time: Some(featureops_proto::timestamp(i64::from(number + 1) * 604_800_000)),
+            end_time: Some(featureops_proto::timestamp(
+                i64::from(number + 1) * 604_800_000,
+            )),
             effects: vec![MemoryEffect {
                 lift: f64::from(number) / 500.0,
                 standard_error: 0.01,

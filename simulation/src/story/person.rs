@@ -118,6 +118,26 @@ impl<'a> Person<'a> {
         output
     }
 
+    /// As [`Self::attempt`], for a command that may run until it is interrupted. After `span`, it is ended with exit code 0, and says so.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn attempt_for(&self, line: &str, span: std::time::Duration) -> Output {
+        let arguments = self.arguments(line);
+        let surroundings = self.surroundings();
+        let mut command_line = self.story.command_line.borrow_mut();
+        let running = command_line.run(arguments, &surroundings);
+        let ended = self
+            .story
+            .block_on(async { tokio::time::timeout(span, running).await });
+
+        let note = if ended.is_ok() { "" } else { "interrupted\n" };
+        Output {
+            exit_code: ended.map_or(0, |exit| exit as u8),
+            stdout: surroundings.stdout.text(),
+            stderr: surroundings.stderr.text() + note,
+        }
+    }
+
     /// Runs a command that must succeed, and returns its standard output.
     #[track_caller]
     pub fn run(&self, line: &str) -> String {

@@ -295,7 +295,8 @@ pub fn advise(
         &[],
     );
 
-    let Some(release) = release(present.fixed(), drafted.fixed()).filter(|_| !assessment.new_flag) else {
+    let Some(release) = release(present.fixed(), drafted.fixed()).filter(|_| !assessment.new_flag)
+    else {
         let note = "No single rollout carries out this draft, because a rollout gives one variant of an existing flag to one audience. \
                     Save the other edits first, and join several audiences in a segment.";
         return assessment.notes.push(note.to_owned());

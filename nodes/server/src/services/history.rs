@@ -10,6 +10,7 @@ use featureops_automation::internal::{add_to_query, is_plain};
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::detail;
+use featureops_core::names::{MAX_CHECKED_NAMES, check_slip};
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::streaming::{Streamed, until_drain};
@@ -25,7 +26,6 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, Name};
 use featureops_serving::history::{self, clickhouse};
 use featureops_serving::host::Host;
-use featureops_core::names::{MAX_CHECKED_NAMES, check_slip};
 use featureops_state::State;
 use featureops_state::consequences::NameKind;
 use featureops_state::history::{CHECK_LEVEL, HISTORY};

@@ -3,7 +3,10 @@
 use featureops_proto::v1;
 use featureops_simulation::story::Story;
 
+use serde_json::json;
+
 use super::super::assert_says;
+use super::super::matrix::doors::{Browser, mcp};
 use super::options::HOME;
 use super::world::World;
 
@@ -35,6 +38,47 @@ fn every_door_gets_the_same_note_about_a_slip() {
             &said("flag on checkout --for 'account = 7' --dry-run"),
             "clients send account as text",
         );
+    });
+}
+
+#[test]
+fn an_agent_and_the_console_hear_of_a_slip() {
+    World::play(&HOME, |world| {
+        let story = world.story;
+        let address = mcp::start_server(story, &world.admin);
+        let arguments = json!({"flag": "wallet", "rules": [r#"contry = "DE" -> off"#]});
+        let result = mcp::call_tool(story, &world.admin, &address, "assess_impact", &arguments);
+        assert_says(&result.to_string(), "'contry'; did you mean 'country'?");
+
+        let mut browser = Browser::sign_in(story, &world.admin);
+        let typed = [("rule.0.attribute=country", "contry")];
+        let review = browser.read_after("flags/local", "review", &typed);
+        assert_says(&review, "No sampled user has the attribute");
+        assert_says(&review, "did you mean");
+    });
+}
+
+#[test]
+fn advice_counts_a_ramp_as_far_as_it_has_come() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create cart");
+        let ramp = r#"ramp on from 0% at "2025-01-01T00:00:00Z" to 100% at "2035-01-01T00:00:00Z""#;
+        operator.run(&format!(
+            "flag set cart --update --rule 'rest: always -> {ramp}'"
+        ));
+        let assessed =
+            operator.json("impact assess cart --rule 'rest: always -> sticky on=50%,off=50%'");
+        let command = assessed["rollout"]["command"].as_str();
+        assert_says(
+            command.unwrap_or_else(|| panic!("{assessed}")),
+            "rollout start cart",
+        );
+
+        // The ramp is at 10%, so the draft raises `on`, and the stages of 1% and 5% are behind it.
+        assert!(!command.unwrap().contains("--variant off"), "{assessed}");
+        let start = assessed["recommendedStartShare"].as_f64().unwrap();
+        assert!((0.1..=0.5).contains(&start), "{assessed}");
     });
 }
 

@@ -13,11 +13,13 @@ use std::collections::VecDeque;
 
 use script::{COMMANDS, Call, Command, SCRIPT, fits};
 
+type Chosen = (&'static Command, &'static Call);
+
 /// The default run tries one in this many commands.
 const SAMPLED: u64 = 4;
 
 /// The commands to try. `INPUTS_COMMANDS` selects them by how they begin, with commas between, and `all` selects all.
-fn chosen() -> VecDeque<(&'static Command, &'static Call)> {
+fn chosen() -> VecDeque<Chosen> {
     let seed = super::generated::seeds(1).start;
     let selection = std::env::var("INPUTS_COMMANDS").ok();
     let is_chosen = |at: u64, command: &Command| match selection.as_deref() {
@@ -29,10 +31,12 @@ fn chosen() -> VecDeque<(&'static Command, &'static Call)> {
     };
 
     let numbered = (0..).zip(COMMANDS.iter());
-    numbered
+    let mut chosen: Vec<Chosen> = numbered
         .filter(|(at, command)| is_chosen(*at, command))
         .filter_map(|(_, command)| Some((command, SCRIPT.call(command)?)))
-        .collect()
+        .collect();
+    chosen.sort_by(|(_, one), (_, other)| one.situation.cmp(&other.situation));
+    chosen.into()
 }
 
 /// Counts the cases of one check, and keeps its failures until the end.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::script::{Call, Command, SCRIPT};
+use super::script::{Call, Command, SCRIPT, Special};
 use super::world::World;
 use super::{Tally, chosen};
 
@@ -27,8 +27,13 @@ pub fn rehearsed(command: &Command, line: &str) -> String {
 
 /// A working call, and the same call with the option added, or taken out if it has it. `None` if no value is known.
 pub fn pair(call: &Call, option: &str, value_name: &str) -> Option<(String, String)> {
-    if let Some((written, base)) = call.special.get(option) {
-        let base = base.as_ref().unwrap_or(&call.line);
+    let (base, changed) = written_pair(call, option, value_name)?;
+    let adapted = |line: &str| SCRIPT.rewritten(&format!("files for {option}"), line);
+    Some((adapted(&base), adapted(&changed)))
+}
+
+fn written_pair(call: &Call, option: &str, value_name: &str) -> Option<(String, String)> {
+    if let Some(Special { written, base, .. }) = call.special.get(option) {
         return Some((base.clone(), with(base, written)));
     }
 
@@ -62,8 +67,8 @@ pub fn difference(text: &str, first: &str, second: &str) -> Option<String> {
 }
 
 /// What a line prints on a new node, and what the observers see after it.
-fn effect(line: &str) -> String {
-    let text: String = World::play(&HOME, |world| {
+fn effect(situation: &str, line: &str) -> String {
+    let text: String = World::play_in(&HOME, situation, |world| {
         let observers = SCRIPT.section("observers").iter().map(String::as_str);
         let lines = [line].into_iter().chain(observers);
         lines.map(|line| world.text(&world.attempt(line))).collect()
@@ -84,7 +89,16 @@ struct Trial<'a> {
     effects: BTreeMap<String, [String; 2]>,
 }
 
-impl Trial<'_> {
+impl<'a> Trial<'a> {
+    const fn new(world: &'a World<'a>, command: &'a Command) -> Self {
+        Self {
+            world,
+            command,
+            outputs: BTreeMap::new(),
+            effects: BTreeMap::new(),
+        }
+    }
+
     /// The working call runs before and after the other one, so that passing time makes no difference.
     fn in_output(&mut self, base: &str, changed: &str) -> Result<Option<String>, String> {
         let world = self.world;
@@ -95,7 +109,14 @@ impl Trial<'_> {
                 _ => Err(format!("'{base}' does not work: {}", output.stderr)),
             }
         };
-        let before = self.outputs.remove(base).map_or_else(run_base, Ok)?;
+        let before = match self.outputs.remove(base).map_or_else(run_base, Ok) {
+            Ok(before) => before,
+            // An option such as --skip-malformed is what makes its call work.
+            Err(why) if world.attempt(changed).exit_code == 0 => {
+                return Ok(Some(format!("without it, {why}")));
+            }
+            Err(why) => return Err(why),
+        };
 
         // A value that the parser rejects never reaches the command.
         let output = world.attempt(changed);
@@ -124,6 +145,8 @@ impl Trial<'_> {
 
         // A dry run does not show everything, such as the reason in a flag's history.
         if command.has_dry_run() {
+            let world = self.world;
+            let effect = |line: &str| effect(&world.situation, line);
             let usual = self.effects.entry(base.to_owned());
             let [first, second] = usual.or_insert_with(|| [effect(base), effect(base)]);
             if let Some(found) = difference(&effect(changed), first, second) {
@@ -164,20 +187,25 @@ fn every_option_is_used_or_named() {
             return false;
         }
 
-        let mut trial = Trial {
-            world,
-            command,
-            outputs: BTreeMap::new(),
-            effects: BTreeMap::new(),
-        };
+        let mut trial = Trial::new(world, command);
         for (option, value) in &command.options {
             let case = format!("{} {option}", command.path);
             let checked = match pair(call, option, value) {
                 _ if !tally.admits(&case) => Ok(()),
                 _ if option == "--dry-run" => trial.check_dry_run(&call.line),
-                Some((base, changed)) => trial.check(&base, &changed).map(|found| {
-                    println!("{case}: {:.120}", found.lines().next().unwrap_or_default());
-                }),
+                Some((base, changed)) => {
+                    let special = call.special.get(option);
+                    let found = match special.filter(|special| special.situation != call.situation)
+                    {
+                        Some(special) => World::play_in(&HOME, &special.situation, |world| {
+                            Trial::new(world, command).check(&base, &changed)
+                        }),
+                        None => trial.check(&base, &changed),
+                    };
+                    found.map(|found| {
+                        println!("{case}: {:.160}", found.lines().next().unwrap_or_default());
+                    })
+                }
                 None => Err("it has no value".to_owned()),
             };
             if let Err(why) = checked {
@@ -196,12 +224,7 @@ fn an_option_without_an_effect_is_noticed() {
         options: vec![("--dry-run".to_owned(), String::new())],
     };
     World::play(&HOME, |world| {
-        let mut trial = Trial {
-            world,
-            command: &command,
-            outputs: BTreeMap::new(),
-            effects: BTreeMap::new(),
-        };
+        let mut trial = Trial::new(world, &command);
         let base = "flag on checkout";
         let unread = trial.check(base, &with(base, &SCRIPT.section("without an effect")[0]));
         assert!(unread.is_err(), "{unread:?}");

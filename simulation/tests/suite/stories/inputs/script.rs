@@ -49,8 +49,29 @@ pub fn commands_in(reference: &str) -> Vec<Command> {
 #[derive(Debug)]
 pub struct Call {
     pub line: String,
-    /// By option: how it is written, and the call to add it to, where the usual ones do not fit.
-    pub special: BTreeMap<String, (String, Option<String>)>,
+    /// What must happen on the node first. Empty for the usual node.
+    pub situation: String,
+    /// By option, where the usual value or call does not fit.
+    pub special: BTreeMap<String, Special>,
+}
+
+#[derive(Debug)]
+pub struct Special {
+    pub written: String,
+    /// The call to add the option to.
+    pub base: String,
+    pub situation: String,
+}
+
+/// Takes `[NAME] ` from the start of a call.
+fn split_situation(line: &str) -> (Option<&str>, &str) {
+    match line
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once("] "))
+    {
+        Some((situation, call)) => (Some(situation), call),
+        None => (None, line),
+    }
 }
 
 #[derive(Debug, Default)]
@@ -87,22 +108,47 @@ impl Script {
 
     fn add_call(&mut self, line: &str) {
         let Some(special) = line.strip_prefix("  ") else {
+            let (situation, line) = split_situation(line);
             return self.calls.push(Call {
                 line: line.to_owned(),
+                situation: situation.unwrap_or_default().to_owned(),
                 special: BTreeMap::new(),
             });
         };
 
-        let (options, base) = match special.split_once(" <- ") {
-            Some((options, base)) => (options, Some(base.to_owned())),
-            None => (special, None),
-        };
+        let call = self.calls.last_mut().unwrap();
+        let (options, base) = special
+            .split_once(" <- ")
+            .unwrap_or((special, call.line.as_str()));
+        let (situation, base) = split_situation(base);
         for written in options.split(" ; ") {
             let name = written.split([' ', '=']).next().unwrap().to_owned();
-            let call = self.calls.last_mut().unwrap();
-            call.special
-                .insert(name, (written.to_owned(), base.clone()));
+            let special = Special {
+                written: written.to_owned(),
+                base: base.to_owned(),
+                situation: situation.unwrap_or(call.situation.as_str()).to_owned(),
+            };
+            call.special.insert(name, special);
         }
+    }
+
+    /// Applies a section's lines `OLD => NEW` to a text.
+    pub fn rewritten(&self, section: &str, text: &str) -> String {
+        let lines = self.section(section).iter();
+        lines.fold(text.to_owned(), |text, line| {
+            let (old, new) = line.split_once(" => ").unwrap();
+            text.replace(old, new)
+        })
+    }
+
+    /// The name and content of each table that is another file, written differently.
+    pub fn copies(&self, originals: &[(&str, String)]) -> Vec<(&str, String)> {
+        let copies = self.sections.keys().filter_map(|section| {
+            let (name, original) = section.strip_prefix("copy ")?.split_once(" of ")?;
+            let (_, text) = originals.iter().find(|(name, _)| *name == original)?;
+            Some((name, self.rewritten(section, text)))
+        });
+        copies.collect()
     }
 
     pub fn section(&self, name: &str) -> &[String] {

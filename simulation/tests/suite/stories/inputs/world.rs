@@ -8,7 +8,9 @@ use axum::Router;
 use featureops_proto::v1;
 use featureops_simulation::story::{Output, Person, SECOND, Story};
 use prost_types::Struct;
+use serde_json::json;
 
+use super::Chosen;
 use super::script::SCRIPT;
 
 const USERS: usize = 120;
@@ -16,8 +18,9 @@ const USERS: usize = 120;
 const ROWS: usize = 240;
 
 pub struct World<'a> {
-    story: &'a Story,
-    admin: Person<'a>,
+    pub story: &'a Story,
+    pub admin: Person<'a>,
+    pub situation: String,
     colleague: Person<'a>,
     /// Each placeholder, and what it stands for.
     places: Vec<(String, String)>,
@@ -25,22 +28,33 @@ pub struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    /// Numbers, such as a decision's, begin in the first of the environments.
     pub fn play<T: Send>(environments: &[&str], steps: impl FnOnce(&World<'_>) -> T + Send) -> T {
-        Story::play(1, |story| steps(&World::prepare(story, environments)))
+        Self::play_in(environments, "", steps)
+    }
+
+    /// The situation arises in the first of the environments, where numbers, such as a decision's, begin too.
+    pub fn play_in<T: Send>(
+        environments: &[&str],
+        situation: &str,
+        steps: impl FnOnce(&World<'_>) -> T + Send,
+    ) -> T {
+        Story::play(1, |story| {
+            steps(&World::prepare(story, environments, situation))
+        })
     }
 
     /// Works through a queue, on as few nodes as possible. `step` returns false if earlier steps have used up what it needs.
-    pub fn play_all<T: Send>(
+    pub fn play_all(
         environments: &[&str],
-        mut queue: VecDeque<T>,
-        mut step: impl FnMut(&World<'_>, &T, bool) -> bool + Send,
+        mut queue: VecDeque<Chosen>,
+        mut step: impl FnMut(&World<'_>, &Chosen, bool) -> bool + Send,
     ) {
-        while !queue.is_empty() {
-            Self::play(environments, |world| {
+        while let Some(&(_, first)) = queue.front() {
+            Self::play_in(environments, &first.situation, |world| {
                 let mut is_fresh = true;
                 while queue
                     .front()
+                    .filter(|(_, call)| call.situation == first.situation)
                     .is_some_and(|item| step(world, item, is_fresh) || is_fresh)
                 {
                     queue.pop_front();
@@ -50,9 +64,11 @@ impl<'a> World<'a> {
         }
     }
 
-    fn prepare(story: &'a Story, environments: &[&str]) -> Self {
+    fn prepare(story: &'a Story, environments: &[&str], situation: &str) -> Self {
         let admin = story.operator().invite("admin", "--role admin");
-        let files = SCRIPT.files().chain([("table.csv", table())]);
+        let originals = Vec::from_iter(SCRIPT.files().chain([("table.csv", table())]));
+        let copies = SCRIPT.copies(&originals);
+        let files = originals.into_iter().chain(copies);
         let mut places: Vec<_> = files
             .map(|(name, content)| (format!("<{name}>"), story.file(name, content)))
             .collect();
@@ -62,6 +78,7 @@ impl<'a> World<'a> {
 
         let world = Self {
             story,
+            situation: situation.to_owned(),
             colleague: admin.invite("colleague", "--role admin"),
             admin,
             places,
@@ -70,28 +87,41 @@ impl<'a> World<'a> {
         world.run_section("cluster", environments[0]);
         for environment in environments {
             world.run_section("definitions", environment);
-            world.send_traffic(environment);
+            world.send_traffic(environment, "banner");
             world.run_section("afterwards", environment);
+        }
+        if !situation.is_empty() {
+            let section = format!("situation {situation}");
+            assert!(!SCRIPT.section(&section).is_empty(), "no {section}");
+            world.run_section(&section, environments[0]);
         }
         world
     }
 
     pub fn run_section(&self, section: &str, environment: &str) {
         for line in SCRIPT.section(section) {
-            let (person, line) = match line.strip_prefix("colleague: ") {
-                Some(line) => (&self.colleague, line),
-                None => (&self.admin, line.as_str()),
+            let run = |person: &Person<'_>, line: &str| {
+                person.working_in(environment).run(&self.filled(line));
             };
-            person.working_in(environment).run(&self.filled(line));
+            let seconds = |count: &str| SECOND * count.parse::<u32>().unwrap();
+            match line.split_once(": ") {
+                Some(("colleague", line)) => run(&self.colleague, line),
+                Some(("wait", count)) => self.story.wait(seconds(count)),
+                Some(("jump", count)) => self.story.jump(seconds(count)),
+                Some(("traffic", flag)) => self.send_traffic(environment, flag),
+                Some(("spans", flag)) => self.send_spans(environment, flag),
+                Some(("delete", folder)) => std::fs::remove_dir_all(self.filled(folder)).unwrap(),
+                _ => run(&self.admin, line),
+            }
         }
         self.story.jump(SECOND);
     }
 
-    /// Each user meets the experiment on `banner`, and some of them buy.
-    fn send_traffic(&self, environment: &str) {
+    /// Each user meets the flag, and some of them buy.
+    fn send_traffic(&self, environment: &str, flag: &str) {
         let mut report = v1::ReportActivityRequest {
             environment: environment.to_owned(),
-            batch_id: format!("{environment:0>16}"),
+            batch_id: format!("{environment:0>16}{flag}"),
             ..Default::default()
         };
         for user in 0..USERS {
@@ -106,7 +136,7 @@ impl<'a> World<'a> {
             };
             let request = v1::EvaluateRequest {
                 environment: environment.to_owned(),
-                flag: "banner".into(),
+                flag: flag.into(),
                 context: Some(context.clone()),
                 ..Default::default()
             };
@@ -131,6 +161,53 @@ impl<'a> World<'a> {
         self.story.wait(2 * SECOND);
     }
 
+    /// Requests from two countries, which read the flag.
+    fn send_spans(&self, environment: &str, flag: &str) {
+        let attribute =
+            |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
+        let end_ns = self.story.now_ms() * 1_000_000;
+        let span = |user: usize| {
+            let evaluation = [
+                attribute("feature_flag.key", flag),
+                attribute("feature_flag.result.variant", "on"),
+            ];
+            json!({
+                "traceId": format!("{:032x}", user + 1),
+                "spanId": format!("{:016x}", user + 1),
+                "name": "GET /pay",
+                "kind": 2,
+                "startTimeUnixNano": (end_ns - 20_000_000).to_string(),
+                "endTimeUnixNano": end_ns.to_string(),
+                "attributes": [attribute("country", ["DE", "FR"][user % 2])],
+                "events": [{"name": "feature_flag.evaluation", "attributes": evaluation}],
+            })
+        };
+        let body = json!({"resourceSpans": [{
+            "resource": {"attributes": [attribute("deployment.environment.name", environment)]},
+            "scopeSpans": [{"spans": Vec::from_iter((0..USERS).map(span))}],
+        }]});
+
+        let secret = self.admin.secret().unwrap();
+        let request = axum::http::Request::post("/v1/traces")
+            .header("content-type", "application/json")
+            .header("authorization", format!("Bearer {secret}"))
+            .body(body.to_string().into_bytes())
+            .unwrap();
+        let connection = self.story.operator().connection();
+        let response = self.story.block_on(connection.http(request));
+        assert!(response.status().is_success(), "{response:?}");
+    }
+
+    /// Interrupts a command that would not end by itself.
+    fn run_filled(&self, line: &str) -> Output {
+        let mut signs = SCRIPT.section("endless").iter();
+        if signs.any(|sign| line.contains(sign.as_str())) {
+            self.admin.attempt_for(line, 2 * SECOND)
+        } else {
+            self.admin.attempt(line)
+        }
+    }
+
     fn filled(&self, line: &str) -> String {
         let places = self.places.iter();
         places.fold(line.to_owned(), |line, (name, value)| {
@@ -141,15 +218,13 @@ impl<'a> World<'a> {
     /// Runs a line, in which `<out>` stands for a new folder. The output ends with the files that were written there.
     pub fn attempt(&self, line: &str) -> Output {
         if !line.contains("<out>") {
-            return self.admin.attempt(&self.filled(line));
+            return self.run_filled(&self.filled(line));
         }
 
         self.last_folder.set(self.last_folder.get() + 1);
         let folder = self.filled(&format!("<folder>/out-{}", self.last_folder.get()));
         std::fs::create_dir(&folder).unwrap();
-        let mut output = self
-            .admin
-            .attempt(&self.filled(line).replace("<out>", &folder));
+        let mut output = self.run_filled(&self.filled(line).replace("<out>", &folder));
         output.stdout = output.stdout.replace(&folder, "<out>");
         output.stderr = output.stderr.replace(&folder, "<out>");
         for file in std::fs::read_dir(&folder).unwrap() {
@@ -197,7 +272,7 @@ fn table() -> String {
         let later = time.replace(":00:00", ":30:00");
         writeln!(
             text,
-            "u{row},{variant},{time},{bought},{spend},{before},{country},{side},0.5,23,b{row},{later}"
+            "u{row},{variant},{time},{bought},{spend}.5,{before},{country},{side},0.5,23,b{row},{later}"
         )
         .unwrap();
     }

@@ -84,6 +84,13 @@ pub fn play(seed: u64, report: &Report) {
                 let record = step::play(&world, draw(&mut rng, &view), view, None);
                 let findings = checks::findings(&record);
                 let has_failed = !findings.is_empty();
+                if has_failed {
+                    let guard = record.before.guard_status().map(|status| &status.state);
+                    let decision = record.after.decisions.first();
+                    println!("{replay}: the guardrails' state was {guard:?}");
+                    println!("The answer: {:.2000}", record.answer.text);
+                    println!("The latest decision: {:.600}", format!("{decision:?}"));
+                }
                 report.add(
                     &replay,
                     &world.transcript(),

@@ -112,13 +112,16 @@ impl Disturbances {
                 .any(|rule| rule.id.starts_with("outside-"))
         };
         add_if(
-            has_audience(before) && !has_audience(after),
-            "the experiment loses its audience",
-        );
-        add_if(
             before.keeps_history && !after.keeps_history && !old.added_metrics.is_empty(),
             "the experiment loses a metric",
         );
+        if has_audience(before) && !has_audience(after) {
+            self.0.push(Disturbance {
+                subject: Subject::Experiment,
+                what: "the experiment loses its audience",
+                words: &["to its audience"],
+            });
+        }
     }
 
     fn of_guardrails(&mut self, before: &View, after: &View) {

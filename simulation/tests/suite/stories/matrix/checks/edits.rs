@@ -15,6 +15,8 @@ use crate::stories::matrix::view::{CART, Served, View};
 
 /// A group's share may miss a stated share by this many standard deviations.
 const TOLERANCE: f64 = 4.0;
+/// How an answer says that it lets an overdue schedule run.
+const RELEASED: &str = "no longer waits, and runs at once";
 
 /// The users of each flag who get another variant, unless `may_move` allows that.
 pub fn moved(before: &View, after: &View, may_move: impl Fn(&str, &User) -> bool) -> Vec<Finding> {
@@ -86,10 +88,7 @@ pub fn has_released_schedules(record: &Record) -> bool {
     let was_holding = before.is_frozen() || before.is_held();
     was_holding
         && after.pending_schedules().count() < before.pending_schedules().count()
-        && record
-            .answer
-            .text
-            .contains("no longer waits, and runs at once")
+        && record.answer.text.contains(RELEASED)
 }
 
 /// Whether a rollout's stage has run out during the step, and an automatic decision has begun the next.
@@ -338,7 +337,9 @@ pub fn preview(record: &Record) -> Vec<Finding> {
             evidence,
         )];
     }
-    let Some(review) = &dry_run.review else {
+    // A review shows the write alone, and names the schedules that run after it.
+    let is_alone = !(has_released_schedules(record) && dry_run.answer.text.contains(RELEASED));
+    let Some(review) = dry_run.review.as_ref().filter(|_| is_alone) else {
         return Vec::new();
     };
 

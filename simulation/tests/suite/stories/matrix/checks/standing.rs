@@ -170,6 +170,13 @@ pub fn visible(record: &Record) -> Vec<Finding> {
         .collect()
 }
 
+/// Whether a flag's only new versions are those of a guardrail that has paused it meanwhile. They are told in the guard's name.
+fn is_guards_work(record: &Record, history: &str) -> bool {
+    let has_paused = !record.before.is_held() && record.after.is_held();
+    let by_guard = history.matches(r#""kind":"SYSTEM","id":"guard""#).count();
+    has_paused && by_guard == history.matches("flagVersion").count()
+}
+
 pub fn told(record: &Record) -> Vec<Finding> {
     let mut findings = Vec::new();
     // A schedule applies in the name of its author, with the reason that it was given.
@@ -181,6 +188,13 @@ pub fn told(record: &Record) -> Vec<Finding> {
         .collect();
     for told in &record.told {
         let flag = told.flag;
+        if told
+            .history
+            .as_deref()
+            .is_some_and(|history| is_guards_work(record, history))
+        {
+            continue;
+        }
         let places = [
             ("history", told.history.as_ref()),
             ("audit log", Some(&told.audit)),

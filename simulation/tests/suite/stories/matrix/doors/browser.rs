@@ -190,6 +190,13 @@ impl<'a> Browser<'a> {
         words(content(&self.open(page)))
     }
 
+    /// What a page says after typing into its form and pressing a button that stays on it.
+    pub fn read_after(&mut self, page: &str, button: &str, typed: &[(&str, &str)]) -> String {
+        let page = self.open(page);
+        let form = form_with(&page, button).unwrap();
+        words(content(self.press(form, button, typed).body()))
+    }
+
     fn press(&mut self, form: &str, button: &str, typed: &[(&str, &str)]) -> Response<String> {
         let mut values = values(form, button);
         for (field, text) in typed {
