@@ -176,7 +176,7 @@ impl Parser {
     /// What a question asks for, before its words are accounted for.
     pub(crate) fn steps_of(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
         let tokens = self.tokens(text).unwrap_or_default();
-        if let Some(step) = crate::conditions::by_cue(&tokens) {
+        if let Some(step) = crate::conditions::by_cue(&tokens, self.catalog.now) {
             return Ok(step.into());
         }
 

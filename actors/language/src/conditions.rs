@@ -3,6 +3,8 @@
 //! A tag, an owner or an author is cut out of the sentence, and the rest is read alone. So every kind of question accepts
 //! every condition, and [`Step::reads`] alone decides whether it narrows the answer.
 
+mod approximations;
+
 use std::ops::Range;
 
 use crate::catalog::normalize;
@@ -76,7 +78,7 @@ impl Step {
             (Verb::Comparison, _) => &[Owner, Tag],
             // What waits is listed however long it has waited.
             (Verb::Approvals, _) if self.value.is_empty() => &[],
-            (Verb::Approvals | Verb::Digest | Verb::Unused, _) => &[Period],
+            (Verb::Approvals | Verb::Digest | Verb::Unused | Verb::Freezes, _) => &[Period],
             (Verb::Audience | Verb::Breakdown, _) => &[Audience],
             // Only a named user is tested for membership.
             (Verb::Segment | Verb::Segments, _) if names_user => &[Audience],
@@ -183,14 +185,40 @@ fn as_schedules(step: &mut Step, tokens: &[Token]) {
         number_in(tokens, "ask_next_count").or(tokens.has("ask_next_one").then_some(1));
 }
 
-/// The questions that a few words decide alone.
-pub fn by_cue(tokens: &[Token]) -> Option<Step> {
-    if tokens.has("imperative") || tokens.iter().any(|token| token.flag().is_some()) {
+/// "Which flags depend on wallet?"
+fn dependencies(tokens: &[Token], flag: &str) -> Option<Step> {
+    let is_other = ["ask_removal", "ask_changes", "ask_other", "why"]
+        .into_iter()
+        .any(|rule| tokens.has(rule));
+    let has_audience = tokens.iter().any(|token| token.condition().is_some());
+    let is_asked = tokens.has("ask_opening") && tokens.has("ask_dependencies");
+
+    (is_asked && !is_other && !has_audience).then(|| Step::of(Verb::Dependencies, flag))
+}
+
+/// The questions that a few words decide alone. `now` is in Unix seconds.
+pub fn by_cue(tokens: &[Token], now: i64) -> Option<Step> {
+    if tokens.has("imperative") {
         return None;
+    }
+    match Vec::from_iter(tokens.iter().filter_map(Token::flag)).as_slice() {
+        [] => {}
+        [flag] => return dependencies(tokens, flag),
+        _ => return None,
     }
 
     let is_asked = tokens.has("ask_opening") || tokens.has("ask_about_rollouts");
+    if is_asked && tokens.has("ask_freezes") && !tokens.has("ask_behind") {
+        let mut step = Step::of(Verb::Freezes, "");
+        let phrase = take(&mut tokens.to_vec(), "coming_period");
+        if let Some(phrase) = phrase {
+            (step.intent.since, step.intent.until) = periods::period(&phrase, now, Tense::Future)?;
+        }
+        return Some(step);
+    }
+
     let cues = [
+        ("ask_any_dependencies", Verb::Dependencies, ""),
         ("ask_halted", Verb::Rollouts, "halted"),
         ("ask_under_way", Verb::Rollouts, ""),
         ("ask_per_owner", Verb::Owners, ""),
@@ -239,6 +267,18 @@ pub fn refine(step: &mut Step, tokens: &[Token]) {
             });
             step.metrics = Vec::from_iter(metric);
         }
+        Verb::Approvals
+            if step.value == "all"
+                && tokens.has("ask_only_approved")
+                && !tokens.has("ask_rejected") =>
+        {
+            "approved".clone_into(&mut step.value);
+        }
+        _ if step.is(Action::Search) => {
+            let state = step.intent.state;
+            let note = state.and_then(|state| approximations::state_note(tokens, state));
+            step.intent.notes.extend(note.map(str::to_owned));
+        }
         _ if step.is(Action::History) => step.intent.count = number_in(tokens, "ask_count"),
         _ if step.is(Action::Status) && tokens.has("ask_when_planned") => {
             as_schedules(step, tokens)
@@ -249,7 +289,7 @@ pub fn refine(step: &mut Step, tokens: &[Token]) {
 
 /// The conditions that stay in a sentence and that its answer does not read, although it may know their words.
 pub fn unread(tokens: &[Token], step: &Step, environment: &str) -> Vec<Range<usize>> {
-    let mut found = Vec::new();
+    let mut found = approximations::beyond(tokens, step);
     for (at, token) in tokens.iter().enumerate() {
         let is_unread = match &token.kind {
             Kind::Environment(name) => name != environment,
@@ -281,9 +321,6 @@ pub fn unread(tokens: &[Token], step: &Step, environment: &str) -> Vec<Range<usi
         ];
         rules.push("coming_period");
         rules.extend(states.into_iter().filter(|_| step.intent.flag.is_empty()));
-    }
-    if step.verb == Verb::Changes {
-        rules.push("ask_other_change");
     }
     found.extend(rules.into_iter().filter_map(|rule| tokens.locate(rule, 0)));
     found
@@ -329,6 +366,18 @@ impl Parser {
         is_valid.then(|| name.raw.clone())
     }
 
+    /// The person in "Priya's changes". In "risky changes" there is none.
+    fn possessor(&self, word: &Token, text: &str) -> Option<String> {
+        if word.word == "my" {
+            return Some("me".to_owned());
+        }
+        let is_possessive = ["'s", "’s"]
+            .into_iter()
+            .any(|ending| text.contains(&format!("{}{ending}", word.raw)));
+        let is_person = word.is("first_name") || (is_possessive && self.is_person(word));
+        is_person.then(|| word.raw.clone())
+    }
+
     /// The sentence without its tags, owners, authors and states, and those.
     fn detach(&self, text: &str) -> (String, Vec<Given>) {
         let mut tokens = token::split(text);
@@ -338,6 +387,7 @@ impl Parser {
             ("ask_owner", Filter::Owner),
             ("ask_author_phrase", Filter::Author),
             ("ask_actor", Filter::Author),
+            ("ask_possessor", Filter::Author),
             ("ask_state_phrase", Filter::State),
         ] {
             let Some(range) = tokens.locate(rule, 0) else {
@@ -349,7 +399,10 @@ impl Parser {
                 .last()
                 .is_some_and(|last| last.is("ask_no_author_before"));
             let phrase = tokens.get(range.clone()).unwrap_or_default().to_vec();
-            let name = self.name_in(filter, &phrase);
+            let name = match (rule, phrase.first()) {
+                ("ask_possessor", Some(first)) => self.possessor(first, text),
+                _ => self.name_in(filter, &phrase),
+            };
             let Some(name) = name
                 .filter(|_| !before.has("ask_denial") && (is_agent || filter != Filter::Author))
             else {
@@ -367,6 +420,7 @@ impl Parser {
                     };
                     [auxiliary, "i", verb].map(Token::new).to_vec()
                 }
+                ("ask_possessor", [_, rest @ ..]) => rest.to_vec(),
                 _ => Vec::new(),
             };
             tokens.splice(range, kept);

@@ -797,7 +797,9 @@ fn asks_for_list(about: &Subjects) -> bool {
 
 /// The step that searches past experiments for the question's topic.
 fn recall(original: &[Token]) -> Step {
-    let words = original
+    let mut tokens = original.to_vec();
+    remove(&mut tokens, "ask_beyond_recall");
+    let words = tokens
         .iter()
         .filter(|token| token.is_open() && !token.is("answers_recall") && !token.is("answers_any"));
     let mut step = about_flag(Action::Recall, Vec::new());

@@ -7,7 +7,7 @@ use crate::request::{Request, Step, Verb};
 use crate::token::{Kind, Token};
 use crate::{Action, Clarification, Condition, FlagState, Intent, Parser, USER, dates};
 
-const STATES: [(&str, FlagState); 9] = [
+pub const STATES: [(&str, FlagState); 9] = [
     ("state_stale", FlagState::Stale),
     ("state_killed", FlagState::Killed),
     ("state_archived", FlagState::Archived),

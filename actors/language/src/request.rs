@@ -74,6 +74,12 @@ pub enum Verb {
     /// How the flags of two environments differ.
     #[doc(hidden)]
     Comparison,
+    /// The flags that a flag requires and that require it, or without a flag all prerequisites.
+    #[doc(hidden)]
+    Dependencies,
+    /// The freeze windows.
+    #[doc(hidden)]
+    Freezes,
 }
 
 /// What a change did to a flag.
@@ -191,6 +197,8 @@ impl Step {
                     | Unused
                     | Rollouts
                     | Comparison
+                    | Dependencies
+                    | Freezes
             ),
         }
     }

@@ -174,6 +174,35 @@ impl Reader {
         from > 0
     }
 
+    /// Reports every match as unused, before a condition can claim a part of it.
+    fn set_aside(&mut self, rule: &str) {
+        let mut from = 0;
+        while let Some(range) = self.tokens.locate(rule, from) {
+            from = range.end;
+            let words = self.claim_range(range).text();
+            self.step.selection.unused.push(words.trim().to_owned());
+        }
+    }
+
+    /// Notes the phrases whose condition is only close to what they mean.
+    fn approximations(&mut self) {
+        let notes = [
+            (
+                "ask_list_ahead",
+                "Only what has happened is searched, and not what is planned.",
+            ),
+            (
+                "ask_list_undone",
+                "\"Rolled back\" was read as: the flag's kill switch is on, and the experiment has not ended.",
+            ),
+        ];
+        for (rule, note) in notes {
+            if self.has(rule) {
+                self.step.intent.notes.push(note.to_owned());
+            }
+        }
+    }
+
     fn claim_word(&mut self, word: &str) {
         for token in self.tokens.iter_mut().filter(|token| token.word == word) {
             *token = marker("xused");
@@ -440,6 +469,8 @@ impl Parser {
         let mut tokens = self.list_tokens(text)?;
         remove(&mut tokens, "ask_list_kind");
 
+        let bandits = tokens.iter().find(|token| token.is("ask_list_bandits"));
+        let bandits = bandits.map(|token| token.raw.clone());
         let is_verb = tokens.has("ask_list_testing");
         for token in &mut tokens {
             if token.is("ask_list_plural") || (is_verb && token.word == "test") {
@@ -460,9 +491,12 @@ impl Parser {
             topic: Vec::new(),
         };
 
+        reader.step.selection.unused.extend(bandits);
+        reader.approximations();
+        reader.set_aside("ask_list_beyond");
         reader.period(self)?;
         reader.stated_topics();
-        let is_in_progress = reader.has("ask_list_in_progress");
+        let is_in_progress = reader.has("ask_list_in_progress") || reader.has("ask_list_not_yet");
         let is_among_newest = reader.has("ask_list_among");
         let count = reader.count();
 

@@ -32,6 +32,7 @@ pub struct Unjudged {
     pub date: u32,
     pub person: u32,
     pub shipping: u32,
+    pub verdict: u32,
 }
 
 /// All matches, in order.
@@ -160,6 +161,28 @@ impl Candidate<'_> {
 
         effects.peek().is_some()
             && effects.any(|effect| has_moved(effect, condition.direction())) != condition.negated
+    }
+
+    /// Whether it would match "did not change signups" only because its result cannot tell yet, or cannot be trusted.
+    fn lacks_verdict(&self, filter: &ExperimentFilter) -> bool {
+        let is_open = |effect: &MemoryEffect| {
+            let is_unsettled = |reading| matches!(reading, Reading::Early | Reading::Blocked);
+            is_unsettled(reading(effect))
+                || effect.variant_reading() == Reading::Blocked
+                || (reading(effect) == Reading::Inconclusive
+                    && !self.has_ended()
+                    && filter.states.is_empty())
+        };
+
+        let conditions = filter.metrics.iter();
+        conditions
+            .filter(|condition| {
+                condition.negated && condition.direction() != Direction::Unspecified
+            })
+            .any(|condition| {
+                let mut effects = self.entry.effects.iter();
+                effects.any(|effect| is_of(effect, &condition.metric) && is_open(effect))
+            })
     }
 
     /// The variants' readings: on the metrics that the filter only names, or else overall.
@@ -444,6 +467,7 @@ pub fn select<'a>(
             (_, None, _) => unjudged.person += 1,
             (_, _, None) => unjudged.shipping += 1,
             (None, _, _) => unjudged.date += 1,
+            _ if candidate.lacks_verdict(filter) => unjudged.verdict += 1,
             _ => return true,
         }
         false

@@ -31,7 +31,7 @@ pub struct AskArgs {
     /// Apply the plan without confirmation.
     #[arg(long, short)]
     yes: bool,
-    /// Let --yes also apply a plan that came from a language model.
+    /// Let --yes also apply a plan that came from a language model. If you have just read its plan for the same text, that plan is applied.
     #[arg(long, requires = "yes")]
     trust_model: bool,
     /// Use only the built-in parser.
@@ -85,6 +85,7 @@ async fn turn(
         text: text.clone(),
         no_model: args.no_model,
         history: history.clone(),
+        reuse: args.trust_model,
     };
 
     let response = session

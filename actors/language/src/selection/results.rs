@@ -72,7 +72,7 @@ impl Reader {
         } else {
             Size::Biggest
         };
-        if self.claim("ask_list_biggest").is_some() {
+        if !self.has("ask_list_most_recent") && self.claim("ask_list_biggest").is_some() {
             return Some(biggest);
         }
         if self.has("ask_list_smallest") {
@@ -188,9 +188,10 @@ impl Reader {
 
     fn outcomes(&mut self) {
         // "Close to significance" is no outcome, and must not be read as "significant".
-        if let Some(range) = self.tokens.locate("ask_list_nearly", 0) {
-            let words = self.claim_range(range).text();
-            self.step.selection.unused.push(words);
+        self.set_aside("ask_list_nearly");
+        if self.claim_all("ask_list_not_yet") {
+            let decided = [Outcome::Won, Outcome::Lost, Outcome::Mixed];
+            self.step.selection.excluded_outcomes.extend(decided);
         }
 
         if let Some(clause) = self.claim("ask_list_ready") {
@@ -233,6 +234,9 @@ impl Reader {
         if outcomes.len() > 1 {
             self.claim_word("or");
             self.claim_all("ask_list_versus");
+
+            // Outcomes are alternatives, which "positive but not significant" does not mean.
+            self.set_aside("ask_list_contrast");
         }
         if self.claim_all("ask_list_significant") && outcomes.is_empty() {
             outcomes = vec![Outcome::Won, Outcome::Lost, Outcome::Mixed];

@@ -10,8 +10,8 @@ use featureops_core::refusal;
 use featureops_memory::variations::configure;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{
-    DesignExperimentRequest, GenerateVariationsRequest, GoalDesign, GoalHypothesis, Principal,
-    VariationBrief, VariationSet,
+    AskPlan, AskRequest, AskResponse, DesignExperimentRequest, GenerateVariationsRequest,
+    GoalDesign, GoalHypothesis, Principal, VariationBrief, VariationSet,
 };
 use featureops_proto::{ErrorCode, environment_of};
 use featureops_text::format::key_of;
@@ -127,6 +127,52 @@ struct Variations {
 pub(super) struct Kept {
     ideas: Recent<Ideas>,
     variations: Recent<Variations>,
+    plans: Recent<AskResponse>,
+}
+
+/// Keeps the plan that a language model wrote for a sentence.
+#[doc(hidden)]
+pub fn keep_plan(
+    automation: &Automation,
+    reader: &Principal,
+    request: &AskRequest,
+    response: &AskResponse,
+) {
+    automation.memory.proposals.plans.keep(Shown {
+        question: Question::new(reader, &request.parent, &request.text),
+        id: String::new(),
+        time_ms: automation.clock.monotonic_ms(),
+        bytes: response.encoded_len() + request.text.len(),
+        content: Arc::new(response.clone()),
+    });
+}
+
+/// The latest plan that was kept for this reader and sentence.
+#[doc(hidden)]
+pub fn kept_plan(
+    automation: &Automation,
+    reader: &Principal,
+    request: &AskRequest,
+) -> Option<AskResponse> {
+    let question = Question::new(reader, &request.parent, &request.text);
+    let plans = &automation.memory.proposals.plans;
+    let found = plans.find(&question, "", automation.clock.monotonic_ms());
+    found.ok().flatten().map(Arc::unwrap_or_clone)
+}
+
+/// Forgets every plan for the sentence whose plan was applied, so that the sentence can be used again.
+#[doc(hidden)]
+pub fn forget_plan(automation: &Automation, reader: &Principal, applied: &AskPlan) {
+    let mut all = automation.memory.proposals.plans.0.lock();
+    let is_applied = |shown: &&Shown<AskResponse>| {
+        shown.question.reader == *reader && shown.content.plan.as_ref() == Some(applied)
+    };
+    let questions: Vec<Question> = all
+        .iter()
+        .filter(is_applied)
+        .map(|shown| shown.question.clone())
+        .collect();
+    all.retain(|shown| !questions.contains(&shown.question));
 }
 
 fn id_of(content: &[u8]) -> String {

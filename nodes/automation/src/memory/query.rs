@@ -261,6 +261,11 @@ fn unjudged_notes(unjudged: Unjudged) -> impl Iterator<Item = String> {
     let kinds = [
         (unjudged.date, "imported result", "without a date"),
         (
+            unjudged.verdict,
+            "experiment",
+            "without a verdict on the metric",
+        ),
+        (
             unjudged.shipping,
             "imported result",
             "with no record of shipping",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use featureops_api::rpc::administration_service_server::AdministrationService as _;
 use featureops_automation::insights::under_way;
 use featureops_core::offload;
+use featureops_evaluation::lint::Serving;
 use featureops_language::request::Step;
 use featureops_language::{FlagState, Intent};
 use featureops_proto::internal::audit::AuditAction;
@@ -22,7 +23,7 @@ use tonic::Status;
 use super::describe::{self, Setup};
 use super::kept::{self, Shortened};
 use super::reports::{self, MAX_ITEMS, counted, list};
-use super::search::{author, in_period, versions};
+use super::search::{self, author, in_period, versions};
 use super::{Caller, answer, experiments, scope};
 use crate::services::administration::Administration;
 
@@ -103,12 +104,39 @@ fn principal(record: &AuditRecord) -> &str {
         .map_or("", |principal| &principal.id)
 }
 
+/// A change request writes "change ID: " before its operation's detail, which may be empty.
+fn detail_text(detail: &str) -> String {
+    detail.trim_end_matches([':', ' ']).replace(": ; ", "; ")
+}
+
+/// Whether an audit record is that of the write which made this version. Several writes can have the same time.
+fn is_record_of(
+    record: &AuditRecord,
+    version: &FlagVersionRecord,
+    all: &[FlagVersionRecord],
+) -> bool {
+    if version.position != 0 {
+        return record.position == version.position;
+    }
+
+    // Versions from before feature level 10 have no position.
+    let is_alone = all
+        .iter()
+        .filter(|other| other.time == version.time)
+        .count()
+        == 1;
+    let names_version = record
+        .detail
+        .ends_with(&detail::flag_version(version.flag_version));
+    record.time == version.time && (is_alone || names_version)
+}
+
 pub fn record_text(record: &AuditRecord) -> String {
     let (kind, verb) = record.action.split_once('.').unwrap_or_default();
     let detail = if record.detail.is_empty() {
         String::new()
     } else {
-        format!(" ({})", record.detail)
+        format!(" ({})", detail_text(&record.detail))
     };
     let time = moment_text(record.time.as_ref());
     let key = key_of(&record.resource);
@@ -180,7 +208,7 @@ fn older_edit_text(record: &AuditRecord) -> String {
     format!(
         "{what} by {}{}",
         principal(record),
-        reason_text(&record.detail)
+        reason_text(&detail_text(&record.detail))
     )
 }
 
@@ -207,14 +235,15 @@ fn timeline(
     let recent = Cut::new(in_time, most).map(|(version, describe)| {
         let (what, changed) = describe();
         let is_reason = |record: &&AuditRecord| {
-            record.time == version.time
+            is_record_of(record, version, versions)
                 && record.action.ends_with(&version.change)
                 && detail::gives_reason(&record.detail)
         };
 
         let reason = Some(&version.description)
             .filter(|description| !description.is_empty())
-            .or_else(|| Some(&records.iter().find(is_reason)?.detail))
+            .cloned()
+            .or_else(|| Some(detail_text(&records.iter().find(is_reason)?.detail)))
             .map(|reason| format!(": {}", reason.replace(char::is_control, " ")));
 
         let time = moment_text(version.time.as_ref());
@@ -615,11 +644,20 @@ pub async fn rollouts(caller: &Caller, step: &Step) -> Result<Vec<String>, Statu
 
     // People also raise a share by hand or by schedules.
     if !is_halted {
-        let partial = Intent {
-            state: Some(FlagState::Partial),
-            ..step.intent.clone()
+        let is_left_out = |flag: &&v1::Flag| {
+            let key = key_of(&flag.name);
+            let mut listed = entries.iter().flat_map(|entry| &entry.standing.flags);
+            search::state(&Serving::of(flag, caller.now() * 1_000)) == FlagState::Partial
+                && reports::sees(caller, step, key)
+                && !listed.any(|listed| key_of(listed) == key)
         };
-        lines.push(Box::pin(super::search::find(caller, &partial)).await?.text);
+        let count = caller.flags(false).iter().filter(is_left_out).count();
+        lines.extend((count > 0).then(|| {
+            format!(
+                "Not counted: {} on for some users without a rollout. Ask \"which flags are partly on?\"",
+                plural(count as u64, "flag")
+            )
+        }));
     }
     Ok(lines)
 }

@@ -227,33 +227,6 @@ pub async fn forecast(caller: &Caller, intent: &Intent) -> Result<AskResponse, S
     ]))
 }
 
-pub async fn win_rate(caller: &Caller) -> Result<AskResponse, Status> {
-    caller.may_call("MemoryService/GetMemoryStats")?;
-    let request = v1::GetMemoryStatsRequest {
-        parent: caller.parent(),
-        ..Default::default()
-    };
-
-    let stats = Memories(caller.host.clone())
-        .get_memory_stats(caller.request(request))
-        .await?
-        .into_inner();
-
-    let overall = stats.overall.filter(|all| all.variants > 0);
-    let text = overall.map_or_else(
-        || "No past experiment has a result yet, so there is no win rate. `featureops memory import` adds earlier ones.".to_owned(),
-        |all| {
-            let wins = all.wins;
-            let losses = all.losses;
-            let variants = all.variants;
-            let rate = f64::from(wins) / f64::from(variants) * 100.0;
-            format!("In {} past experiments, {wins} of {variants} variants won significantly ({rate:.0}%) and {losses} lost. `featureops memory stats` has details.", stats.experiments)
-        },
-    );
-
-    Ok(answer(&[text]))
-}
-
 pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
     caller.may_call("MemoryService/SearchMemory")?;
     let request = v1::SearchMemoryRequest {

@@ -25,6 +25,7 @@ mod search;
 pub mod submit;
 mod targeting;
 
+use featureops_automation::memory::proposals;
 use featureops_core::offload;
 use featureops_language::request::{Names, Request, Step, Verb};
 use featureops_language::{Action, Intent, Parser};
@@ -86,7 +87,26 @@ fn in_environment(mut response: AskResponse, environment: String) -> AskResponse
     response
 }
 
+/// A language model answers differently each time, so whoever accepts its plan gets the one that they read.
 pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskResponse, Status> {
+    let stands_alone = request.history.is_empty() && !request.no_model;
+    if request.reuse
+        && stands_alone
+        && let Some(mut read) = proposals::kept_plan(&caller.host, &caller.principal, request)
+    {
+        let note = "This is the plan that you read before. The language model was not asked again.";
+        read.notes.push(note.to_owned());
+        return Ok(read);
+    }
+
+    let response = Box::pin(interpret(caller, request)).await?;
+    if !request.reuse && stands_alone && response.source == "model" && response.plan.is_some() {
+        proposals::keep_plan(&caller.host, &caller.principal, request, &response);
+    }
+    Ok(response)
+}
+
+async fn interpret(caller: &Caller, request: &AskRequest) -> Result<AskResponse, Status> {
     let known = load(caller).await?;
     let environments = caller.host.replica.read(|state| state.environments());
     if let Some((named, keys)) = known.0.comparison(&request.text, &environments) {

@@ -350,6 +350,30 @@ async fn share(
     }))
 }
 
+/// The share of all ended experiments that have a better variant.
+pub async fn win_rate(caller: &Caller) -> Result<Vec<String>, Status> {
+    caller.may_call("SummaryService/FindExperiments")?;
+    let ended = ExperimentFilter {
+        states: vec![State::Stopped.into()],
+        started: true,
+        ..ExperimentFilter::default()
+    };
+    let found = find(caller, ended, Order::Unspecified, 1).await?;
+    if found.total == 0 {
+        return Ok(vec![
+            "No experiment has ended yet, so there is no win rate. `featureops memory import` adds earlier ones.".to_owned(),
+        ]);
+    }
+
+    let percent = f64::from(found.won) / f64::from(found.total) * 100.0;
+    Ok(vec![format!(
+        "Of {}, {} won ({percent:.0}%) and {} lost. `featureops memory stats` counts by variant.",
+        plural(found.total.into(), "ended experiment"),
+        found.won,
+        found.lost
+    )])
+}
+
 pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     caller.may_call("SummaryService/FindExperiments")?;
     let mut filter = filter(step);

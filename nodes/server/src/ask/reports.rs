@@ -79,7 +79,9 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
     let replica = &caller.host.replica;
     let lines = match step.verb {
         Verb::Forecast => return Box::pin(advice::forecast(caller, &step.intent)).await,
-        Verb::WinRate => return Box::pin(advice::win_rate(caller)).await,
+        Verb::WinRate => Box::pin(super::outcomes::win_rate(caller)).await?,
+        Verb::Dependencies => super::search::dependencies::give(caller, &step.intent.flag),
+        Verb::Freezes => freezes(caller, step)?,
         Verb::Results => Box::pin(experiments::report(caller, step)).await?,
         Verb::Breakdown => Box::pin(experiments::breakdown(caller, step)).await?,
         Verb::SampleSize => experiments::sample_size(caller, step).await?,
@@ -485,6 +487,52 @@ pub fn change_text(change: &v1::ChangeRequest) -> String {
     )
 }
 
+/// Whether a freeze is in effect, and the windows that are not over or that touch the question's period.
+fn freezes(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    caller.may_call("AdministrationService/GetOversight")?;
+    let now = caller.now();
+    let replica = &caller.host.replica;
+    let mut windows = replica
+        .read(|state| state.oversight(&caller.environment))
+        .freezes;
+    let start = |window: &v1::FreezeWindow| window.start.unwrap_or_default().seconds;
+    let end = |window: &v1::FreezeWindow| window.end.unwrap_or_default().seconds;
+
+    let is_frozen = windows
+        .iter()
+        .any(|window| (start(window)..end(window)).contains(&now));
+    let state = if is_frozen {
+        "A freeze is in effect now, so automatic rollouts and scheduled changes wait."
+    } else {
+        "No freeze is in effect now."
+    };
+
+    let since = step.intent.since.unwrap_or(now);
+    let until = step.intent.until.unwrap_or(i64::MAX);
+    windows.retain(|window| end(window) > since && start(window) < until);
+    windows.sort_by_key(start);
+
+    let line = |window: &v1::FreezeWindow| {
+        let from = moment_text(window.start.as_ref());
+        let to = moment_text(window.end.as_ref());
+        match window.reason.as_str() {
+            "" => format!("from {from} until {to}"),
+            reason => format!("from {from} until {to}: {reason}"),
+        }
+    };
+    let qualifier = match period_text(&step.intent) {
+        text if text.is_empty() => " now or later".to_owned(),
+        text => text,
+    };
+    let mut lines = vec![state.to_owned()];
+    lines.extend(counted(
+        "freeze window",
+        &qualifier,
+        windows.iter().map(line).collect(),
+    ));
+    Ok(lines)
+}
+
 fn policy(caller: &Caller) -> String {
     let environment = &caller.environment;
     match caller
@@ -503,14 +551,17 @@ fn policy(caller: &Caller) -> String {
 
 pub async fn approvals(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     if !step.value.is_empty() {
-        let (state, noun) = if step.value == "rejected" {
-            (State::Rejected, "rejected change request")
-        } else {
-            (State::Unspecified, "change request")
+        let (state, noun) = match step.value.as_str() {
+            "rejected" => (State::Rejected, "rejected change request"),
+            "approved" => (State::Unspecified, "approved change request"),
+            _ => (State::Unspecified, "change request"),
         };
 
         let mut all = change_requests(caller, &step.intent.flag, state).await?;
         all.retain(|change| in_period(&step.intent, change.review_time.or(change.create_time)));
+        if step.value == "approved" {
+            all.retain(|change| change.reviewer.is_some() && change.state() != State::Rejected);
+        }
         let mut lines = counted(noun, &scope(step), all.iter().map(change_text).collect());
         lines.extend(kept::requests_note(caller));
         if state == State::Rejected {

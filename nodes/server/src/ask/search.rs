@@ -1,5 +1,7 @@
 //! Finds flags by words, state, audience, owner and change history.
 
+pub mod dependencies;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::ask_service_server::AskService;
+use featureops_automation::memory::proposals;
 use featureops_core::request::{Reply, request_id, required};
 use featureops_proto::internal::audit;
 use featureops_proto::v1::{ApplyPlanRequest, ApplyPlanResponse, AskRequest, AskResponse};
@@ -38,6 +39,12 @@ impl AskService for Asks {
 
         let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
         let id = request_id(&request.request_id)?;
+        let reader = caller.principal.clone();
+        let forget = || {
+            if !request.validate_only {
+                proposals::forget_plan(&self.0, &reader, &plan);
+            }
+        };
         let caller = match plan.environment.as_str() {
             "" => caller,
             named => caller.moved_to(named, "AskService/ApplyPlan")?,
@@ -48,6 +55,7 @@ impl AskService for Asks {
             || ask::submit::needs_review(&caller, &plan)
         {
             let mut response = Box::pin(ask::submit::apply(&caller, &plan, &request)).await?;
+            forget();
             response
                 .applied
                 .extend(Box::pin(ask::everywhere::apply(&caller, &plan, &request)).await?);
@@ -62,6 +70,7 @@ impl AskService for Asks {
             featureops_core::consequences::report(findings, caller.grant());
         } else {
             Box::pin(ask::apply::execute(&caller, &plan, &id)).await?;
+            forget();
             flag = caller.flag(&plan.flag);
         }
 
