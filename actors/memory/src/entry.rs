@@ -3,9 +3,10 @@
 //! An experiment that ran here keeps the verdict and interval of its summary, and an import is judged by a fixed-horizon
 //! test. Early readings and lifts of -100% are listed, but left out of all statistics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_decision::analysis::winners_curse::planning_lift;
+use featureops_decision::special::normal_cdf;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment_result::Reading;
@@ -270,8 +271,8 @@ pub fn check_import(entries: &[MemoryEntry]) -> Result<(), Error> {
         )?;
 
         require(
-            ids.insert(entry.id.clone()),
-            "it is listed twice; put all its effects in one entry",
+            ids.insert((entry.id.clone(), entry.end_time.map(|time| time.seconds))),
+            "it is listed twice with the same date; put all its effects in one entry",
         )?;
 
         require(
@@ -373,11 +374,36 @@ pub(crate) fn pattern_id(name: &str) -> String {
     spaced(name).trim().replace(' ', "-")
 }
 
-/// Drops unusable imported effects and gives each remaining one a pattern.
+/// An imported variant that won on its primary metric and lost on another is mixed, as one that ran here is.
+fn mark_mixed(entry: &mut MemoryEntry) {
+    let mut sides = BTreeMap::<String, Vec<f64>>::new();
+    for effect in entry.effects.iter().filter(|effect| effect.secondary) {
+        let sign = if effect.lower_is_better { 1.0 } else { -1.0 };
+        let harms = sides.entry(effect.variant.clone()).or_default();
+        harms.push(sign * effect.lift / effect.standard_error);
+    }
+
+    // The side metrics share the 5%, so that measuring many of them does not take a win away by chance.
+    let is_harmful = |harms: &Vec<f64>| {
+        let level = 0.025 / harms.len() as f64;
+        harms.iter().any(|harm| normal_cdf(-harm) < level)
+    };
+    for effect in entry.effects.iter_mut().filter(|effect| !effect.secondary) {
+        if is_win(effect) && sides.get(&effect.variant).is_some_and(is_harmful) {
+            effect.set_reading(Reading::Better);
+            effect.set_variant_reading(Reading::Mixed);
+        }
+    }
+}
+
+/// Drops unusable imported effects, marks mixed ones, and gives each remaining one a pattern.
 pub(crate) fn normalize(entry: &mut MemoryEntry) {
     entry
         .effects
         .retain(|effect| effect.measured.is_some() || is_usable(effect));
+    if !entry.source.is_empty() {
+        mark_mixed(entry);
+    }
     let described = std::cell::LazyCell::new(|| {
         patterns::classify(&entry.tags.join(" "))
             .or_else(|| patterns::classify(&entry.description))

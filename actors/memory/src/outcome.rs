@@ -95,7 +95,7 @@ pub fn of_import(entry: &MemoryEntry) -> ExperimentOutcome {
 
     let variant = |effect: &&MemoryEffect| Variant {
         variant: effect.variant.clone(),
-        reading: reading(effect).into(),
+        reading: judgement(effect).into(),
     };
 
     let mut metrics: Vec<String> = primary

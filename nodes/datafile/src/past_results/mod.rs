@@ -15,8 +15,24 @@ use sheet::{Counts, Measure, Names, Used, find};
 
 use crate::{Row, Table, values};
 
-/// Control's counts by experiment and metric, in a table with one row per arm.
-type Controls = BTreeMap<(String, String), Counts>;
+/// The first row of an experiment's metric, in a table with one row per arm.
+struct Control {
+    counts: Counts,
+    variant: String,
+    lower_is_better: Option<bool>,
+    /// What the row says about the experiment.
+    entry: MemoryEntry,
+}
+
+/// By experiment and metric, one for each run.
+type Controls = BTreeMap<(String, String), Vec<Control>>;
+
+/// The previous row, if its experiment has a name.
+struct Above {
+    id: String,
+    metric: String,
+    variant: String,
+}
 
 const NAME: Names = &[
     "experiment",
@@ -56,6 +72,7 @@ const LEARNED: Names = &[
 const CONCLUSION: Names = &["conclusion", "decision"];
 const DATE: Names = &["date", "end_time", "end_date", "ended"];
 const MAX_METRIC_BYTES: usize = 128;
+const SAME_DAY_SECONDS: u64 = 86_400;
 /// Few experiments move a metric by half, and hardly any triple it.
 const LARGE_LIFT: f64 = 0.5;
 const UNLIKELY_LIFT: f64 = 2.0;
@@ -145,20 +162,51 @@ fn clip(note: &mut String) -> Option<Remark> {
     Some(Remark::Clipped(format!("{note:.40}")))
 }
 
-/// The row's experiment without effects, and its effect. `None` for the row of a control.
+/// Gives an experiment what only another of its rows says. Returns about how many bytes that adds.
+fn fill(kept: &mut MemoryEntry, other: MemoryEntry) -> usize {
+    let before = kept.encoded_len();
+    for (text, other_text) in [
+        (&mut kept.flag, other.flag),
+        (&mut kept.description, other.description),
+        (&mut kept.learned, other.learned),
+        (&mut kept.conclusion, other.conclusion),
+    ] {
+        if text.is_empty() {
+            *text = other_text;
+        }
+    }
+    if kept.tags.is_empty() {
+        kept.tags = other.tags;
+    }
+    kept.end_time = kept.end_time.or(other.end_time);
+    kept.control_value = kept.control_value.take().or(other.control_value);
+    kept.encoded_len() - before
+}
+
+/// `None` unless both have a date.
+fn is_same_day(left: &MemoryEntry, right: &MemoryEntry) -> Option<bool> {
+    let (one, other) = left.end_time.zip(right.end_time)?;
+    Some(one.seconds.abs_diff(other.seconds) <= SAME_DAY_SECONDS)
+}
+
+/// One row by itself. Its effect has no figures yet.
+struct Line {
+    entry: MemoryEntry,
+    effect: MemoryEffect,
+    /// Only if the row says so.
+    lower_is_better: Option<bool>,
+    measure: Measure,
+}
+
 fn parse(
     row: Row<'_>,
-    controls: &mut Controls,
     metrics: &Metrics,
     used: &Used,
     is_day_first: Option<bool>,
-) -> Result<Option<(MemoryEntry, MemoryEffect)>, String> {
+) -> Result<Line, String> {
     // A column that the table lacks reads as missing.
     let column = |names: &[&str]| used.mark(find(row.table(), names)).unwrap_or(usize::MAX);
     let text = |names: &[&str]| row.text(column(names)).unwrap_or_default().to_owned();
-
-    let id = text(NAME);
-    let variant = text(&["variant", "arm", "variation", "group"]);
 
     // A column such as "Goal" may hold a sentence instead of a metric.
     let named_metric = text(METRIC);
@@ -168,47 +216,20 @@ fn parse(
         None => named_metric,
     };
 
-    let (lift, standard_error) = match sheet::measure(row, used)? {
-        Measure::Lift(lift, error) => (lift, error),
-        Measure::Arm(counts) => match controls.get(&(id.clone(), metric.clone())) {
-            Some(_) if sheet::is_control(&variant) => {
-                return Err(
-                    "control must be its experiment's first row; sort the rows so".to_owned(),
-                );
-            }
-            Some(control) => sheet::lift(*control, counts)?,
-            None => {
-                controls.insert((id, metric), counts);
-                return Ok(None);
-            }
-        },
-    };
-
+    let measure = sheet::measure(row, used)?;
     let effect = MemoryEffect {
-        lower_is_better: row
-            .boolean(column(&["lower_is_better"]))?
-            .unwrap_or_else(|| metrics.lower_is_better.contains(&metric)),
         metric,
-        variant,
+        variant: text(&["variant", "arm", "variation", "group"]),
         pattern: text(&["pattern", "change_type", "category"]),
-        lift,
-        standard_error,
         value: row.text(column(&["value"])).map(value_of),
         ..MemoryEffect::default()
     };
-
-    if !is_usable(&effect) {
-        return Err(
-            "the effect must be a relative lift above -1 (0.05 is +5%), and its standard error positive"
-                .to_owned(),
-        );
-    }
 
     let descriptions = ["title", "description", "hypothesis"]
         .into_iter()
         .filter_map(|name| row.text(column(&[name])));
     let entry = MemoryEntry {
-        id,
+        id: text(NAME),
         flag: text(&["flag"]),
         learned: text(LEARNED),
         conclusion: text(CONCLUSION),
@@ -224,7 +245,12 @@ fn parse(
         ..MemoryEntry::default()
     };
 
-    Ok(Some((entry, effect)))
+    Ok(Line {
+        entry,
+        effect,
+        lower_is_better: row.boolean(column(&["lower_is_better"]))?,
+        measure,
+    })
 }
 
 /// Collects the rows of one sheet into experiments.
@@ -236,8 +262,9 @@ pub struct Reader {
     controls: Controls,
     used: Used,
     entries: Vec<MemoryEntry>,
-    /// Each experiment's place in `entries`, by its name.
-    positions: BTreeMap<String, usize>,
+    /// The places in `entries` of each name's runs.
+    positions: BTreeMap<String, Vec<usize>>,
+    above: Option<Above>,
     remarks: Vec<Remark>,
     bytes: usize,
 }
@@ -260,6 +287,7 @@ impl Reader {
             used: Used::default(),
             entries: Vec::new(),
             positions: BTreeMap::new(),
+            above: None,
             remarks: Vec::new(),
             bytes: 0,
         })
@@ -276,42 +304,124 @@ impl Reader {
         self.has_ambiguous_date && self.is_day_first.is_none()
     }
 
+    /// A spreadsheet saves merged cells only in their first row, so a row without a name may belong to the experiment above.
+    fn continue_above(&mut self, line: &mut Line) {
+        let is_arm = matches!(line.measure, Measure::Arm(_));
+        let Line { entry, effect, .. } = line;
+        if let Some(above) = self.above.as_ref().filter(|_| entry.id.is_empty()) {
+            let differs = |cell: &str, other: &str| !cell.is_empty() && cell != other;
+            let is_new_result =
+                differs(&effect.variant, &above.variant) || differs(&effect.metric, &above.metric);
+            let says_more = !entry.description.is_empty() || entry.end_time.is_some();
+            let is_new_control = sheet::is_control(&effect.variant)
+                && !differs(&effect.metric, &above.metric);
+
+            if !is_new_control && (is_arm || (is_new_result && !says_more)) {
+                entry.id.clone_from(&above.id);
+                if effect.metric.is_empty() {
+                    effect.metric.clone_from(&above.metric);
+                } else if effect.variant.is_empty() {
+                    effect.variant.clone_from(&above.variant);
+                }
+            }
+        }
+
+        self.above = (!entry.id.is_empty()).then(|| Above {
+            id: entry.id.clone(),
+            metric: effect.metric.clone(),
+            variant: effect.variant.clone(),
+        });
+    }
+
+    /// The row's experiment without effects, and its effect. `None` for the row of a control.
+    fn compare(&mut self, line: Line) -> Result<Option<(MemoryEntry, MemoryEffect)>, String> {
+        let Line {
+            mut entry,
+            mut effect,
+            mut lower_is_better,
+            measure,
+        } = line;
+
+        let key = (entry.id.clone(), effect.metric.clone());
+        let runs = self.controls.get(&key).map_or(&[][..], Vec::as_slice);
+        let is_rerun = |latest: &&Control| {
+            latest.variant == effect.variant && is_same_day(&latest.entry, &entry) == Some(false)
+        };
+        let control = runs
+            .iter()
+            .rfind(|control| is_same_day(&control.entry, &entry) == Some(true))
+            .or_else(|| runs.last().filter(|latest| !is_rerun(latest)));
+
+        (effect.lift, effect.standard_error) = match (measure, control) {
+            (Measure::Lift(lift, error), _) => (lift, error),
+            (Measure::Arm(_), Some(_)) if sheet::is_control(&effect.variant) => {
+                return Err(
+                    "control must be its experiment's first row; sort the rows so".to_owned(),
+                );
+            }
+            (Measure::Arm(counts), Some(control)) => sheet::lift(control.counts, counts)?,
+            (Measure::Arm(counts), None) => {
+                self.controls.entry(key).or_default().push(Control {
+                    counts,
+                    variant: effect.variant,
+                    lower_is_better,
+                    entry,
+                });
+                return Ok(None);
+            }
+        };
+        if let Some(control) = control {
+            fill(&mut entry, control.entry.clone());
+            lower_is_better = lower_is_better.or(control.lower_is_better);
+        }
+
+        if !is_usable(&effect) {
+            return Err(
+                "the effect must be a relative lift above -1 (0.05 is +5%), and its standard error positive"
+                    .to_owned(),
+            );
+        }
+        effect.lower_is_better = lower_is_better
+            .unwrap_or_else(|| self.metrics.lower_is_better.contains(&effect.metric));
+        Ok(Some((entry, effect)))
+    }
+
+    /// The place of the row's experiment, if it has one. A result that its name already has for another day is that of a new run.
+    fn position(&self, entry: &MemoryEntry, effect: &MemoryEffect) -> Option<usize> {
+        let places = self.positions.get(&entry.id)?.iter().rev();
+        let mut runs = places.filter_map(|at| Some((*at, self.entries.get(*at)?)));
+        let (last, latest) = runs.clone().next()?;
+        let same_day = runs.find(|(_, run)| is_same_day(run, entry) == Some(true));
+
+        let is_repeated =
+            |known: &MemoryEffect| known.metric == effect.metric && known.variant == effect.variant;
+        let is_rerun =
+            is_same_day(latest, entry) == Some(false) && latest.effects.iter().any(is_repeated);
+        same_day.map(|(at, _)| at).or((!is_rerun).then_some(last))
+    }
+
     /// Fails if the row is malformed. The other rows can still be added.
     pub fn add(&mut self, row: Row<'_>) -> Result<(), String> {
-        let Some((mut entry, mut effect)) = parse(
-            row,
-            &mut self.controls,
-            &self.metrics,
-            &self.used,
-            self.is_day_first,
-        )?
-        else {
+        // The rows below a malformed one must not join the experiment above it.
+        let mut line = parse(row, &self.metrics, &self.used, self.is_day_first)
+            .inspect_err(|_| self.above = None)?;
+        self.continue_above(&mut line);
+        self.remarks.extend(clip(&mut line.entry.learned));
+        self.remarks.extend(clip(&mut line.entry.conclusion));
+        let Some((mut entry, mut effect)) = self.compare(line)? else {
             return Ok(());
         };
 
-        self.remarks.extend(clip(&mut entry.learned));
-        self.remarks.extend(clip(&mut entry.conclusion));
         if entry.id.is_empty() {
             entry.id = format!("{}-{}", self.source, self.entries.len() + 1);
         }
 
-        let at = *self
-            .positions
-            .entry(entry.id.clone())
-            .or_insert(self.entries.len());
+        let at = self.position(&entry, &effect).unwrap_or(self.entries.len());
         if let Some(earlier) = self.entries.get_mut(at) {
-            // A sheet may have the notes on any row of an experiment.
-            for (kept, note) in [
-                (&mut earlier.learned, entry.learned),
-                (&mut earlier.conclusion, entry.conclusion),
-            ] {
-                if kept.is_empty() {
-                    self.bytes += note.len();
-                    *kept = note;
-                }
-            }
+            self.bytes += fill(earlier, entry);
         } else {
             self.bytes += entry.encoded_len() + 4;
+            self.positions.entry(entry.id.clone()).or_default().push(at);
             self.entries.push(entry);
         }
 
