@@ -32,6 +32,8 @@ pub struct Unjudged {
     pub date: u32,
     pub person: u32,
     pub shipping: u32,
+    /// They ended too early for a verdict, or their data blocked one.
+    pub ending: u32,
     pub verdict: u32,
 }
 
@@ -285,11 +287,12 @@ impl Candidate<'_> {
         })
     }
 
-    /// `None`: the person is not known.
-    fn is_by(&self, filter: &ExperimentFilter) -> Option<bool> {
+    /// `None`: the person is not known. The names in `whole` stand for one person only.
+    fn is_by(&self, filter: &ExperimentFilter, whole: &[&str]) -> Option<bool> {
         let is_named = |name: &str, person: &str| match (name, person) {
             ("", _) => Some(true),
             (_, "") => None,
+            _ if whole.contains(&name) => Some(name.eq_ignore_ascii_case(person)),
             _ => Some(is_person(name, person)),
         };
 
@@ -310,6 +313,23 @@ impl Candidate<'_> {
             Some(_) if self.is_imported() && !has_shipped => None,
             Some(wanted) => Some(self.has_ended() && self.has_started() && has_shipped == wanted),
         }
+    }
+
+    /// Whether the filter asks how it turned out, and it ended without a verdict for any variant.
+    fn ended_without_verdict(&self, filter: &ExperimentFilter) -> bool {
+        let is_verdict = |reading| !matches!(reading, Reading::Early | Reading::Blocked);
+        let has_direction = |condition: &MetricCondition| condition.direction != 0;
+        let asks_verdict =
+            filter.outcomes().any(is_verdict) || filter.metrics.iter().any(has_direction);
+        let mut wanted = filter.metrics.iter().filter(|condition| !condition.negated);
+        let variants = &self.outcome.variants;
+
+        asks_verdict
+            && self.has_ended()
+            && self.has_started()
+            && wanted.all(|condition| self.measures(&condition.metric))
+            && !variants.is_empty()
+            && !variants.iter().any(|variant| is_verdict(variant.reading()))
     }
 
     /// The conditions that need no result.
@@ -426,17 +446,27 @@ fn sorted<'a>(
         .collect()
 }
 
-/// Selects and sorts. `now` is in Unix seconds.
+/// Selects and sorts. `now` is in Unix seconds, and `caller` is the name of whoever asks.
 pub fn select<'a>(
     mut candidates: Vec<Candidate<'a>>,
     filter: &ExperimentFilter,
     order: Order,
     now: i64,
+    caller: &str,
 ) -> Selected<'a> {
+    // Someone's whole name does not also stand for the longer names that contain it.
+    let is_whole = |name: &&str| {
+        let outcomes = candidates.iter().map(|found| &found.outcome);
+        let mut people = outcomes.flat_map(|outcome| [&outcome.author, &outcome.ended_by]);
+        *name == caller || people.any(|person| person.eq_ignore_ascii_case(name))
+    };
+    let names = [filter.author.as_str(), &filter.ended_by];
+    let whole: Vec<&str> = names.into_iter().filter(is_whole).collect();
+
     candidates.retain(|candidate| {
         candidate.is_in_scope(filter)
             && candidate.is_in_period(filter) != Some(false)
-            && candidate.is_by(filter) != Some(false)
+            && candidate.is_by(filter, &whole) != Some(false)
     });
 
     if filter.among_newest > 0 {
@@ -446,7 +476,7 @@ pub fn select<'a>(
         candidates = sorted(candidates, filter, Order::Newest, now);
         candidates.retain(|candidate| {
             let has_place = places > 0;
-            let is_judged = candidate.is_by(filter).is_some();
+            let is_judged = candidate.is_by(filter, &whole).is_some();
             places = places.saturating_sub(is_judged.into());
             has_place
         });
@@ -455,13 +485,17 @@ pub fn select<'a>(
     let mut unjudged = Unjudged::default();
     candidates.retain(|candidate| {
         let shipping = candidate.is_shipped_as_asked(filter);
-        if shipping == Some(false) || !candidate.has_result_as_asked(filter) {
+        if shipping == Some(false) {
+            return false;
+        }
+        if !candidate.has_result_as_asked(filter) {
+            unjudged.ending += u32::from(candidate.ended_without_verdict(filter));
             return false;
         }
 
         match (
             candidate.is_in_period(filter),
-            candidate.is_by(filter),
+            candidate.is_by(filter, &whole),
             shipping,
         ) {
             (_, None, _) => unjudged.person += 1,

@@ -275,6 +275,11 @@ fn unjudged_notes(unjudged: Unjudged) -> impl Iterator<Item = String> {
             "experiment",
             "with no record of the person, such as imports",
         ),
+        (
+            unjudged.ending,
+            "experiment",
+            "that ended without a verdict, too early or with blocked results",
+        ),
     ];
 
     kinds
@@ -331,7 +336,7 @@ fn answer(run: &Run, request: &FindExperimentsRequest, semantic: &[(usize, f64)]
             .filter(|found| found.is_in_scope(run.filter))
             .collect()
     } else {
-        let matches = query::select(all(), run.filter, order, now)
+        let matches = query::select(all(), run.filter, order, now, &run.reader.id)
             .matches
             .into_iter();
         matches.skip(request.offset as usize).take(limit).collect()
@@ -348,6 +353,7 @@ fn answer(run: &Run, request: &FindExperimentsRequest, semantic: &[(usize, f64)]
         run.filter,
         order,
         now,
+        &run.reader.id,
     );
     let mut notes = Vec::new();
     if selected.matches.is_empty() || run.filter.metrics.len() > 1 {

@@ -10,8 +10,9 @@ use featureops_proto::v1::metric_condition::Direction;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::session::Session;
-use featureops_text::internal::outcome::{conditions_text, effect_text, order_text, total_text};
-use featureops_text::internal::result::reading_text;
+use featureops_text::internal::outcome::{
+    conditions_text, listed_effect_text, order_text, result_text, total_text,
+};
 use featureops_text::span::{moment_text, parse_moment};
 use prost_types::Timestamp;
 
@@ -170,21 +171,13 @@ fn row(outcome: &v1::ExperimentOutcome) -> [(&'static str, Cell); 7] {
         _ => "imported".to_owned(),
     };
 
-    let readings = outcome
-        .variants
-        .iter()
-        .map(|variant| match outcome.variants.len() {
-            1 => reading_text(variant.reading()).to_owned(),
-            _ => format!("{}: {}", variant.variant, reading_text(variant.reading())),
-        });
-
     [
         ("EXPERIMENT", Cell::new(&entry.id)),
         ("STATE", Cell::new(state)),
-        ("RESULT", Cell::new(Vec::from_iter(readings).join(", "))),
+        ("RESULT", Cell::new(result_text(outcome))),
         (
             "LIFT",
-            Cell::new(outcome.effect.as_ref().map(effect_text).unwrap_or_default()),
+            Cell::new(listed_effect_text(outcome).unwrap_or_default()),
         ),
         ("SHIPPED", Cell::new(&entry.shipped_variant)),
         ("AUTHOR", Cell::new(&outcome.author)),

@@ -313,8 +313,8 @@ impl Reader {
             let is_new_result =
                 differs(&effect.variant, &above.variant) || differs(&effect.metric, &above.metric);
             let says_more = !entry.description.is_empty() || entry.end_time.is_some();
-            let is_new_control = sheet::is_control(&effect.variant)
-                && !differs(&effect.metric, &above.metric);
+            let is_new_control =
+                sheet::is_control(&effect.variant) && !differs(&effect.metric, &above.metric);
 
             if !is_new_control && (is_arm || (is_new_result && !says_more)) {
                 entry.id.clone_from(&above.id);

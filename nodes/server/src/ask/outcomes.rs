@@ -18,7 +18,7 @@ use featureops_proto::v1::{
     MetricCondition,
 };
 use featureops_text::format::{count_text, key_of, plural};
-use featureops_text::internal::outcome::{conditions_text, effect_text, order_text};
+use featureops_text::internal::outcome::{conditions_text, listed_effect_text, order_text};
 use featureops_text::internal::result::reading_text;
 use prost_types::Timestamp;
 use tonic::Status;
@@ -269,7 +269,7 @@ fn line(caller: &Caller, outcome: &ExperimentOutcome) -> String {
                 reading_text(variant.reading())
             )
         }));
-        parts.extend(outcome.effect.as_ref().map(effect_text));
+        parts.extend(listed_effect_text(outcome));
         parts.extend((outcome.users > 0).then(|| format!("{} users", count_text(outcome.users))));
 
         let by = if outcome.author.is_empty() {
@@ -290,7 +290,7 @@ fn line(caller: &Caller, outcome: &ExperimentOutcome) -> String {
                 .then(|| "sample ratio mismatch".to_owned()),
         );
     } else {
-        parts.extend(outcome.effect.as_ref().map(effect_text));
+        parts.extend(listed_effect_text(outcome));
         parts.extend(shipped.map(|variant| format!("it shipped {variant}")));
         parts.extend(ago("ended", entry.end_time));
         parts.push(format!("imported from {}", entry.source));

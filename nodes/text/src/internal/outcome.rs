@@ -5,10 +5,10 @@ use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::find_experiments_request::Order;
 use featureops_proto::v1::metric_condition::Direction;
 use featureops_proto::v1::{
-    ExperimentFilter, FindExperimentsResponse, MemoryEffect, MetricCondition,
+    ExperimentFilter, ExperimentOutcome, FindExperimentsResponse, MemoryEffect, MetricCondition,
 };
 
-use super::result::lift_text;
+use super::result::{lift_text, reading_text};
 use crate::format::plural;
 use crate::span::moment_text;
 
@@ -17,6 +17,34 @@ use crate::span::moment_text;
 pub fn effect_text(effect: &MemoryEffect) -> String {
     let text = format!("{} {}", effect.metric, lift_text(effect.lift));
     text.trim_start().to_owned()
+}
+
+/// The result that a query is about, as `purchase +4.2%`, or as `bold: purchase +4.2%` among several variants.
+#[must_use]
+pub fn listed_effect_text(outcome: &ExperimentOutcome) -> Option<String> {
+    let effect = outcome.effect.as_ref()?;
+    Some(of_variant(outcome, &effect.variant, &effect_text(effect)))
+}
+
+/// How each variant did. In a query about a side metric, it is how that metric's listed result reads.
+#[must_use]
+pub fn result_text(outcome: &ExperimentOutcome) -> String {
+    if let Some(effect) = outcome.effect.as_ref().filter(|effect| effect.secondary) {
+        let text = format!("{} on {}", reading_text(effect.reading()), effect.metric);
+        return of_variant(outcome, &effect.variant, &text);
+    }
+
+    let variants = outcome.variants.iter();
+    let texts = variants.map(|one| of_variant(outcome, &one.variant, reading_text(one.reading())));
+    Vec::from_iter(texts).join(", ")
+}
+
+fn of_variant(outcome: &ExperimentOutcome, variant: &str, text: &str) -> String {
+    if outcome.variants.len() > 1 && !variant.is_empty() {
+        format!("{variant}: {text}")
+    } else {
+        text.to_owned()
+    }
 }
 
 /// `12 experiments`, or `Showing 20 of 300 experiments`.

@@ -1,5 +1,6 @@
 //! The list of experiments, each with its result.
 
+use featureops_text::internal::outcome::listed_effect_text;
 use featureops_text::results::fallback;
 use v1::experiment::State;
 
@@ -73,6 +74,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         let experiment = &cx.read(v1::GetExperimentRequest { name }).await?;
         cx.read_flag_names(vec![&experiment.flag]).await?;
         let result = cx.names.in_result(&result(cx, experiment).await?);
+        let finding = match outcome.effect.as_ref().filter(|effect| effect.secondary) {
+            Some(effect) => ui::titled(
+                ui::reading(effect.reading()),
+                listed_effect_text(outcome).unwrap_or_default(),
+            ),
+            None => ui::titled(ui::reading(result.reading()), headline::changes(&result)),
+        };
         rows.push(row![
             ui::titled(
                 cx.link("experiments", &experiment.name),
@@ -82,7 +90,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 super::status(experiment),
                 cx.variant_name(&experiment.shipped_variant)
             ),
-            ui::titled(ui::reading(result.reading()), headline::changes(&result)),
+            finding,
             html! { @if experiment.start_time.is_some() { (text::count(result.enrolled_users)) } },
             cx.time(experiment.start_time)
         ]);

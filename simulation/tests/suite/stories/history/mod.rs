@@ -2,6 +2,7 @@
 
 mod company;
 mod questions;
+mod sheets;
 
 use featureops_simulation::story::{DAY, Person, SECOND, Story};
 use rand::SeedableRng as _;
