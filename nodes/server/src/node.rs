@@ -403,11 +403,13 @@ impl Node {
 
         // Hand over its owners while in-flight requests finish.
         tokio::join!(served, placement::leave(&host.replica));
-        let (flushed, (), ()) = tokio::join!(
-            host.exposures.flush(FLUSH_TIMEOUT),
-            usage::flush(&host),
-            telemetry::flush(&host)
-        );
+        // An event counts for an experiment's guardrails only after its user's exposure.
+        let events = async {
+            let flushed = host.exposures.flush(FLUSH_TIMEOUT).await;
+            host.guards.close().await;
+            flushed
+        };
+        let (flushed, (), ()) = tokio::join!(events, usage::flush(&host), telemetry::close(&host));
 
         if !flushed {
             tracing::warn!(

@@ -42,6 +42,7 @@ pub struct Buffer {
     /// Pending points by kind, then by environment.
     counts: BTreeMap<&'static str, BTreeMap<u64, usize>>,
     pub large_users: LargeUsers,
+    pub losses: featureops_state::guards::losses::Tally,
     pub harmed_users: crate::harmed_users::Counters,
 }
 

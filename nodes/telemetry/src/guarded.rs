@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use featureops_state::guards::losses::{Affected, Loss};
 use featureops_state::guards::series::{
     self, BLOCKS, BY_USER, FROM_SPANS, INCOMPLETE_TRACES, LARGE_USERS, NO_SERVER_SPAN, NO_UNIT,
     OTHER, RANGES, ROUTE_LOGS, ROUTES, SPLIT, SUMS,
@@ -261,11 +262,14 @@ impl Buffer {
             weight,
         } = observation;
 
-        let [environment, ..] = labels;
+        let [environment, flag, ..] = labels;
         let is_known = self.admit(["routes", environment, ""], hash(route), MAX_ROUTES);
         let route = if is_known {
             route.each_ref().map(String::as_str)
         } else {
+            if flag != ALL_TRAFFIC {
+                self.lose(environment, Loss::Routes, Affected::ROUTES.of_flag(flag), 1);
+            }
             ["", buffer::OTHER]
         };
 
@@ -426,6 +430,12 @@ impl Buffer {
                     self.period_ms,
                     &request,
                 ) {
+                    self.lose(
+                        environment,
+                        Loss::HarmedUsers,
+                        Affected::SPANS.of_flag(&tag.flag),
+                        1,
+                    );
                     self.count(environment, "details_over_limit", 1);
                 }
             }
@@ -545,6 +555,8 @@ impl Buffer {
                     }
 
                     if !has_room {
+                        let affected = Affected::TELEMETRY.of_flag(flag).of_metric(metric);
+                        self.lose(environment, Loss::Series, affected, 1);
                         result = Err(Dropped::OverLimit);
                     }
                 }

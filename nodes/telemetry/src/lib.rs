@@ -7,6 +7,8 @@ mod buffer;
 mod guarded;
 mod harmed_users;
 mod large_users;
+mod losses;
+mod metric_types;
 mod otlp;
 mod prometheus;
 mod route_latencies;

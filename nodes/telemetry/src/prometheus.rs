@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attributes::Attributes;
+use crate::metric_types::Learned;
 use crate::session::{Data, Dropped, Session};
 use crate::streams::Reading;
 use crate::{IDLE_MS, hash};
@@ -153,6 +154,7 @@ pub struct Families {
     waiting_samples: usize,
     /// When the metadata last called a metric a counter, by the hash of its environment and name.
     counters: BTreeMap<u64, i64>,
+    pub learned: Learned,
 }
 
 impl Families {
@@ -175,6 +177,14 @@ impl Families {
             || self.counters.contains_key(&hash(&(environment, name)))
     }
 
+    /// Adopts that the metadata called a metric a counter under an earlier leader.
+    pub fn recall_counter(&mut self, environment: &str, name: &str, seen_ms: i64, now_ms: i64) {
+        if now_ms - seen_ms < IDLE_MS && self.counters.len() < MAX_FAMILIES {
+            let id = hash(&(environment, name));
+            self.counters.entry(id).or_insert(seen_ms);
+        }
+    }
+
     fn note_counters(&mut self, session: &mut Session<'_>, metadata: &[Metadata]) {
         for Metadata { name, .. } in metadata
             .iter()
@@ -183,6 +193,9 @@ impl Families {
             let id = hash(&(session.scope.environment, name.as_str()));
             if self.counters.len() < MAX_FAMILIES || self.counters.contains_key(&id) {
                 self.counters.insert(id, session.scope.now_ms);
+                if !name.ends_with("_total") {
+                    self.learned.note(session.scope.environment, name);
+                }
             } else {
                 session.point(
                     name,

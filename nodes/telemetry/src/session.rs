@@ -3,6 +3,7 @@ mod record;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_state::guards::losses::{Affected, Loss};
 use featureops_state::guards::rules;
 use featureops_state::guards::settings::{REQUEST_DURATION, REQUEST_ERRORS};
 use featureops_state::guards::watches::Watch;
@@ -259,6 +260,7 @@ impl<'a> Session<'a> {
     pub fn point(&mut self, name: &str, attributes: &Attributes<'_>, time_ns: u64, data: Data<'_>) {
         let scope = self.scope;
         let named = self.environment(attributes);
+        let is_span = matches!(data, Data::Span { .. });
         let (environment, result) = if self.is_known(named) {
             (
                 named,
@@ -278,6 +280,10 @@ impl<'a> Session<'a> {
             *self.problems.entry(reason.as_str()).or_default() += 1;
         }
 
+        if let Some(loss) = result.err().and_then(Dropped::loss) {
+            self.report_loss(environment, name, attributes, loss, is_span);
+        }
+
         // A sender that names an environment without flags should find its drops there.
         let is_named = |buffer: &Mutex<Buffer>| {
             scope.is_environment_fixed
@@ -295,6 +301,26 @@ impl<'a> Session<'a> {
                 1,
             );
         }
+    }
+
+    /// Reports a dropped point, if a guardrail may have needed it.
+    fn report_loss(
+        &mut self,
+        environment: &str,
+        name: &str,
+        attributes: &Attributes<'_>,
+        loss: Loss,
+        is_span: bool,
+    ) {
+        let service = attributes.get("service.name").unwrap_or_default();
+        let affected = match (is_span, loss) {
+            // Guarded series have their own room, and report for themselves when it is full.
+            (true, Loss::Series) => return,
+            (true, _) => Affected::SPANS.of_service(clip(service, MAX_SERVICE_BYTES)),
+            (false, _) if self.is_guarded(attributes, name) => Affected::TELEMETRY.of_metric(name),
+            (false, _) => return,
+        };
+        self.buffer.lock().lose(environment, loss, affected, 1);
     }
 
     /// The attribute that a flag splits by, which is empty for the targeting key. `None` if no guardrail reads its requests.
@@ -355,7 +381,13 @@ impl<'a> Session<'a> {
                     .any(|known_variant| known_variant == variant)
             }) {
                 Some((key, _)) if tags.iter().any(|tag| tag.flag == *key) => {}
-                Some(_) if tags.len() >= MAX_FLAGS => self.note(environment, "flags_over_limit", 1),
+                Some((key, _)) if tags.len() >= MAX_FLAGS => {
+                    let affected = Affected::TELEMETRY.of_flag(key);
+                    self.buffer
+                        .lock()
+                        .lose(environment, Loss::FlagsPerRequest, affected, 1);
+                    self.note(environment, "flags_over_limit", 1);
+                }
                 Some((key, _)) => {
                     let attribute = |name: &str| {
                         if name == "targetingKey" {
@@ -585,7 +617,7 @@ impl<'a> Session<'a> {
         }
         let is_known = self
             .streams
-            .has_error_types(hash(&(environment, name)), time_ns, is_error);
+            .has_error_types(environment, name, time_ns, is_error);
         (failure.is_some() || is_known || status::reports_error_type(name))
             .then_some(failure == Some(true) || is_error)
     }
@@ -603,6 +635,12 @@ impl<'a> Session<'a> {
         let forgotten = self.traces.rotate(self.scope.now_ms);
         if forgotten > 0 {
             buffer.count(environment, "traces_over_limit", forgotten);
+            buffer.lose(
+                environment,
+                Loss::TracesForgotten,
+                Affected::SPANS,
+                forgotten,
+            );
         }
         self.traces
             .get(hash(&(environment, id)), 1 + traced.tags.len())

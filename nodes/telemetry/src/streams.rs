@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::metric_types::Learned;
 use crate::session::Dropped;
 use crate::targets::Targets;
 use crate::{Bucket, IDLE_MS};
@@ -113,6 +114,7 @@ pub struct Streams {
     pub targets: Targets,
     /// When each metric first had `error.type` and no status.
     error_types: BTreeMap<u64, u64>,
+    pub learned: Learned,
 }
 
 impl Streams {
@@ -153,13 +155,30 @@ impl Streams {
     }
 
     /// Whether a metric had `error.type` before this time, so that its absence now means success.
-    pub fn has_error_types(&mut self, metric: u64, time_ns: u64, is_error: bool) -> bool {
+    pub fn has_error_types(
+        &mut self,
+        environment: &str,
+        name: &str,
+        time_ns: u64,
+        is_error: bool,
+    ) -> bool {
+        let metric = crate::hash(&(environment, name));
         if is_error && self.error_types.len() < MAX_STREAMS {
             self.error_types.entry(metric).or_insert(time_ns);
         }
-        self.error_types
-            .get(&metric)
-            .is_some_and(|first_ns| *first_ns < time_ns)
+        let Some(first_ns) = self.error_types.get(&metric) else {
+            return false;
+        };
+        self.learned.note(environment, name);
+        *first_ns < time_ns
+    }
+
+    /// Adopts that a metric had `error.type` under an earlier leader.
+    pub fn recall_error_types(&mut self, environment: &str, name: &str) {
+        if self.error_types.len() < MAX_STREAMS {
+            let metric = crate::hash(&(environment, name));
+            self.error_types.entry(metric).or_insert(0);
+        }
     }
 
     /// Turns a cumulative reading into its increase. After a reset, that is the whole reading.

@@ -165,6 +165,10 @@ table! {
     CONSEQUENCES = 10, below: "it is stored without that";
     /// An experiment stores the variants that a person or a guardrail has excluded, and no policy brings them back.
     EXCLUSIONS = 10, below: "a policy may give such a variant traffic again";
+    /// Lost telemetry and events hold the flags whose guardrails would have read them.
+    TELEMETRY_LOSSES = 10, below: "losses are only counted";
+    /// What the leader has learned of a metric's type is replicated.
+    METRIC_TYPES = 10, below: "a new leader learns it again";
     /// Reverting a decision leaves later decisions applied, and unrelated edits do not prevent it.
     SINGLE_REVERTS = 10, below: "it also reverts later moves, and any edit of the flag prevents the revert of a ship";
     /// The policy `guard/7`, and the sums of every route of a service.

@@ -297,6 +297,7 @@ pub fn is_blind(coverage: &GuardCoverage) -> bool {
             | Problem::Vanished
             | Problem::ProbableHarm
             | Problem::RouteMix
+            | Problem::LostTelemetry
     ) && on_missing(coverage) != OnMissing::Ignore
 }
 

@@ -3,6 +3,8 @@
 pub(crate) mod cancellation;
 mod growth;
 mod logic;
+#[doc(hidden)]
+pub mod losses;
 mod plan;
 pub(crate) mod ramps;
 mod readers;

@@ -92,6 +92,9 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::guards::series::EVALUATIONS,
     &crate::guards::series::ROUTE_LOGS,
     &crate::guards::series::INCOMPLETE_TRACES,
+    &crate::guards::losses::LOSSES,
+    &crate::guards::losses::SUMMING,
+    &crate::guards::losses::METRIC_TYPES,
     &crate::guards::services::SERVICE_ROUTES,
     #[cfg(test)]
     &super::tests::LATENCY,

@@ -8,8 +8,9 @@ use featureops_guard::protect::is_blind;
 use featureops_guard::{ALL_TRAFFIC, suggest};
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
-use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardHealth, GuardRule};
+use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardHealth, GuardInputs, GuardRule};
 use featureops_state::State;
+use featureops_state::guards::losses::{ANY, Lost};
 use featureops_state::guards::series::LARGE_USERS;
 use featureops_state::guards::{GuardPlan, rules};
 use featureops_state::store::{ABSENT, Stored, delete_record, put_record};
@@ -19,6 +20,8 @@ use tonic::Status;
 use super::{TASK, queries};
 
 const MAX_PROBLEMS: usize = 8;
+/// What ends the hold for a loss.
+pub(super) const AFTER_LOSS: &str = "It goes on by itself once nothing has been lost for a while";
 
 /// The name of a problem in states, events and metrics.
 #[must_use]
@@ -110,6 +113,52 @@ pub fn dropped_telemetry(state: &State, environment: &str) -> Option<String> {
             parts.join(", ")
         )
     })
+}
+
+/// A loss's cause, whose data it concerns, and its fix.
+#[doc(hidden)]
+#[must_use]
+pub fn loss_text(lost: &Lost<'_>) -> String {
+    let description = lost.loss.describe();
+    let whose = match (lost.affected.service, lost.affected.metric) {
+        (ANY, ANY) => String::new(),
+        (ANY, metric) => format!(" (metric {metric})"),
+        (service, _) => format!(" (service {service})"),
+    };
+    format!("{}{whose}. {}", description.cause, description.fix)
+}
+
+/// Adds a problem for each kind of loss that leaves one of the flag's guardrails blind.
+pub(super) fn add_losses(state: &State, plan: &GuardPlan, inputs: &mut GuardInputs) {
+    let flag = (plan.environment.as_str(), plan.flag.as_str());
+    let losses = state.blinding_losses(flag, &plan.rules, inputs.log_time_ms);
+    let problems = losses.into_iter().map(|(lost, rule)| GuardCoverage {
+        // The option for missing data is about senders that have nothing to say. These had something.
+        rule: Some(GuardRule {
+            on_missing: 0,
+            ..rule.clone()
+        }),
+        problem: Problem::LostTelemetry.into(),
+        loss: lost.loss.describe().name.to_owned(),
+        detail: loss_text(&lost),
+        ..GuardCoverage::default()
+    });
+
+    // A loss explains missing and uneven data, so it comes before them. Only signs of harm come first.
+    let after_harm = inputs
+        .coverage
+        .iter()
+        .take_while(|coverage| coverage.problem() == Problem::ProbableHarm)
+        .count();
+    inputs.coverage.splice(after_harm..after_harm, problems);
+}
+
+/// Whether the flag's guardrails lack data that were sent, so that nothing may say that they found no harm.
+#[doc(hidden)]
+#[must_use]
+pub fn has_lost(all: &[GuardCoverage]) -> bool {
+    all.iter()
+        .any(|coverage| coverage.problem() == Problem::LostTelemetry)
 }
 
 /// Lets missing data pass where it is expected.
@@ -244,7 +293,13 @@ pub(super) async fn save(
 
     let kinds = |all: &[GuardCoverage]| {
         all.iter()
-            .map(|coverage| (coverage.rule.clone(), coverage.problem))
+            .map(|coverage| {
+                (
+                    coverage.rule.clone(),
+                    coverage.problem,
+                    coverage.loss.clone(),
+                )
+            })
             .collect::<Vec<_>>()
     };
 
@@ -255,9 +310,11 @@ pub(super) async fn save(
                 && new.problem() == Problem::Unproven
         };
 
-        coverage.iter().any(|new| {
-            (new.rule == old.rule && new.problem() == Problem::Waiting) || is_unproven(new)
-        })
+        old.problem() != Problem::LostTelemetry
+            && !has_lost(&problems)
+            && coverage.iter().any(|new| {
+                (new.rule == old.rule && new.problem() == Problem::Waiting) || is_unproven(new)
+            })
     };
 
     let command = match core

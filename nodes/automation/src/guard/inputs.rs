@@ -566,6 +566,8 @@ pub fn assess(
 
     let shares = |time_ms| core.replica.read(|state| state.guard_shares(plan, time_ms));
     hold_fast_ramp(&mut inputs.coverage, &situation, shares);
+    core.replica
+        .read(|state| health::add_losses(state, plan, &mut inputs));
     baselines.retain(|baseline| is_usable(baseline, &inputs, &situation, window.first));
     inputs.baselines = baselines;
 

@@ -1,9 +1,11 @@
 //! Queues the outcomes of guarded metrics, and sends their sums to the log.
 //!
-//! Whole batches are dropped under overload, which affects all variants alike.
+//! Whole batches are dropped under overload, and the flags that guard events are then held.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -12,6 +14,7 @@ use featureops_cluster::environment::BoxFuture;
 use featureops_core::Core;
 use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::Published;
+use featureops_core::store::LossWriter;
 use featureops_evaluation::events::{Reading, nested};
 use featureops_proto::internal::names;
 use featureops_proto::log::event_log::Source as EventSource;
@@ -19,15 +22,19 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{FactBatch, Outcome, ReportFactsResponse, Verdict};
 use featureops_state::State;
+use featureops_state::guards::losses::{Affected, Feed, Loss, Tally};
 use featureops_state::guards::watches::Watch;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::Notify;
 
 use super::routes::{self, Routes};
 use super::summing::Writers;
 
 /// Batches wait between one and two ticks, so that their users' exposures reach the log first.
 const TICK: Duration = Duration::from_millis(400);
+/// How long a shutdown waits for the sums to reach the log. That outlasts an election.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// Milliseconds per guarded flag between two readings of the routes, two ticks, and two writes to the log.
 /// The work per round grows with the flags, so its share of a core does not.
@@ -126,6 +133,11 @@ pub struct GuardQueue {
     /// With their size in bytes.
     batches: Mutex<(Vec<Guarded>, usize)>,
     lost: Mutex<Lost>,
+    losses: Mutex<Tally>,
+    was_used: AtomicBool,
+    /// Tells the task to store everything now.
+    closing: Notify,
+    closed: Notify,
 }
 
 impl GuardQueue {
@@ -266,12 +278,33 @@ impl GuardQueue {
 
     pub fn push(&self, batch: Guarded) {
         let bytes: usize = batch.outcomes.iter().map(Outcome::encoded_len).sum();
+        self.was_used.store(true, Relaxed);
         let mut queue = self.batches.lock();
         if queue.1 < MAX_QUEUED_BYTES {
             queue.0.push(batch);
             queue.1 += bytes;
         } else {
+            let metrics = batch.outcomes.iter().map(|outcome| outcome.metric.as_str());
+            let mut losses = self.losses.lock();
+            for metric in metrics {
+                let affected = Affected::EVENTS.of_metric(metric);
+                losses.add(&batch.environment, Loss::EventQueue, affected, 1);
+            }
             self.lose(batch.outcomes.len() as u64, batch.arrival_ms);
+        }
+    }
+
+    /// Waits until the sums of all queued events are stored. Call it when the node takes no more events.
+    #[doc(hidden)]
+    pub async fn close(&self) {
+        if self.was_used.load(Relaxed) {
+            self.closing.notify_one();
+            if tokio::time::timeout(CLOSE_TIMEOUT, self.closed.notified())
+                .await
+                .is_err()
+            {
+                tracing::warn!("guardrails may have lost events during shutdown");
+            }
         }
     }
 
@@ -302,10 +335,25 @@ pub(super) async fn run(automation: Arc<crate::Automation>, enricher: Arc<dyn En
     let mut waiting = Vec::new();
     let mut writers = None;
     let mut flush_ms = 0;
+    let nonces = [core.entropy.next_u64(), core.entropy.next_u64()];
+    let mut losses = LossWriter::new(Feed::Events, core.replica.health().node, nonces);
+    let mut is_closing = false;
     loop {
-        supervisor::sleep(TICK.max(Duration::from_millis(PACE_MS.1 * queue.flags()))).await;
+        let tick = TICK.max(Duration::from_millis(PACE_MS.1 * queue.flags()));
+        tokio::select! {
+            biased;
+            () = queue.closing.notified() => is_closing = true,
+            () = supervisor::sleep(tick) => {}
+        }
+
         let (arrived, _) = std::mem::take(&mut *queue.batches.lock());
         let mut due: Vec<Guarded> = std::mem::replace(&mut waiting, arrived);
+        if is_closing {
+            due.append(&mut waiting);
+        }
+
+        let environments: BTreeSet<String> =
+            due.iter().map(|batch| batch.environment.clone()).collect();
         if !due.is_empty() {
             enricher.enrich(&mut due).await;
             let mut active_writers = writers.take().unwrap_or_else(|| Writers::new(core));
@@ -316,24 +364,45 @@ pub(super) async fn run(automation: Arc<crate::Automation>, enricher: Arc<dyn En
             .await;
 
             writers = Some(used_writers);
+            for environment in &environments {
+                losses.note_sums(environment, core.log_time_ms());
+                queue
+                    .losses
+                    .lock()
+                    .add(environment, Loss::NotStored, Affected::EVENTS, lost);
+            }
             if lost > 0 {
                 queue.lose(lost, core.log_time_ms());
             }
         }
 
         let now_ms = core.clock.monotonic_ms();
-        if let Some(writers) = writers
-            .as_mut()
-            .filter(|writers| now_ms >= flush_ms || writers.is_filling())
-        {
-            let period_ms = core.replica.read(State::telemetry_period_ms) as u64;
-            flush_ms = now_ms + (PACE_MS.2 * queue.flags()).clamp(period_ms / 20, period_ms / 2);
-            if let Err(status) = writers.flush(core).await {
-                tracing::debug!(
-                    error = status.message(),
-                    "guardrail sums will be sent again"
-                );
+        let is_due =
+            is_closing || now_ms >= flush_ms || writers.as_ref().is_some_and(Writers::is_filling);
+        let Some(writers) = writers.as_mut().filter(|_| is_due) else {
+            if is_closing {
+                queue.closed.notify_one();
             }
+            continue;
+        };
+
+        let period_ms = core.replica.read(State::telemetry_period_ms) as u64;
+        flush_ms = now_ms + (PACE_MS.2 * queue.flags()).clamp(period_ms / 20, period_ms / 2);
+        let tally = std::mem::take(&mut *queue.losses.lock());
+        losses.add(core, tally);
+        let store = async {
+            losses.flush(core).await?;
+            writers.flush(core).await?;
+            losses.confirm(core, is_closing).await
+        };
+
+        match store.await {
+            Ok(()) if is_closing => queue.closed.notify_one(),
+            Ok(()) => {}
+            Err(status) => tracing::debug!(
+                error = status.message(),
+                "guardrail sums will be sent again"
+            ),
         }
     }
 }

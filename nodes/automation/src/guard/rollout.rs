@@ -340,6 +340,10 @@ fn for_problem(inputs: &GuardInputs, obstacle: &GuardCoverage) -> Waiting {
             Advice::Cancel,
             "Unless that is intended, cancel the rollout",
         ),
+        Problem::LostTelemetry => {
+            Waiting::new(Wait::Guardrail, format!("It is held, because {problem}"))
+                .advising(Advice::CheckData, health::AFTER_LOSS)
+        }
         Problem::NoData => Waiting::new(Wait::Guardrail, format!("Data are missing: {problem}"))
             .advising(
                 Advice::CheckData,

@@ -41,7 +41,7 @@ pub(super) fn proposal<'a>(state: &'a State, plan: &GuardPlan) -> Option<(&'a st
 }
 
 /// What ends a state: an event, or an action by a person.
-fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
+fn next_step(state: &State, plan: &GuardPlan, name: &str, problems: &[GuardCoverage]) -> String {
     let flag = &plan.flag;
     let last = plan.progress.last_decision;
     let growth = if plan.progress.held_ms != 0 {
@@ -69,6 +69,11 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
         }
         ("stepped_down" | "arm_removed", _) => {
             format!("Growth waits until a person sets the flag's shares or reverts decision {last}")
+        }
+        ("no_data", _) if health::has_lost(problems) => {
+            format!(
+                "{growth} once nothing has been lost for a while. Harm that is seen still counts"
+            )
         }
         ("no_data", _) => format!(
             "{growth} when data arrives. To do without a guardrail's data, set it again with missing=ignore"
@@ -162,7 +167,7 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
     let last = Some(plan.progress.last_decision).filter(|number| *number != 0);
     let status = GuardStatus {
         state: name.to_owned(),
-        next_step: next_step(state, &plan, name),
+        next_step: next_step(state, &plan, name, &problems),
         notes: problems.iter().map(note).collect(),
         coverage: problems,
         owner_node,
@@ -281,6 +286,14 @@ pub(super) fn measure_evidence(
         .cloned()
         .collect();
 
+    // What was lost may have held the failures.
+    if health::has_lost(&inputs.coverage) {
+        status
+            .gate
+            .iter_mut()
+            .for_each(|check| check.passed = false);
+    }
+
     status.readings = assessment.readings(&inputs);
     status.trends = featureops_guard::trend::trends(&inputs);
     status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
@@ -348,7 +361,7 @@ pub(super) fn measure_evidence(
         status.next_step = window
             .core
             .replica
-            .read(|state| next_step(state, plan, &status.state));
+            .read(|state| next_step(state, plan, &status.state, &inputs.coverage));
     }
 
     let muted = inputs.rejected.iter().map(text::finding);

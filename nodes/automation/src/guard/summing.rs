@@ -310,6 +310,8 @@ impl<'a> Summing<'a> {
             .iter()
             .filter(|flag| !self.watch.flags.contains_key(*flag));
 
+        // Flags that do not guard the metric are compared only to describe an incident.
+        let lost = writers.lost;
         for flag in others.filter(|_| self.watch.rule.filters.is_empty()) {
             for ((variant, is_split, _, start_ms), sums) in self.of(flag, &Need::default()) {
                 if is_split {
@@ -322,6 +324,7 @@ impl<'a> Summing<'a> {
                 }
             }
         }
+        writers.lost = lost;
     }
 }
 

@@ -50,6 +50,21 @@ impl AggregateWriter {
         true
     }
 
+    /// Whether guardrails judge by its points.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_guarded(&self) -> bool {
+        self.kind.name.starts_with("guard-")
+            || self.kind.name == featureops_state::services::SERVICES.name
+    }
+
+    /// Whether the log has acknowledged every point.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.batch.points.is_empty()
+    }
+
     /// Whether it holds half of what it can.
     #[must_use]
     pub fn is_filling(&self) -> bool {

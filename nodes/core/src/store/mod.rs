@@ -3,10 +3,13 @@
 //! A caller's write goes through [`Core::write`](crate::Core::write) like any other command.
 
 mod aggregates;
+mod losses;
 
 pub use aggregates::AggregateWriter;
 use featureops_proto::log::{Done, entry, reply};
 use featureops_state::store::{Resource, Stored, blob_digest, parse_record_name, put_blob};
+#[doc(hidden)]
+pub use losses::LossWriter;
 use prost::Message as _;
 use tonic::Status;
 

@@ -260,6 +260,13 @@ fn with_checks(host: &Host, checked: &NodeHealth) -> String {
         host.guards.lost().outcomes,
     );
 
+    metrics.counters(
+        "telemetry_refused_batches",
+        "batches of telemetry that this node did not take",
+        "reason",
+        host.telemetry.refused_batches(),
+    );
+
     metrics.history(host);
     metrics.connectors(&connectors::status(host));
     metrics.text()

@@ -15,6 +15,7 @@ use featureops_core::paths::TELEMETRY;
 pub use featureops_core::paths::is_telemetry as owns;
 use featureops_core::refusal;
 use featureops_proto::ErrorCode;
+use featureops_state::guards::losses::{ANY, Affected, Loss};
 use featureops_state::guards::watches::Watch;
 use featureops_state::telemetry::TOTALS;
 use featureops_telemetry::{Catalog, Compression, Error, Format, Receipt, Scope, Signal};
@@ -22,10 +23,10 @@ use tokio::sync::oneshot;
 use tonic::codec::{EncodeBody, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 
-use super::relay;
+use super::{admission, relay};
 use crate::alarms::webhook::plain;
 use crate::host::Host;
-use crate::transport::reply::{is_native_grpc, refused};
+use crate::transport::reply::{add_error_headers, is_native_grpc, refused};
 
 /// The kind of telemetry that arrives at each path in [`TELEMETRY`].
 const SIGNALS: [Signal; TELEMETRY.len()] = [
@@ -59,6 +60,7 @@ pub(crate) fn routes(host: &Arc<Host>) -> Router {
 }
 
 /// The sender of a telemetry request, and the environment that its data belong to.
+#[derive(Clone)]
 pub(super) struct Sender {
     pub host: Arc<Host>,
     /// The token's environments, if it is limited.
@@ -135,14 +137,6 @@ impl Sender {
                 .map_or(Ok(()), |named| grant.check_environment(named))?;
         }
 
-        host.accepts_writes()?;
-        if host.replica.health().leader.is_none() {
-            return Err(Status::unavailable(
-                "the cluster has no leader; send it again later",
-            ));
-        }
-
-        host.require_level(TOTALS.level, "telemetry needs")?;
         let allowed = grant
             .as_deref()
             .and_then(Grant::environments)
@@ -155,27 +149,82 @@ impl Sender {
         })
     }
 
-    /// Counts and logs a batch that is too large. Exporters drop such a batch without retrying, so its data are lost.
-    fn report_oversized_batch(&self) {
-        let now_ms = self.host.log_time_ms();
+    fn check_cluster(&self) -> Result<(), Status> {
+        self.host.accepts_writes()?;
+        if self.host.replica.health().leader.is_none() {
+            return Err(Status::unavailable(
+                "the cluster has no leader; send it again later",
+            ));
+        }
+        self.host.require_level(TOTALS.level, "telemetry needs")
+    }
+
+    /// Counts a batch that was not taken, and returns the answer to it. Only the node that answers the sender counts it.
+    fn refuse(&self, signal: Signal, status: Status) -> Status {
+        let host = &self.host;
+        let is_leader = host.replica.health().leader == Some(host.replica.health().node);
+        let (loss, result) = match status.code() {
+            Code::OutOfRange => (Loss::Oversized, "oversized_batches"),
+            Code::InvalidArgument | Code::Internal => (Loss::Undecodable, "undecodable_batches"),
+            _ if is_leader || admission::is_retried(&status) => (Loss::Refused, "refused_batches"),
+            _ => (Loss::NotForwarded, "refused_batches"),
+        };
+        let affected = match signal {
+            Signal::Traces => Affected::SPANS,
+            Signal::Logs => Affected::LOGS,
+            Signal::Metrics | Signal::RemoteWrite => Affected::METRICS,
+        };
+
+        let now_ms = host.log_time_ms();
+        let collector = &host.telemetry.collector;
+        collector.advance(
+            now_ms,
+            host.replica
+                .read(featureops_state::State::telemetry_period_ms),
+        );
+        host.telemetry.admission.count(loss);
+
         let environment = self.environment.as_deref().unwrap_or("production");
         if self.has_environment(environment) {
-            let collector = &self.host.telemetry.collector;
-            collector.advance(
-                now_ms,
-                self.host
-                    .replica
-                    .read(featureops_state::State::telemetry_period_ms),
-            );
-            collector.count_oversized_batch(environment);
+            collector.count_batch(environment, result);
+        }
+
+        // Unless the request names its environment, the points that it held may have named any that the token allows.
+        match self
+            .environment
+            .as_ref()
+            .map(std::slice::from_ref)
+            .or(self.allowed.as_deref())
+        {
+            Some(environments) => {
+                for environment in environments
+                    .iter()
+                    .filter(|name| self.has_environment(name))
+                {
+                    collector.lose(environment, loss, affected, 1);
+                }
+            }
+            None => collector.lose(ANY, loss, affected, 1),
         }
 
         let minute = now_ms / 60_000;
-        if self.host.telemetry.warned_minute.swap(minute, Relaxed) != minute {
-            tracing::warn!(
-                environment,
-                "a batch of telemetry was too large, and is lost; in the Collector's batch processor, set send_batch_max_size: 2048"
-            );
+        if host.telemetry.warned_minute.swap(minute, Relaxed) != minute {
+            match loss {
+                Loss::Oversized => tracing::warn!(
+                    environment,
+                    "a batch of telemetry was too large, and is lost; in the Collector's batch processor, set send_batch_max_size: 2048"
+                ),
+                _ => tracing::warn!(
+                    environment,
+                    reason = status.message(),
+                    "a batch of telemetry was refused"
+                ),
+            }
+        }
+
+        match status.code() {
+            Code::Unavailable => admission::retry_later(status.message()),
+            _ => status,
         }
     }
 
@@ -184,13 +233,10 @@ impl Sender {
         axum::body::to_bytes(body, limit).await.map_err(|error| {
             match Status::try_from_error(error.into_inner()) {
                 // The node's memory budget is used up, or the connection broke. Senders retry on this code.
-                Ok(status) => Status::unavailable(status.message()),
-                Err(_) => {
-                    self.report_oversized_batch();
-                    Status::out_of_range(format!(
-                        "the body is incomplete or exceeds {limit} bytes; send smaller batches"
-                    ))
-                }
+                Ok(status) => admission::retry_later(status.message()),
+                Err(_) => Status::out_of_range(format!(
+                    "the body is incomplete or exceeds {limit} bytes; send smaller batches"
+                )),
             }
         })
     }
@@ -212,7 +258,13 @@ impl Sender {
         let collector = &self.host.telemetry.collector;
         collector.advance(scope.now_ms, i64::from(settings.period_seconds) * 1_000);
         self.host.guards.refresh(&self.host);
-        let receipt = collector.receive(&scope, format, body)?;
+        let receive = || collector.receive(&scope, format, body);
+        let receipt = match format.signal {
+            Signal::Metrics | Signal::RemoteWrite => {
+                self.host.telemetry.types.around(&self.host, receive)?
+            }
+            Signal::Logs | Signal::Traces => receive()?,
+        };
 
         // Remote write cannot tell its sender.
         let minute = scope.now_ms / 60_000;
@@ -237,18 +289,12 @@ impl Sender {
     }
 
     pub(super) async fn receive_here(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
-        let permit = Arc::clone(&self.host.telemetry.decoder)
-            .acquire_owned()
-            .await;
+        let permit = self.host.telemetry.admit().await?;
         let compute = Arc::clone(&self.host.compute);
         let (reply, result) = oneshot::channel();
         let work = move || {
             let _permit = permit;
-            let result = self.collect(format, &body);
-            if matches!(result, Err(Error::TooLarge)) {
-                self.report_oversized_batch();
-            }
-            let _ = reply.send(result);
+            let _ = reply.send(self.collect(format, &body));
         };
 
         compute.run(Box::new(work)).await;
@@ -344,8 +390,12 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
 
     let received = async move {
         let sender = Sender::of(host, &request)?;
-        let body = sender.read(request.into_body()).await?;
-        sender.receive(format, body).await
+        let taken = async {
+            sender.check_cluster()?;
+            let body = sender.read(request.into_body()).await?;
+            sender.clone().receive(format, body).await
+        };
+        taken.await.map_err(|status| sender.refuse(signal, status))
     };
 
     match received.await {
@@ -363,7 +413,11 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
             "TOO_LARGE".to_owned(),
             status.message().to_owned(),
         ),
-        Err(status) => plain(&status),
+        Err(status) => {
+            let mut response = plain(&status);
+            add_error_headers(response.headers_mut(), &status);
+            response
+        }
     }
 }
 
@@ -372,7 +426,18 @@ async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<
     let declared =
         compression(text(request.headers(), "grpc-encoding")).map_err(Status::unimplemented)?;
     let sender = Sender::of(host, &request)?;
-    let frame = sender.read(request.into_body()).await?;
+    let taken = take_frame(&sender, signal, declared, request.into_body()).await;
+    taken.map_err(|status| sender.refuse(signal, status))
+}
+
+async fn take_frame(
+    sender: &Sender,
+    signal: Signal,
+    declared: Compression,
+    body: Body,
+) -> Result<Vec<u8>, Status> {
+    sender.check_cluster()?;
+    let frame = sender.read(body).await?;
     let compression = match frame.split_first_chunk::<FRAME_HEADER_BYTES>() {
         Some((&[flag, ref length @ ..], message))
             if u32::from_be_bytes(*length) as usize == message.len() =>
@@ -393,6 +458,7 @@ async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<
     };
 
     sender
+        .clone()
         .receive(format, frame.slice(FRAME_HEADER_BYTES..))
         .await
 }

@@ -1,8 +1,11 @@
 //! Checks that guardrails have data, that telemetry is kept, and that the stores have room.
 
+use std::collections::BTreeSet;
+
 use featureops_automation::guard::health;
 use featureops_serving::host::Host;
 use featureops_state::State;
+use featureops_state::telemetry::DROPS;
 use featureops_text::format::plural;
 use featureops_text::internal::cut::Cut;
 
@@ -10,7 +13,7 @@ use super::Finding;
 
 /// Flags and environments that one check names.
 const MAX_NAMED: usize = 5;
-/// How long lost outcomes are reported.
+/// How long losses are reported.
 const RECENT_MS: i64 = 15 * 60_000;
 
 fn guardrails(state: &State, host: &Host) -> Option<Finding> {
@@ -42,19 +45,58 @@ fn guardrails(state: &State, host: &Host) -> Option<Finding> {
     ))
 }
 
-fn telemetry(state: &State) -> Option<Finding> {
-    let environments = state.environments_after("", usize::MAX);
-    let dropped = environments.iter().filter_map(|name| {
-        Some(format!(
-            "{name}: {}",
-            health::dropped_telemetry(state, name)?
-        ))
-    });
-    let faults = Cut::new(dropped, MAX_NAMED).lines();
-    let remedy = "series that a guardrail names have their own room; send fewer metric and span names, or fix the senders' \
-                  clocks (featureops telemetry show)";
+/// What an environment has lost recently, with each cause once.
+fn losses(state: &State, environment: &str, now_ms: i64) -> Vec<String> {
+    let mut losses = state.losses(environment, now_ms - RECENT_MS, now_ms);
+    losses.dedup_by_key(|lost| lost.loss);
+    let described = losses.iter().map(health::loss_text);
+    described
+        .map(|text| format!("{environment}: {text}"))
+        .collect()
+}
+
+/// What helps against the points that an environment has dropped, by their results.
+fn remedies(state: &State, environment: &str) -> Vec<&'static str> {
+    let (counts, _) = state.telemetry_drops(environment);
+    let dropped = DROPS
+        .into_iter()
+        .zip(counts)
+        .filter(|(_, count)| *count > 0);
+    let remedy = |(result, _): (&str, u64)| match result {
+        "over_limit" | "cluster_over_limit" => Some(
+            "series that a guardrail names have their own room; send fewer metric and span names",
+        ),
+        "late" | "early" => Some("fix the senders' clocks"),
+        "flags_over_limit" => Some("record fewer evaluations in each request"),
+        "traces_over_limit" => {
+            Some("keep traces short, and sample them by their id in the Collector")
+        }
+        "lost" => Some("check that the cluster has a quorum"),
+        _ => None,
+    };
+    dropped.filter_map(remedy).collect()
+}
+
+fn telemetry(state: &State, now_ms: i64) -> Option<Finding> {
+    let mut faults = Vec::new();
+    let mut advice = BTreeSet::new();
+    for name in state.environments_after("", usize::MAX) {
+        faults.extend(losses(state, &name, now_ms));
+        if let Some(dropped) = health::dropped_telemetry(state, &name) {
+            faults.push(format!("{name}: {dropped}"));
+            advice.extend(remedies(state, &name));
+        }
+    }
+
+    let advice = Vec::from_iter(advice).join("; ");
+    let remedy = match advice.as_str() {
+        "" => "the flags whose guardrails read these data are held while the loss lasts",
+        advice => advice,
+    };
+    let remedy = format!("{remedy} (featureops telemetry show)");
+    let faults = Cut::new(faults, MAX_NAMED).lines();
     (!faults.is_empty())
-        .then(|| Finding::advice("telemetry", Some(faults.join("; ")), String::new(), remedy))
+        .then(|| Finding::advice("telemetry", Some(faults.join("; ")), String::new(), &remedy))
 }
 
 fn stores(state: &State) -> Finding {
@@ -78,11 +120,12 @@ fn stores(state: &State) -> Finding {
 }
 
 pub(super) fn findings(host: &Host) -> Vec<Finding> {
+    let now_ms = host.log_time_ms();
     host.replica.read(|state| {
         [
             Some(stores(state)),
             guardrails(state, host),
-            telemetry(state),
+            telemetry(state, now_ms),
         ]
         .into_iter()
         .flatten()
