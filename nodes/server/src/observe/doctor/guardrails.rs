@@ -1,7 +1,5 @@
 //! Checks that guardrails have data, that telemetry is kept, and that the stores have room.
 
-use std::collections::BTreeSet;
-
 use featureops_automation::guard::health;
 use featureops_serving::host::Host;
 use featureops_state::State;
@@ -63,9 +61,7 @@ fn remedies(state: &State, environment: &str) -> Vec<&'static str> {
         .zip(counts)
         .filter(|(_, count)| *count > 0);
     let remedy = |(result, _): (&str, u64)| match result {
-        "over_limit" | "cluster_over_limit" => Some(
-            "series that a guardrail names have their own room; send fewer metric and span names",
-        ),
+        "over_limit" | "cluster_over_limit" => Some("send fewer metric and span names"),
         "late" | "early" => Some("fix the senders' clocks"),
         "flags_over_limit" => Some("record fewer evaluations in each request"),
         "traces_over_limit" => {
@@ -79,24 +75,19 @@ fn remedies(state: &State, environment: &str) -> Vec<&'static str> {
 
 fn telemetry(state: &State, now_ms: i64) -> Option<Finding> {
     let mut faults = Vec::new();
-    let mut advice = BTreeSet::new();
     for name in state.environments_after("", usize::MAX) {
         faults.extend(losses(state, &name, now_ms));
         if let Some(dropped) = health::dropped_telemetry(state, &name) {
-            faults.push(format!("{name}: {dropped}"));
-            advice.extend(remedies(state, &name));
+            let mut remedies = remedies(state, &name);
+            remedies.dedup();
+            faults.push(format!("{name}: {dropped}: {}", remedies.join(", and ")));
         }
     }
 
-    let advice = Vec::from_iter(advice).join("; ");
-    let remedy = match advice.as_str() {
-        "" => "the flags whose guardrails read these data are held while the loss lasts",
-        advice => advice,
-    };
-    let remedy = format!("{remedy} (featureops telemetry show)");
+    let remedy = "a flag is held while its guardrails lose data; for the counts, see 'featureops telemetry show'";
     let faults = Cut::new(faults, MAX_NAMED).lines();
     (!faults.is_empty())
-        .then(|| Finding::advice("telemetry", Some(faults.join("; ")), String::new(), &remedy))
+        .then(|| Finding::advice("telemetry", Some(faults.join("; ")), String::new(), remedy))
 }
 
 fn stores(state: &State) -> Finding {
