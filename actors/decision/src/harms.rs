@@ -107,6 +107,27 @@ fn ln_likelihood_ratio(groups: &[Group]) -> f64 {
         )
 }
 
+/// The log evidence that a variant has lost at least half of its buyers, if it is enough to stop the variant.
+///
+/// This is the test on users with an event, for a metric that sums values. `control_share` is control's share of the users.
+#[must_use]
+pub fn lost_buyers(
+    in_control: f64,
+    in_variant: f64,
+    control_share: f64,
+    comparisons: usize,
+) -> Option<f64> {
+    let groups = [Group {
+        users: in_control + in_variant,
+        hits: in_control,
+        share: control_share,
+    }];
+    let ln_evidence = ln_likelihood_ratio(&groups);
+    let ln_threshold = libm::log(comparisons.max(1) as f64 / ALPHA);
+
+    (risk_ratio(&groups) >= 2.0 && ln_evidence >= ln_threshold).then_some(ln_evidence)
+}
+
 /// The Mantel-Haenszel risk ratio of the side tested.
 fn risk_ratio(groups: &[Group]) -> f64 {
     let weighted_hits: f64 = groups

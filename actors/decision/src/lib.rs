@@ -78,6 +78,7 @@ pub mod internal {
         pub use crate::ruling::{Facts, Outcome, rule};
     }
     pub use crate::analysis::fieller::Fieller;
+    pub use crate::harms::lost_buyers;
     pub use crate::hygiene::is_crossing_a_fault;
     pub use crate::inputs::RULES_VERSION;
     pub use crate::loads::as_ledger;

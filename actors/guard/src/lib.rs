@@ -17,9 +17,9 @@ pub mod totals;
 #[doc(hidden)]
 pub mod versions;
 
-#[doc(hidden)]
-pub use actions::course;
 pub use actions::{backtest, protect};
+#[doc(hidden)]
+pub use actions::{course, doubt};
 pub use checks::coverage::hold_fast_ramp;
 #[doc(hidden)]
 pub use checks::gather;

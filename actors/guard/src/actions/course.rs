@@ -7,6 +7,7 @@ use featureops_proto::v1::{
     GuardTurn, RolloutCourse, TotalsCheck,
 };
 
+use crate::actions::doubt::LASTING_DOUBT_PERIODS;
 use crate::data::periods::HORIZON;
 use crate::versions::Policy;
 
@@ -41,6 +42,22 @@ pub(crate) fn only_holds(check: &TotalsCheck) -> bool {
         .any(|rule| rule.hold_only)
 }
 
+/// Whether a check covers all requests of a service, or all traffic.
+pub(crate) fn is_service_wide(check: &TotalsCheck) -> bool {
+    let mut rules = check.reading.iter().flat_map(|reading| &reading.rule);
+    !check.of_audience && rules.all(|rule| rule.route.is_empty())
+}
+
+/// Whether the rollout has kept its share through its present breach, which looks like an outage.
+#[doc(hidden)]
+#[must_use]
+pub fn waits_out_outage(course: &RolloutCourse) -> bool {
+    course
+        .breach
+        .as_ref()
+        .is_some_and(|breach| breach.is_outage)
+}
+
 /// The first totals that keep a rollout at its stage. With many routes some always look doubtful, so they delay only the end.
 #[must_use]
 pub fn doubt(inputs: &GuardInputs) -> Option<&TotalsCheck> {
@@ -66,7 +83,7 @@ pub(crate) fn may_be_outage(inputs: &GuardInputs) -> bool {
         .totals_checks
         .iter()
         .chain(earlier)
-        .any(|check| check.outcome() == Outcome::Breached && !check.of_audience)
+        .any(|check| check.outcome() == Outcome::Breached && is_service_wide(check))
 }
 
 pub(crate) fn reads_route_errors(rule: &GuardRule) -> bool {
@@ -87,7 +104,7 @@ pub(crate) fn broken_routes(inputs: &GuardInputs) -> impl Iterator<Item = &Guard
         && inputs
             .totals_checks
             .iter()
-            .all(|check| check.of_audience || check.outcome() == Outcome::Normal);
+            .all(|check| !is_service_wide(check) || check.outcome() == Outcome::Normal);
     let worse = inputs
         .totals_checks
         .iter()
@@ -107,8 +124,11 @@ pub(crate) fn may_advance(inputs: &GuardInputs) -> bool {
     })
 }
 
-/// The last share that had normal totals.
+/// The last share that had normal totals. An outage leaves the share as it is.
 pub(crate) fn lower_share(stage: &GuardStage, breach: &TotalsCheck) -> u32 {
+    if breach.is_outage {
+        return stage.basis_points;
+    }
     let lower = || stage.lower_basis_points.iter().copied();
     lower()
         .rfind(|share| *share < breach.basis_points)
@@ -199,8 +219,14 @@ pub(crate) fn step_back(inputs: &GuardInputs, shared: &[GuardReading]) -> Option
         .chain(shared.iter().map(of_limit))
         .find(|check| !is_rejected(check))?;
 
+    // A leak in the variant also harms control long after an increase. So an outage that lasts is tested by a step back too.
+    let may_still_end = waits_out_outage(course)
+        && !breach.variant_is_worse
+        && inputs.log_time_ms - course.step_back_ms < LASTING_BREACH_PERIODS * inputs.period_ms;
     let is_due = course.breach.is_none()
-        || (has_waited(inputs, course) && lower_share(stage, &breach) < stage.basis_points);
+        || (has_waited(inputs, course)
+            && !may_still_end
+            && lower_share(stage, &breach) < stage.basis_points);
     let breaches = course.breaches + u32::from(course.breach.is_none());
     is_due.then(|| GuardDecision {
         action: GuardAction::StepDown.into(),
@@ -230,8 +256,13 @@ fn lasting_breach(
     let present = of_totals
         .and_then(|check| check.reading.as_ref())
         .or(of_limit);
-    let has_lasted = present.is_some()
-        && inputs.log_time_ms - course.breach_ms >= LASTING_BREACH_PERIODS * inputs.period_ms;
+    let periods = if waits_out_outage(course) {
+        LASTING_DOUBT_PERIODS
+    } else {
+        LASTING_BREACH_PERIODS
+    };
+    let has_lasted =
+        present.is_some() && inputs.log_time_ms - course.breach_ms >= periods * inputs.period_ms;
     let is_due = has_lasted || (1..=inputs.log_time_ms).contains(&stage.deadline_ms);
     let is_reported =
         course.is_overdue || is_suspect(course) || !Policy::of(inputs).steps_back_quietly;
@@ -286,6 +317,15 @@ fn lasting_total<'a>(inputs: &'a GuardInputs, stage: &GuardStage) -> Option<&'a 
         })
 }
 
+/// Probable harm that has lasted, unless a reduction of traffic has opened an incident already.
+pub(crate) fn unreported_doubt(inputs: &GuardInputs) -> Option<&GuardReading> {
+    let is_reduced = inputs
+        .progress
+        .iter()
+        .any(|progress| progress.action() > GuardAction::Hold);
+    inputs.lasting_doubt.as_ref().filter(|_| !is_reduced)
+}
+
 /// The turns that reduce no traffic. `harm` is the first that holds the rollout.
 pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<GuardDecision> {
     let (stage, course) = of(inputs)?;
@@ -330,6 +370,11 @@ pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<
 
     if is_reported {
         None
+    } else if let Some(doubt) = unreported_doubt(inputs) {
+        Some(GuardDecision {
+            findings: vec![doubt.clone()],
+            ..decision(GuardTurn::Overdue)
+        })
     } else if is_due {
         Some(GuardDecision {
             findings: harm.or(total).into_iter().cloned().collect(),

@@ -3,6 +3,8 @@
 pub mod backtest;
 #[doc(hidden)]
 pub mod course;
+#[doc(hidden)]
+pub mod doubt;
 pub mod protect;
 pub(crate) mod record;
 pub(crate) mod replay;

@@ -20,6 +20,7 @@ use featureops_proto::{timestamp, unix_ms};
 use prost::Message as _;
 
 use crate::ALL_TRAFFIC;
+use crate::actions::doubt::LASTING_DOUBT_PERIODS;
 use crate::actions::record::{ENGINE, MAX_FINDINGS, render};
 use crate::actions::{course, record};
 use crate::checks::harm::{Harm, Verdict};
@@ -74,8 +75,8 @@ fn is_excused(reading: &GuardReading, rejected: &GuardReading) -> bool {
 }
 
 /// Reports the harm that the gate found while it checked for a traffic increase. This can reduce the variant's share,
-/// but never rolls it back, because the gate has more false alarms than the other tests.
-fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
+/// but rolls it back only from the smallest share, because the gate has more false alarms than the other tests.
+pub(crate) fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
     let onset_ms = inputs
         .change_ms
         .max(inputs.log_time_ms - 4 * HORIZON * inputs.period_ms);
@@ -313,6 +314,35 @@ fn on_missing(coverage: &GuardCoverage) -> OnMissing {
         .unwrap_or_default()
 }
 
+/// Whether serious harm has lasted at the smallest share, from which no step down is left.
+fn lasts_at_smallest_share(
+    inputs: &GuardInputs,
+    arm: &GuardArm,
+    harm: &Harm,
+    stepped_ms: Option<i64>,
+) -> bool {
+    let long_ago = 1..=inputs.log_time_ms - LASTING_DOUBT_PERIODS * inputs.period_ms;
+    let has_lasted = match course::of(inputs) {
+        Some(_) => inputs.lasting_doubt.is_some(),
+        None => {
+            stepped_ms.is_some()
+                || inputs
+                    .progress
+                    .iter()
+                    .any(|progress| long_ago.contains(&progress.held_ms))
+        }
+    };
+
+    Policy::of(inputs).follows_doubts
+        && has_lasted
+        && harm.gross
+        && !harm.is_forecast
+        && harm.caveat.is_empty()
+        && arm.basis_points > 0
+        && next_stage(arm.basis_points) == arm.basis_points
+        && stepped_ms.is_none_or(|ms| ms >= HORIZON * inputs.period_ms)
+}
+
 /// Chooses how to reduce a harmful variant's traffic.
 /// `others_healthy` says that another new variant is served and shows no harm.
 fn reduction(
@@ -352,6 +382,15 @@ fn reduction(
         GuardAction::Rollback if arm.adjustable && others_healthy => Some(GuardAction::RemoveArm),
         GuardAction::Rollback => Some(GuardAction::Rollback),
         GuardAction::StepDown if can_step && harm.caveat.is_empty() => Some(GuardAction::StepDown),
+        GuardAction::StepDown if lasts_at_smallest_share(inputs, arm, harm, stepped_ms) => {
+            let is_served = |other: &&GuardArm| other.basis_points > 0;
+            let has_others = inputs.arms.iter().skip(1).filter(is_served).count() > 1;
+            Some(if arm.adjustable && has_others {
+                GuardAction::RemoveArm
+            } else {
+                GuardAction::Rollback
+            })
+        }
         _ => None,
     }
 }

@@ -220,6 +220,11 @@ impl Assembler<'_> {
             })
             .flatten()
         {
+            if self.situation.policy().compares_other_users
+                && heavy::is_harm_general(series, self.rule, sides, self.first)
+            {
+                return;
+            }
             self.dominant.set(Some((series.variant.clone(), group)));
         }
     }

@@ -155,6 +155,30 @@ fn slow(rule: &GuardRule, control: &Side, treated: &Side, from: i64, expected: f
         .collect()
 }
 
+/// Whether the variant's other users are beyond the limit too, with at least half of the harm. No large user is then the cause.
+pub fn is_harm_general(
+    series: &GuardSeries,
+    rule: &GuardRule,
+    [control, treated]: [&Side; 2],
+    from: i64,
+) -> bool {
+    let compare = || {
+        let from = from.max(series.periods.last()?.period - HORIZON);
+        let expected = rule
+            .bound
+            .or_else(|| control.whole().statistic(rule, from..))?;
+        let of_all = treated.whole().statistic(rule, from..)?;
+        let of_others = treated.statistic(rule, from..)?;
+
+        Some(
+            excess(rule, series.margin, of_others, expected) > 0.0
+                && sign(rule) * (of_others - of_all.midpoint(expected)) > 0.0,
+        )
+    };
+
+    !treated.heavy.is_empty() && compare() == Some(true)
+}
+
 /// Counts the variant's large users who keep failing or, if `checks_means`, are slow. Returns the group of one who alone puts the reading beyond its limit.
 pub fn check(
     series: &mut GuardSeries,

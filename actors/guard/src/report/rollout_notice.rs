@@ -8,6 +8,7 @@ use featureops_proto::v1::{
 };
 
 use crate::actions::course;
+use crate::actions::doubt::LASTING_DOUBT_PERIODS;
 use crate::data::periods::HORIZON;
 use crate::gate::GATHERING_BASIS_POINTS;
 use crate::report::{plain_readings, reasons};
@@ -29,6 +30,18 @@ fn names(rules: &[GuardRule]) -> Vec<String> {
     let mut names: Vec<String> = rules.iter().map(plain_readings::name).collect();
     names.dedup();
     names
+}
+
+/// Says which services have routes that are not judged one by one.
+#[doc(hidden)]
+#[must_use]
+pub fn routes_over_limit(scope: &GuardScope) -> Option<String> {
+    (!scope.services_over_limit.is_empty()).then(|| {
+        format!(
+            "There are too many routes in {} to judge each one, so harm to some of them may go unnoticed",
+            listed(scope.services_over_limit.clone())
+        )
+    })
 }
 
 fn completion(scope: &GuardScope, stage: &GuardStage, policy: &Policy) -> String {
@@ -80,7 +93,11 @@ fn completion(scope: &GuardScope, stage: &GuardStage, policy: &Policy) -> String
 
     if !scope.unjudged_routes.is_empty() {
         text += ". For a day, harm to those routes proposes a rollback";
+        if policy.judges_all_routes {
+            text += ", if they read the flag";
+        }
     }
+    text.extend(routes_over_limit(scope).map(|sentence| format!(". {sentence}")));
     if scope.lacks_earlier_days {
         let subject = if policy.knows_usual_traffic {
             "The usual tail and a slow drift of all traffic were"
@@ -203,7 +220,29 @@ pub(crate) fn turn(
         .map(plain_readings::finding)
         .unwrap_or_default();
 
+    let course = stage.course.as_ref();
     match guard.turn() {
+        GuardTurn::StepBack if guard.breach.iter().any(|breach| breach.is_outage) => (
+            format!("Pause the rollout at {from}%, because both variants got worse: {finding}"),
+            "No increase came just before, so this is probably an outage. The rollout steps back if it lasts.",
+        ),
+        GuardTurn::Overdue if course.is_some_and(course::waits_out_outage) => (
+            format!(
+                "The rollout is paused at {from}%, and both variants are still worse: {finding}"
+            ),
+            "The cause may not be the flag. The rollout goes on once the metric is normal, and steps back if it is not.",
+        ),
+        GuardTurn::Overdue
+            if course.is_some_and(|course| course.breach.is_none())
+                && course::unreported_doubt(inputs).is_some() =>
+        {
+            (
+                format!(
+                    "The variant has looked harmful at {from}% for {LASTING_DOUBT_PERIODS} periods: {finding}"
+                ),
+                "The evidence is too weak to reduce its traffic. Cancel the rollout, or advance it if the variant is healthy.",
+            )
+        }
         GuardTurn::StepBack | GuardTurn::Unspecified => (
             format!("{step}: {finding}"),
             "No control shows whether the flag is the cause. The rollout tries again once the totals are normal.",

@@ -2,7 +2,9 @@
 
 use featureops_proto::v1::{GuardReading, GuardRule};
 
-use super::tally::{Periods, Tally};
+use super::reference::Reference;
+use super::series::HALF_AS_MUCH_AGAIN;
+use super::tally::{Periods, Tally, during};
 use super::{HOUR, is_mean};
 use crate::data::compare::{excess, sign};
 use crate::data::measure::limit;
@@ -82,6 +84,23 @@ impl Split {
             found.z > CLEAR_Z
                 && excess(&self.rule, limit(&self.rule), found.variant, found.control) > 0.0
         })
+    }
+
+    /// The period from which control has been clearly worse than before it, if there is one in the last hour.
+    pub fn onset_in_control(&self, last: i64) -> Option<i64> {
+        let rule = &self.rule;
+        let rise = |onset: i64| {
+            let before = during(&self.control, onset - HOUR..=onset - 1);
+            let after = during(&self.control, onset..=last);
+            let reference = Reference::new(rule, before, HALF_AS_MUCH_AGAIN)?;
+            Some((onset, reference.clarity(rule, &after, CLEAR_Z, 1.0)))
+        };
+
+        (last - HOUR..=last)
+            .filter_map(rise)
+            .filter(|(_, clarity)| *clarity > 1.0)
+            .max_by(|a, b| a.1.total_cmp(&b.1))
+            .map(|(onset, _)| onset)
     }
 
     /// Whether a raised total would be near its usual value if all users fared as the variant's do.

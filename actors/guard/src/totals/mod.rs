@@ -7,15 +7,17 @@
 mod bursts;
 mod control;
 pub mod day_after;
+mod excuses;
 mod mix;
 mod reference;
+mod routes;
 mod scope;
 mod series;
 mod tally;
 mod usual;
 mod vanished;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_coverage::Problem;
@@ -26,7 +28,7 @@ use featureops_proto::v1::{
     RolloutCourse, TotalsCheck,
 };
 
-use self::control::{Spared, Split};
+use self::control::Split;
 use self::series::{Frame, Series, failures_together, key, may_be_retries};
 use self::tally::{Periods, Tally, merge, of_variant};
 use self::usual::{History, Usual};
@@ -73,6 +75,19 @@ pub trait Source {
     fn unfinished(&self, _variant: &str, _first: i64) -> BTreeMap<i64, f64> {
         BTreeMap::new()
     }
+
+    /// All requests of each route of the rule's service, from a period on.
+    /// The route `None` has the requests of those that had no room of their own.
+    #[doc(hidden)]
+    fn routes(&self, _rule: &GuardRule, _first: i64) -> Vec<(Option<String>, Traffic)> {
+        Vec::new()
+    }
+
+    /// Whether the service reads the flag itself, as opposed to being called by one that does.
+    #[doc(hidden)]
+    fn reads_flag(&self, _service: &str) -> bool {
+        false
+    }
 }
 
 pub struct Comparison<'a> {
@@ -85,6 +100,10 @@ pub struct Comparison<'a> {
     frame: Frame,
     series: Vec<Series>,
     splits: Vec<Split>,
+    /// The keys of the services' routes that are judged. Their other routes only tell the mix of requests.
+    judged_routes: BTreeSet<String>,
+    /// The services that read the flag, and have routes for which there was no room.
+    services_over_limit: BTreeSet<String>,
     /// The metric whose values over all routes cannot be compared with their past, because the variant has other routes.
     mixed_metric: Option<String>,
     /// The first guardrail that reads all requests, with those of the variant and of control.
@@ -101,14 +120,14 @@ fn is_tail(rule: &GuardRule) -> bool {
     quantile_of(rule).is_some_and(|quantile| quantile > 0.5) && !rule.higher_is_better()
 }
 
-/// The usual bursts of a series. An audience takes those of its burstiest service.
+/// The usual bursts of a series. An audience takes those of its burstiest service, and a route those of its own.
 fn usual_bursts(record: &RolloutBaseline, rule: &GuardRule, of_audience: bool) -> Option<Usual> {
-    if !of_audience || record.usual_bursts.is_empty() {
+    if (!of_audience && rule.route.is_empty()) || record.usual_bursts.is_empty() {
         return Usual::load(record, &key(rule, false));
     }
     let baseline =
         |key: &str| Some(Tally::load(record.series.get(key)?.usual.as_ref()).value(rule));
-    let own_baseline = baseline(&key(rule, true))?;
+    let own_baseline = baseline(&key(rule, of_audience))?;
     let of_service = |service: &String| {
         let key = key(
             &GuardRule {
@@ -182,7 +201,8 @@ impl<'a> Comparison<'a> {
             may_be_outage: course
                 .breach
                 .as_ref()
-                .is_some_and(|breach| !breach.of_audience),
+                .is_some_and(crate::actions::course::is_service_wide),
+            routes: 1,
         };
 
         let variant = stage.variant.clone();
@@ -196,6 +216,8 @@ impl<'a> Comparison<'a> {
             frame,
             series: Vec::new(),
             splits: Vec::new(),
+            judged_routes: BTreeSet::new(),
+            services_over_limit: BTreeSet::new(),
             mixed_metric: None,
             requests: None,
             is_last_stage: stage.next_basis_points == 0,
@@ -414,7 +436,7 @@ impl<'a> Comparison<'a> {
     /// Whether the mean of a service's latency shows nothing unusual, whatever its usual bursts.
     fn is_mean_normal(&self, median: &GuardRule) -> bool {
         let is_its_mean = |series: &&Series| {
-            !series.of_audience
+            series.is_service_wide()
                 && quantile_of(&series.rule).is_none()
                 && (&series.rule.service, &series.rule.metric) == (&median.service, &median.metric)
         };
@@ -509,97 +531,6 @@ impl<'a> Comparison<'a> {
         crate::actions::course::reads_route_errors(rule).then(|| {
             Tally::load(stored.and_then(|stored_series| stored_series.usual.as_ref())).mean()
         })
-    }
-
-    /// The comparisons of the variant with control that bear on a series: over all routes, and on the series' own route.
-    fn splits_of(&self, rule: &GuardRule) -> impl Iterator<Item = &Split> {
-        self.splits
-            .iter()
-            .filter(move |Split { rule: compared, .. }| {
-                compared.metric == rule.metric
-                    && compared.per == rule.per
-                    && compared.filters == rule.filters
-                    && compared.error_statuses == rule.error_statuses
-                    && (compared.route.is_empty()
-                        || (compared.route == rule.route && compared.service == rule.service))
-            })
-    }
-
-    fn spared(&self, series: &Series, raised: &TotalsCheck) -> Option<Spared> {
-        let reading = raised
-            .reading
-            .as_ref()
-            .filter(|reading| reading.onset_time.is_some())?;
-        self.splits_of(&series.rule)
-            .map(|split| split.spared(reading))
-            .max()
-    }
-
-    /// Takes control's outage out of the sums that look for bursts. `until` is the last period that the stored sums had.
-    fn forget_bursts_of_control(&mut self, until: i64) {
-        if self.course.has_outside_cause {
-            self.record
-                .series
-                .values_mut()
-                .for_each(|stored| stored.bursts = 0.0);
-            self.has_news = true;
-        }
-        for series in self.series.iter().filter(|series| !series.of_audience) {
-            let has_bursts = self
-                .record
-                .series
-                .get(&series.key)
-                .is_some_and(|stored| stored.bursts > 0.0);
-            let check = has_bursts
-                .then(|| self.check_against_past(series, &self.frame))
-                .flatten();
-
-            if check.and_then(|check| self.spared(series, &check)) > Some(Spared::Until(until))
-                && let Some(stored) = self.record.series.get_mut(&series.key)
-            {
-                stored.bursts = 0.0;
-            }
-        }
-    }
-
-    /// Checks a series against its past. A rise that only control's users have is not held against the rollout.
-    fn check(&self, series: &Series) -> Option<TotalsCheck> {
-        let frame = &self.frame;
-        let mut check = self.check_against_past(series, frame)?;
-        if !frame.policy.totals_give_way
-            || !matches!(check.outcome(), Outcome::Doubtful | Outcome::Breached)
-        {
-            return Some(check);
-        }
-
-        let has_control = (1..ALL_BASIS_POINTS).contains(&self.basis_points);
-
-        match self.spared(series, &check) {
-            Some(Spared::Until(last_with_control)) => {
-                // Only the periods after control's last one are left to check.
-                let later = Frame {
-                    first: frame.first.max(last_with_control + 1),
-                    longest: frame.longest.min(HOUR - 1),
-                    ..*frame
-                };
-                check = self.check_against_past(series, &later)?;
-            }
-            Some(Spared::Perhaps) if has_control => check.set_outcome(Outcome::Doubtful),
-            _ => {}
-        }
-
-        // An outage that has ended stays in the window for a while, and must not cause a further step back.
-        if check.outcome() == Outcome::Breached
-            && self.course.breach.is_some()
-            && series.has_recovered(check.limit, frame.last)
-        {
-            check.set_outcome(Outcome::Doubtful);
-        }
-
-        check.variant_is_worse = self
-            .splits_of(&series.rule)
-            .any(|split| split.is_variant_worse(frame.last));
-        Some(check)
     }
 
     fn check_against_past(&self, series: &Series, frame: &Frame) -> Option<TotalsCheck> {
@@ -698,7 +629,7 @@ impl<'a> Comparison<'a> {
         let all = self
             .series
             .iter()
-            .filter(|series| !series.of_audience)
+            .filter(|series| series.is_service_wide())
             .filter_map(|series| {
                 let check = series.check(
                     self.record.series.get(&series.key)?,
@@ -763,13 +694,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Adds the checks to the inputs, which must have the coverage of all `rules`. Returns the record to store, if one is due.
-    pub fn finish(
-        mut self,
-        inputs: &mut GuardInputs,
-        rules: &[GuardRule],
-        source: &impl Source,
-    ) -> Option<RolloutBaseline> {
+    /// Adds the series over all traffic of each service.
+    fn add_services(&mut self, rules: &[GuardRule], source: &impl Source) {
         // Scanners are refused on paths that never read the flag, so only the audience's refusals count.
         for rule in rules
             .iter()
@@ -807,22 +733,46 @@ impl<'a> Comparison<'a> {
                 );
             }
         }
+    }
+
+    /// Adds the checks to the inputs, which must have the coverage of all `rules`. Returns the record to store, if one is due.
+    pub fn finish(
+        mut self,
+        inputs: &mut GuardInputs,
+        rules: &[GuardRule],
+        source: &impl Source,
+    ) -> Option<RolloutBaseline> {
+        self.add_services(rules, source);
+
+        // The services' routes have their own room in the record.
+        let service_routes = self
+            .record
+            .series
+            .keys()
+            .filter(|key| series::is_key_of_service_route(key))
+            .count();
+        let max_series = MAX_SERIES + service_routes;
+        let mut room = max_series.saturating_sub(self.record.series.len());
+        if self.frame.policy.judges_all_routes {
+            self.add_service_routes(rules, source, service_routes);
+        }
 
         let until = std::mem::replace(&mut self.record.until, self.frame.settled);
         self.series
             .sort_by_key(|series| !series.rule.route.is_empty());
         for series in &self.series {
             let key = series.key.clone();
-            let has_room = self.record.series.len() < MAX_SERIES;
             let is_new = !self.record.series.contains_key(&key);
-            if has_room || !is_new {
+            let needs_room = is_new && !series.is_service_route();
+            if room > 0 || !needs_room {
+                room -= usize::from(needs_room);
                 series.settle(
                     self.record.series.entry(key).or_default(),
                     &self.frame,
                     if is_new { i64::MIN } else { until },
                 );
 
-                self.has_news |= is_new && !series.of_audience;
+                self.has_news |= is_new && series.is_service_wide();
             }
         }
 
@@ -833,6 +783,7 @@ impl<'a> Comparison<'a> {
             .series
             .iter()
             .filter(|series| self.is_last_stage || !is_tail(&series.rule))
+            .filter(|series| !series.is_service_route() || self.judged_routes.contains(&series.key))
             .filter(|series| {
                 !series.rule.route.is_empty()
                     || self.mixed_metric.as_ref() != Some(&series.rule.metric)

@@ -23,6 +23,7 @@ impl Comparison<'_> {
     ) -> GuardScope {
         let mut scope = GuardScope {
             services: self.record.services.clone(),
+            services_over_limit: self.services_over_limit.iter().cloned().collect(),
             ..GuardScope::default()
         };
 
@@ -65,7 +66,13 @@ impl Comparison<'_> {
                 route: (*route).clone(),
             };
 
-            scope.unjudged_routes = thin.iter().map(route).collect();
+            // Only requests that read the flag are watched after the completion.
+            let of_audience: BTreeSet<_> = checks
+                .iter()
+                .filter(|(series, _)| series.of_audience)
+                .map(|(series, _)| (&series.rule.service, &series.rule.route))
+                .collect();
+            scope.unjudged_routes = thin.intersection(&of_audience).map(route).collect();
         }
 
         scope.thin_route_names = thin

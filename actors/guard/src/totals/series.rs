@@ -34,7 +34,7 @@ const FULL_BASELINE_EVENTS: f64 = 2_000.0;
 /// A rate is as precise as its failures are many, so a route's baseline also grows until it reaches one of these.
 const FULL_ROUTE_FAILURES: f64 = 30.0;
 const FULL_ROUTE_EVENTS: f64 = 20_000.0;
-const HALF_AS_MUCH_AGAIN: Allowance = Allowance {
+pub const HALF_AS_MUCH_AGAIN: Allowance = Allowance {
     excluded_factor: 1.0,
     exceeded_factor: 1.5,
 };
@@ -52,12 +52,25 @@ const WORST_QUARTER_Z: f64 = 3.2;
 pub const GROSS_RATE_INCREASE: f64 = 0.05;
 /// A route's failures count from this many, apart from retries.
 const MIN_ROUTE_FAILURES: f64 = 3.0;
+/// A single failure does not show that an outage goes on.
+const MIN_RECENT_FAILURES: f64 = 1.5;
+
+/// How the key of a service's route begins.
+const SERVICE_ROUTE: &str = "route";
+
+pub fn is_key_of_service_route(key: &str) -> bool {
+    key.starts_with(SERVICE_ROUTE)
+}
 
 /// A series' key in the record.
 pub fn key(rule: &GuardRule, of_audience: bool) -> String {
+    let kind = match of_audience {
+        true => "1",
+        false if rule.route.is_empty() => "0",
+        false => SERVICE_ROUTE,
+    };
     format!(
-        "{} {} {} {}",
-        u8::from(of_audience),
+        "{kind} {} {} {}",
         rule.source,
         rule.service,
         crate::report::names::rule(rule)
@@ -171,6 +184,15 @@ pub struct Frame {
     pub due: i64,
     /// The rollout is stepped back, because all traffic is worse.
     pub may_be_outage: bool,
+    /// The series share one allowance of false alarms with this many, including themselves.
+    pub routes: usize,
+}
+
+impl Frame {
+    /// The standard errors that chance reaches in some route about as often as it reaches `z` in a single one.
+    fn among_routes(&self, z: f64) -> f64 {
+        (z * z + 2.0 * libm::log(self.routes.max(1) as f64)).sqrt()
+    }
 }
 
 /// Some last periods that are worse than a reference.
@@ -183,6 +205,16 @@ struct Finding {
 }
 
 impl Series {
+    /// Whether it covers all requests of a service, or all traffic.
+    pub fn is_service_wide(&self) -> bool {
+        !self.of_audience && self.rule.route.is_empty()
+    }
+
+    /// Whether it covers all requests of one route, also those that read no flag.
+    pub fn is_service_route(&self) -> bool {
+        !self.of_audience && !self.rule.route.is_empty()
+    }
+
     fn pooled(&self, periods: RangeInclusive<i64>) -> Tally {
         tally::during(&self.periods, periods)
     }
@@ -335,11 +367,12 @@ impl Series {
     }
 
     fn finding(&self, from: i64, now: &Tally, reference: Reference, frame: &Frame) -> Finding {
-        let clarity = reference.clarity(&self.rule, now, DOUBT_Z, self.failures_together);
+        let doubt_z = frame.among_routes(DOUBT_Z);
+        let clarity = reference.clarity(&self.rule, now, doubt_z, self.failures_together);
         let outcome = match () {
             () if clarity <= 1.0 => Outcome::Normal,
             () if from > frame.last - HOUR
-                && clarity > BREACH_Z / DOUBT_Z
+                && clarity > frame.among_routes(BREACH_Z) / doubt_z
                 && is_breach(&self.rule, &self.periods, &reference, from..=frame.last) =>
             {
                 Outcome::Breached
@@ -525,6 +558,25 @@ impl Series {
         let recent = self.pooled(last - BLIP_PERIODS as i64 + 1..=last);
         recent.events >= MIN_REFERENCE_EVENTS
             && sign(&self.rule) * (recent.value(&self.rule) - limit) <= 0.0
+    }
+
+    /// Whether the last periods still have half of a rise. After an outage, chance alone often takes them beyond the limit.
+    pub fn is_still_raised(&self, check: &TotalsCheck, last: i64) -> bool {
+        let rule = &self.rule;
+        let mut recent = self.pooled(last - BLIP_PERIODS as i64 + 1..=last);
+        if recent.events < MIN_REFERENCE_EVENTS {
+            recent = self.pooled(last - GRACE_PERIODS + 1..=last);
+        }
+        let has_events = if is_mean(rule) {
+            recent.events > 0.0
+        } else {
+            recent.events * failure_rate(rule, recent.mean()) >= MIN_RECENT_FAILURES
+        };
+
+        has_events
+            && check.reading.iter().all(|reading| {
+                sign(rule) * (recent.value(rule) - reading.value.midpoint(reading.expected)) > 0.0
+            })
     }
 
     /// Whether its events were missing in many of the periods from `first` on.

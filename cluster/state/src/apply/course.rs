@@ -143,7 +143,8 @@ impl State {
                     course.breach_ms = now_ms;
                 }
                 // Only a first step back can show that the share does not matter.
-                course.basis_points_before_breach = if can_return && course.breach.is_none() {
+                let is_first = course.breach.iter().all(|breach| breach.is_outage);
+                course.basis_points_before_breach = if can_return && is_first {
                     *basis_points
                 } else {
                     0

@@ -13,7 +13,7 @@ use featureops_guard::protect::{self, Assessment};
 use featureops_guard::sources::{self, Evidence, Observed, PAST_PERIODS, Situation};
 use featureops_guard::totals::Comparison;
 use featureops_guard::versions::Policy;
-use featureops_guard::{ALL_TRAFFIC, evidence, hold_fast_ramp};
+use featureops_guard::{ALL_TRAFFIC, doubt, evidence, hold_fast_ramp};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::decision::Status;
@@ -572,12 +572,28 @@ pub fn assess(
     inputs.baselines = baselines;
 
     let assessment = judge(core, plan, &mut inputs);
+    let baseline = follow_doubt(core, plan, &mut inputs, &assessment, baseline);
     Assessed {
         inputs,
         assessment,
         gate,
         baseline,
     }
+}
+
+/// Times a rollout's probable harm. `due` is the rollout's record if that must be stored anyway. Returns the record to store.
+fn follow_doubt(
+    core: &Core,
+    plan: &GuardPlan,
+    inputs: &mut GuardInputs,
+    assessment: &Assessment,
+    due: Option<RolloutBaseline>,
+) -> Option<RolloutBaseline> {
+    let is_due = due.is_some();
+    let mut record = due.or_else(|| inputs.scope.as_ref().and_then(|_| stored_for(core, plan)))?;
+    let has_changed = doubt::follow(inputs, assessment, &mut record);
+
+    (is_due || has_changed).then_some(record)
 }
 
 /// Reads one of the records that the guard stores for the flag, such as the gate's sums.

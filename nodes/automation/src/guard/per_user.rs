@@ -1,9 +1,12 @@
 //! Judges a rollout's metrics per user with the experiments' own estimator and tests.
 
+mod buyers;
+
 use featureops_core::Core;
 use featureops_decision::{guardrail, harm};
 use featureops_guard::gate::users::{self, Estimate};
 use featureops_guard::sources::Observed;
+use featureops_guard::versions::Policy;
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
@@ -127,6 +130,22 @@ fn check(
     })
 }
 
+/// Whether a value per user has fallen so far that fewer buyers cannot have made up for it with larger orders.
+fn has_halved(guardrail: &MeasuredGuardrail, check: &GateCheck) -> bool {
+    let rule = &guardrail.on_events;
+    let loss = check.expected - check.value;
+    let least_share = (f64::from(rule.limit_basis_points) / 1e4).max(0.5);
+    let control_users = check
+        .user_evidence
+        .map_or(0, |evidence| evidence.control_users);
+
+    matches!(guardrail.kind, Kind::Mean | Kind::Count)
+        && rule.higher_is_better()
+        && check.expected > 0.0
+        && loss > (least_share * check.expected).max(rule.minimum_change)
+        && control_users.min(check.events as u64) >= rule.minimum_events
+}
+
 /// A rollout's checks per user, each with its guardrail.
 #[derive(Default)]
 pub struct PerUser(Vec<(MeasuredGuardrail, GateCheck)>);
@@ -143,10 +162,27 @@ impl PerUser {
         let findings = measured.sums.as_ref().map(Findings::of).unwrap_or_default();
         let periods = (inputs.log_time_ms - measured.since_ms) as f64 / inputs.period_ms as f64;
         let checks = measured.guardrails.iter().filter_map(|guardrail| {
-            Some((
-                guardrail.clone(),
-                check(&measured, guardrail, &findings, periods)?,
-            ))
+            let mut check = check(&measured, guardrail, &findings, periods)?;
+            if Policy::of(inputs).counts_buyers
+                && !check.harmful
+                && has_halved(guardrail, &check)
+                && let Some(collapse) = buyers::collapse(
+                    core,
+                    plan,
+                    &measured,
+                    &guardrail.metric,
+                    &guardrail.on_events,
+                )
+                && let Some(evidence) = &mut check.user_evidence
+            {
+                evidence.log_evidence = collapse.ln_evidence.min(1e3);
+                evidence.untrusted = collapse.untrusted;
+                check.harmful = true;
+                check.doubtful = true;
+                check.passed = false;
+            }
+
+            Some((guardrail.clone(), check))
         });
 
         Self(checks.collect())

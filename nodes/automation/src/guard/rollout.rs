@@ -241,6 +241,8 @@ fn for_breach(inputs: &GuardInputs) -> Option<Waiting> {
         format!(
             "Increases are paused for a cause outside the variant, since less traffic did not help: {breach}"
         )
+    } else if course::waits_out_outage(course) {
+        format!("Increases are paused, because both variants got worse: {breach}")
     } else {
         format!("It has stepped back, and tries again once this has passed: {breach}")
     };
@@ -567,6 +569,13 @@ pub fn measure(
             .or_else(|| question(rollout))
             .unwrap_or_else(|| for_time(state, environment, &stage))
     });
+
+    let scope = assessed
+        .as_ref()
+        .and_then(|assessed| assessed.inputs.scope.as_ref());
+    if let Some(sentence) = scope.and_then(notice::routes_over_limit) {
+        waiting.reason = format!("{}. {sentence}", waiting.reason);
+    }
 
     waiting.until_ms = waiting.until_ms.map(|time_ms| time_ms.max(stage.due_ms));
     Some(waiting.into_status(guard))

@@ -8,11 +8,12 @@ use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_state::guards::series::{self, EVALUATIONS, INCOMPLETE_TRACES, NO_SERVER_SPAN};
 use featureops_state::guards::settings::REQUEST_ERRORS;
-use featureops_state::services::{self, SERVICE_HISTORY, SERVICES};
+use featureops_state::services::{self, MERGED_ROUTES, SERVICE_HISTORY, SERVICE_ROUTES, SERVICES};
 use featureops_state::store::AggregateKind;
 use featureops_state::telemetry::HOURLY;
 
 use super::read::Window;
+use super::readers;
 use super::reserved::{Senders, of_sums};
 
 /// A version is new if it began within the last of these periods, and was absent from the others.
@@ -172,6 +173,49 @@ impl totals::Source for Surroundings<'_> {
 
     fn unfinished(&self, variant: &str, first: i64) -> BTreeMap<i64, f64> {
         self.counts(&INCOMPLETE_TRACES, &[variant, NO_SERVER_SPAN], first)
+    }
+
+    fn routes(&self, rule: &GuardRule, first: i64) -> Vec<(Option<String>, Traffic)> {
+        let Window {
+            core,
+            environment,
+            period_ms,
+            ..
+        } = self.window;
+
+        core.replica.read(|state| {
+            let points = state.aggregates(
+                &SERVICE_ROUTES,
+                &[environment, &rule.service],
+                first * period_ms,
+            );
+            let mut routes = BTreeMap::new();
+            for point in &points {
+                if let Some(route) = point.labels.last().filter(|route| !route.is_empty()) {
+                    let traffic = routes.entry(route).or_insert_with(|| Traffic::new(rule));
+                    add_point(
+                        traffic,
+                        rule,
+                        point.start_ms / period_ms,
+                        point.values,
+                        false,
+                    );
+                }
+            }
+
+            routes
+                .into_iter()
+                .map(|(route, traffic)| ((route != MERGED_ROUTES).then(|| route.clone()), traffic))
+                .collect()
+        })
+    }
+
+    fn reads_flag(&self, service: &str) -> bool {
+        let Window {
+            core, environment, ..
+        } = self.window;
+        core.replica
+            .read(|state| readers::reads(state, environment, self.flag, service))
     }
 }
 

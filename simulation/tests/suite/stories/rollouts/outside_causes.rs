@@ -87,3 +87,41 @@ fn it_goes_on_soon_after_a_gap_in_the_telemetry() {
             .wait_until(15 * SECOND, || shop.rollout().basis_points == 2_500);
     });
 }
+
+/// Starts an outage in both variants, long after the rollout has reached its share.
+fn begin_outage(shop: &Shop<'_>, stages: &str) {
+    shop.traffic(|app| app.serve(60, |app, request| request.failed = app.happens(0.01)));
+    shop.start_rollout(&format!("--stages {stages}"));
+    shop.story.wait(20 * SECOND);
+    shop.traffic(|app| app.serve(60, |app, request| request.failed = app.happens(0.3)));
+}
+
+#[test]
+fn an_outage_in_both_variants_pauses_without_a_step_back_and_is_reported_only_while_it_lasts() {
+    for (seconds, incidents) in [(9, 0), (24, 1)] {
+        Shop::play(1, |shop| {
+            begin_outage(shop, "5:1h,100");
+            shop.story.wait(seconds * SECOND);
+            assert_says(&shop.run("rollout status f"), "both variants got worse");
+
+            shop.traffic(|app| app.serve(60, |app, request| request.failed = app.happens(0.01)));
+            shop.wait_until(|| {
+                assert_eq!(shop.rollout().basis_points, 500);
+                turns(shop).contains(&GuardTurn::Retry)
+            });
+            assert_eq!(shop.incidents().len(), incidents);
+            shop.assert_decisions_replay();
+        });
+    }
+}
+
+#[test]
+fn an_outage_that_lasts_is_still_tested_by_a_step_back() {
+    Shop::play(1, |shop| {
+        begin_outage(shop, "25:1h,100");
+        shop.story.wait(28 * SECOND);
+        assert_eq!(shop.rollout().basis_points, 2_500);
+        shop.story
+            .wait_until(15 * SECOND, || shop.rollout().basis_points == 0);
+    });
+}

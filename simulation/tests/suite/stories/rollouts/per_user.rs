@@ -21,6 +21,10 @@ struct Market<'a> {
     story: &'a Story,
     rng: SeededRng,
     lost_percent: u64,
+    /// One visitor in this many buys.
+    visitors_per_buyer: u64,
+    /// The value of an order, given a uniform draw from 20 to 80.
+    price: fn(u64) -> f64,
     reports_users: bool,
     control: Tally,
     variant: Tally,
@@ -40,6 +44,8 @@ impl<'a> Market<'a> {
             story,
             rng: SeededRng::new(1, "visitors"),
             lost_percent: 0,
+            visitors_per_buyer: 5,
+            price: |draw| draw as f64,
             reports_users: true,
             control: Tally::default(),
             variant: Tally::default(),
@@ -77,8 +83,8 @@ impl<'a> Market<'a> {
                 ..Default::default()
             });
 
-            if self.rng.between(0, 4) == 0 && !is_lost {
-                let value = self.rng.between(20, 80) as f64;
+            if self.rng.between(0, self.visitors_per_buyer - 1) == 0 && !is_lost {
+                let value = (self.price)(self.rng.between(20, 80));
                 tally.buyers += 1.0;
                 tally.revenue += value;
                 report.outcomes.push(v1::Outcome {
@@ -294,4 +300,32 @@ fn a_nodes_own_evaluations_count_each_account_of_the_audience_once() {
             20
         );
     });
+}
+
+#[test]
+fn a_collapse_of_orders_rolls_back_as_soon_under_revenue_as_under_conversion() {
+    let minutes = ["bought", "revenue"].map(|metric| {
+        let mut minutes = 0;
+        Story::play(1, |story| {
+            let mut market =
+                Market::open(story, &format!("--guardrail {metric} --stages 25:1d,100"));
+            market.lost_percent = 100;
+            market.visitors_per_buyer = 30;
+            market.price = |draw| (draw as f64 / 10.0).exp().round();
+
+            while market.rollout().state() == State::Running {
+                assert!(minutes < 30, "{}", market.status());
+                market.serve_minute(100);
+                minutes += 1;
+            }
+            assert_says(
+                &market.status(),
+                &format!("Roll back: {metric} per user was"),
+            );
+        });
+        minutes
+    });
+
+    let [conversion, revenue] = minutes;
+    assert!(revenue <= conversion + 2, "{minutes:?}");
 }
