@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::{clip, hash};
+use crate::{browser, clip, hash};
 
 const MAX_ATTRIBUTES: usize = 128;
 const MAX_BYTES: usize = 256;
@@ -69,6 +69,14 @@ impl<'a> Attributes<'a> {
         self.iter()
             .find(|(attribute_name, value)| same_name(attribute_name, name) && !value.is_empty())
             .map(|(_, value)| clip(value, MAX_BYTES))
+    }
+
+    /// The value of a segment's attribute. Without an attribute `browser`, the user agent gives it.
+    pub fn segment(&self, name: &str) -> Option<&str> {
+        self.get(name).or_else(|| {
+            let user_agent = (name == browser::SEGMENT).then(|| self.first(&browser::USER_AGENT));
+            user_agent.flatten().map(browser::family)
+        })
     }
 
     pub fn environment(&self) -> Option<&str> {

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod attributes;
+mod browser;
 mod buffer;
 mod guarded;
 mod harmed_users;

@@ -64,7 +64,7 @@ impl Session<'_> {
         let user_id = sources().find_map(Attributes::user);
         let names = self.scope.segment_attributes.iter();
         let segment = names
-            .filter_map(|name| Some((name.clone(), attributes.get(name)?.to_owned())))
+            .filter_map(|name| Some((name.clone(), attributes.segment(name)?.to_owned())))
             .collect();
         let mut point = Point {
             time_ms,
