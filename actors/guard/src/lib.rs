@@ -35,6 +35,8 @@ pub use data::measure::{ALL_TRAFFIC, Measured, Series, quantile_of};
 pub use data::sums::Weighted;
 pub use data::traffic::{Bin, Traffic};
 #[doc(hidden)]
+pub use report::leads;
+#[doc(hidden)]
 pub use report::plain_readings as wording;
 #[doc(hidden)]
 pub use report::rollout_notice as notice;

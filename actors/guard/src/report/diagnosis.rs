@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use featureops_detection::canary::MetricRule;
-use featureops_detection::{attribution, localize, logs, rca};
+use featureops_detection::{attribution, rca};
 use featureops_proto::v1::incident::Recovery;
 use featureops_proto::v1::{
     GuardArm, Incident, IncidentLog, IncidentMatch, IncidentSegment, IncidentSuspect,
@@ -12,13 +12,12 @@ use featureops_proto::v1::{
 
 use crate::data::compare::{excess, sign};
 use crate::data::measure::{limit, tested_as, z_score};
+use crate::report::leads::{self, Measure, Occurrences, Segmented, Sums};
 use crate::{ALL_TRAFFIC, Measured};
 
 const MAX_LISTED: usize = 5;
 /// An onset may be dated this many periods too late. A gap that a change opened within them is no earlier gap.
 const LATE_ONSET: i64 = 10;
-/// A segment is named if it has this many times the harm of the unnamed traffic, of which there are this many events.
-const CONCENTRATED: (f64, f64) = (3.0, 20.0);
 
 /// The incident's metric, by the variants of one flag.
 pub struct FlagEvidence {
@@ -117,92 +116,24 @@ pub type SegmentTotals = BTreeMap<Vec<String>, [f64; 2]>;
 /// The segments that explain why the affected traffic differs from the reference.
 #[must_use]
 pub fn segments(affected: &SegmentTotals, reference: &SegmentTotals) -> Vec<IncidentSegment> {
-    let value = |labels: &[String], name: &str| {
-        labels
+    let [affected, reference] = [affected, reference].map(|totals| Segmented {
+        segments: totals
             .iter()
-            .find_map(|label| label.strip_prefix(name)?.strip_prefix('='))
-            .unwrap_or_default()
-            .to_owned()
-    };
-
-    let names: BTreeSet<&str> = affected
-        .keys()
-        .flatten()
-        .filter_map(|label| Some(label.split_once('=')?.0))
-        .collect();
-
-    let varies = |name: &&str| {
-        affected
-            .keys()
-            .map(|labels| value(labels, name))
-            .collect::<BTreeSet<_>>()
-            .len()
-            > 1
-    };
-
-    let names: Vec<&str> = names.into_iter().filter(varies).collect();
-    let overall = reference
-        .values()
-        .fold([0.0; 2], |[count, sum], [more, value]| {
-            [count + more, sum + value]
-        });
-
-    let leaves = affected.iter().filter_map(|(labels, &[count, actual])| {
-        let &[reference_n, reference_sum] = reference
-            .get(labels)
-            .filter(|[count, _]| *count > 0.0)
-            .unwrap_or(&overall);
-
-        let values = names.iter().map(|name| value(labels, name)).collect();
-        (reference_n > 0.0).then_some((
-            count,
-            localize::Leaf {
-                values,
-                actual,
-                expected: count * reference_sum / reference_n,
-            },
-        ))
+            .map(|(labels, &[n, sum])| (labels.clone(), Sums::of_count(n, sum)))
+            .collect(),
+        ..Segmented::default()
     });
 
-    let (events, leaves): (Vec<f64>, Vec<localize::Leaf>) = leaves.unzip();
-    let found = localize::localize(&leaves);
-    let holds = |conditions: &[(usize, String)], leaf: &localize::Leaf| {
-        conditions
-            .iter()
-            .all(|(at, value)| leaf.values.get(*at) == Some(value))
+    let mean = |side: &Segmented| {
+        let mut total = Sums::default();
+        side.segments.values().for_each(|sums| total.add(*sums));
+        total.mean()
     };
-
-    // Events, and their mean distance from what was expected.
-    let harm = |is_in: &dyn Fn(&localize::Leaf) -> bool| {
-        let included_leaves = events.iter().zip(&leaves).filter(|(_, leaf)| is_in(leaf));
-        let (n, excess) = included_leaves.fold((0.0, 0.0), |(count, sum), (more, leaf)| {
-            (count + more, sum + leaf.actual - leaf.expected)
-        });
-        (n, excess / f64::max(n, f64::MIN_POSITIVE))
+    let measure = Measure {
+        higher_is_better: mean(&affected) < mean(&reference),
+        is_count: false,
     };
-
-    let overall = harm(&|_| true).1;
-    let rest = harm(&|leaf| !found.iter().any(|segment| holds(&segment.conditions, leaf)));
-    let least = overall
-        .abs()
-        .max(CONCENTRATED.0 * overall.signum() * rest.1);
-    found
-        .into_iter()
-        .filter(|segment| {
-            rest.0 >= CONCENTRATED.1
-                && overall.signum() * harm(&|leaf| holds(&segment.conditions, leaf)).1 > least
-        })
-        .take(MAX_LISTED)
-        .map(|segment| IncidentSegment {
-            attributes: segment
-                .conditions
-                .into_iter()
-                .filter_map(|(at, value)| Some(((*names.get(at)?).to_owned(), value)))
-                .collect(),
-            actual: segment.actual,
-            expected: segment.expected,
-        })
-        .collect()
+    leads::segments(&affected, &reference, measure)
 }
 
 /// The log templates that grew. Counts and exposures are given as `[reference, affected]`.
@@ -211,28 +142,15 @@ pub fn grown_logs(
     counts: BTreeMap<String, [f64; 2]>,
     [reference, affected]: [f64; 2],
 ) -> Vec<IncidentLog> {
-    if reference <= 0.0 || affected <= 0.0 {
-        return Vec::new();
+    let [mut reference, mut affected] = [reference, affected].map(|requests| Occurrences {
+        requests,
+        ..Occurrences::default()
+    });
+    for (template, [before, during]) in counts {
+        reference.counts.insert(template.clone(), before);
+        affected.counts.insert(template, during);
     }
-    let counts: Vec<_> = counts
-        .into_iter()
-        .map(|(template, [baseline, current])| logs::TemplateCount {
-            template,
-            baseline,
-            current,
-        })
-        .collect();
-
-    let grown = logs::grown(&counts, reference, affected)
-        .into_iter()
-        .take(MAX_LISTED);
-    grown
-        .map(|log| IncidentLog {
-            template: log.template,
-            count: log.current,
-            expected: log.baseline * affected / reference,
-        })
-        .collect()
+    leads::grown(&affected, &reference)
 }
 
 /// The metrics that are worse over all traffic than before the incident, the most likely origin first.

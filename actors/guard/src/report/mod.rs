@@ -2,6 +2,8 @@
 
 pub mod diagnosis;
 pub(crate) mod incident_summary;
+#[doc(hidden)]
+pub mod leads;
 pub(crate) mod names;
 #[doc(hidden)]
 pub mod plain_readings;

@@ -1,25 +1,26 @@
 //! Gathers the stored evidence about an incident for `featureops_guard::diagnosis`.
 
+pub(super) mod leads;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use featureops_core::Core;
 use featureops_core::request::named_decision;
-use featureops_guard::diagnosis::{self, FlagEvidence, SegmentTotals};
+use featureops_guard::diagnosis::{self, FlagEvidence};
 use featureops_guard::policy::HORIZON;
 use featureops_guard::suspects::rank_guardrail_first;
 use featureops_guard::{ALL_TRAFFIC, Measured, quantile_of, routes, text, wording};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::incident::Recovery;
 use featureops_proto::v1::{
-    GuardAction, GuardArm, GuardReading, GuardRule, Incident, IncidentEvent, IncidentLog,
-    IncidentSegment,
+    GuardAction, GuardArm, GuardReading, GuardRule, Incident, IncidentEvent,
 };
 use featureops_proto::{ALARM_POLICY, Collection, Name, timestamp};
 use featureops_state::services::{EXCEPTIONS, FAILED_TRACES};
-use featureops_state::store::AggregateKind;
 use featureops_state::{State, guards, telemetry};
 
+use self::leads::{Side, Sides};
 use super::read::Window;
 use super::recent_causes::evidence_of;
 use super::reserved::Senders;
@@ -36,162 +37,6 @@ const UNDO_PERIODS: i64 = 6;
 const RECOVERY_PERIODS: (i64, i64) = (60, 360);
 /// How long before the onset a change counts as related.
 const RELATED_MS: i64 = 30 * 60_000;
-
-/// Some of the traffic during some periods.
-struct Side<'a> {
-    flag: &'a str,
-    variant: &'a str,
-    periods: RangeInclusive<i64>,
-    share: f64,
-}
-
-impl Side<'_> {
-    /// Traffic in periods, counted from the first period with data.
-    fn exposure(&self, first: i64) -> f64 {
-        self.share * (self.periods.end() - first.max(*self.periods.start()) + 1) as f64
-    }
-
-    /// The period, last label and count of its points in an aggregate by flag and variant.
-    fn points<'s>(
-        &self,
-        state: &'s State,
-        window: &Window<'_>,
-        kind: &AggregateKind,
-    ) -> Vec<(i64, &'s str, f64)> {
-        let points = state
-            .aggregates(
-                kind,
-                &[window.environment, self.flag, self.variant],
-                window.since_ms(),
-            )
-            .into_iter();
-
-        let all = points.filter_map(|point| {
-            Some((
-                point.start_ms / window.period_ms,
-                point.labels.last()?.as_str(),
-                *point.values.first()?,
-            ))
-        });
-
-        all.filter(|(period, ..)| self.periods.contains(period))
-            .collect()
-    }
-}
-
-/// The reference and the affected traffic.
-type Sides<'a> = [Side<'a>; 2];
-
-fn segments(
-    state: &State,
-    window: &Window<'_>,
-    rule: &GuardRule,
-    sides: &Sides<'_>,
-) -> Vec<IncidentSegment> {
-    let is_outcome = rule.source() == Source::Outcomes;
-    let kind = if is_outcome {
-        &guards::SEGMENTS
-    } else {
-        &telemetry::SEGMENTS
-    };
-
-    let mut first = i64::MAX;
-    let mut totals = sides.each_ref().map(|side| {
-        let mut totals = SegmentTotals::new();
-        for (metric, is_attempts) in [(&rule.metric, false), (&rule.per, true)] {
-            let points = state.metric_points(
-                kind,
-                &[window.environment, side.flag, metric, side.variant],
-                window.since_ms(),
-            );
-
-            // Outcomes are stored with inverse-probability weights.
-            let scale = if is_outcome { side.share } else { 1.0 };
-            for point in points
-                .iter()
-                .filter(|point| side.periods.contains(&(point.start_ms / window.period_ms)))
-            {
-                first = first.min(point.start_ms / window.period_ms);
-                let [n, sum] = totals.entry(point.segment.to_vec()).or_default();
-                if is_attempts {
-                    *n += scale
-                        * if is_outcome || point.n == 0.0 {
-                            point.sum
-                        } else {
-                            point.n
-                        };
-                } else {
-                    *n += if rule.per.is_empty() {
-                        scale * point.n
-                    } else {
-                        0.0
-                    };
-
-                    *sum += scale * point.sum;
-                }
-            }
-        }
-
-        totals
-    });
-
-    // If only occurrences are reported, each segment's exposure is that of its side.
-    if totals
-        .iter()
-        .flat_map(SegmentTotals::values)
-        .all(|[count, sum]| count == sum || *count == 0.0)
-    {
-        let all: BTreeSet<_> = totals
-            .iter()
-            .flat_map(SegmentTotals::keys)
-            .cloned()
-            .collect();
-
-        for (totals, side) in totals.iter_mut().zip(sides) {
-            for segment in &all {
-                let [n, _] = totals.entry(segment.clone()).or_default();
-                *n = side.exposure(first);
-            }
-        }
-    }
-
-    let [reference, affected] = &totals;
-    let mut found = diagnosis::segments(affected, reference);
-    found.retain(|segment| (segment.actual < segment.expected) == rule.higher_is_better());
-    found
-}
-
-/// The templates of a kind that grew: log lines or exceptions.
-fn grown(
-    state: &State,
-    window: &Window<'_>,
-    kind: &AggregateKind,
-    sides: &Sides<'_>,
-) -> Vec<IncidentLog> {
-    let mut counts = BTreeMap::<String, [f64; 2]>::new();
-    let mut first = i64::MAX;
-    for (side, is_affected) in sides.iter().zip([false, true]) {
-        for (period, template, count) in side.points(state, window, kind) {
-            first = first.min(period);
-            let [reference, affected] = counts.entry(template.to_owned()).or_default();
-            *(if is_affected { affected } else { reference }) += count;
-        }
-    }
-
-    // Exceptions may be absent while all is well, so their first period does not tell when data began.
-    let first = if kind.name == EXCEPTIONS.name {
-        window.first
-    } else {
-        first
-    };
-
-    diagnosis::grown_logs(
-        counts,
-        sides
-            .each_ref()
-            .map(|side| side.exposure(first.min(*side.periods.end()))),
-    )
-}
 
 /// Service versions that appeared in the window beside or after another version.
 fn deploys(state: &State, window: &Window<'_>, flag: &str) -> BTreeMap<String, i64> {
@@ -238,6 +83,16 @@ fn deploys(state: &State, window: &Window<'_>, flag: &str) -> BTreeMap<String, i
     found
 }
 
+/// When a flag's definition last changed, up to the period of the onset.
+fn last_change_ms(state: &State, window: &Window<'_>, flag: &str, onset_ms: i64) -> Option<i64> {
+    let history = state.flag_history(window.environment, flag)?;
+    let mut times = history
+        .newest_first()
+        .filter(|version| version.definition.is_some())
+        .map(|version| millis(version.time));
+    times.find(|time_ms| *time_ms <= onset_ms + window.period_ms)
+}
+
 fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<IncidentEvent> {
     let onset_ms = millis(incident.onset_time);
     let from_ms = onset_ms - RELATED_MS;
@@ -280,6 +135,11 @@ fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<Incid
         }
     }
 
+    // Only a flag's last change can be found, so those that were listed before stay.
+    let is_new = |event: &&IncidentEvent| events.iter().all(|new| new.description != event.description);
+    let earlier: Vec<_> = incident.related.iter().filter(is_new).cloned().collect();
+    events.extend(earlier);
+
     events.retain(|event| (from_ms..=window.now_ms + 60_000).contains(&millis(event.time)));
     events.sort_by_key(|event| {
         (
@@ -289,6 +149,15 @@ fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<Incid
     });
 
     events.truncate(MAX_RELATED);
+
+    // Gradual harm may begin long after the change, and a flag's later changes hide it from the list above.
+    if let Some(time_ms) = last_change_ms(state, window, &incident.flag, onset_ms) {
+        let change = event("flag_change", format!("flag {} changed", incident.flag), time_ms);
+        if events.iter().all(|listed| listed.description != change.description) {
+            events.truncate(MAX_RELATED - 1);
+            events.push(change);
+        }
+    }
     events.sort_by_key(|event| millis(event.time));
     events
 }
@@ -413,6 +282,103 @@ fn judged(
     Some(all)
 }
 
+/// Adds the route that has most of the harm to the findings, so that one failure has one figure.
+fn locate(
+    window: &Window<'_>,
+    rule: &GuardRule,
+    during: &RangeInclusive<i64>,
+    incident: &mut Incident,
+) {
+    let Some(leading) = wording::leading(&incident.findings).cloned() else {
+        return;
+    };
+    let is_same_failure = |finding: &GuardReading| {
+        finding.variant == leading.variant && finding.rule.as_ref().map(whole).as_ref() == Some(rule)
+    };
+    if leading.variant.is_empty() || !is_same_failure(&leading) {
+        return;
+    }
+
+    let routes = window.observe_routes(&incident.detected_by, rule);
+    let has_route = leading.rule.as_ref() != Some(rule);
+    if let [only] = routes.as_slice() {
+        // All requests are that route's, so a second reading would differ only by its periods.
+        if !has_route {
+            incident.findings.push(GuardReading {
+                rule: Some(only.rule.clone()),
+                ..leading.clone()
+            });
+        }
+        for finding in &mut incident.findings {
+            if is_same_failure(finding) {
+                *finding = GuardReading {
+                    rule: finding.rule.take(),
+                    ..leading.clone()
+                };
+            }
+        }
+    } else if !has_route {
+        // The onset may be dated early. The route that explains the failures cannot fail less often than all requests do.
+        let is_undiluted =
+            |route: &GuardReading| !wording::is_share(rule) || route.value >= leading.value;
+        let latest = (during.end() - HORIZON).max(during.start() + 1)..=*during.end();
+        let starts = std::iter::once(*during.start()).chain(latest);
+        let route = starts
+            .filter_map(|start| routes::worst(&routes, &leading, &(start..=*during.end())))
+            .find(is_undiluted);
+        incident.findings.extend(route);
+    }
+}
+
+/// Finds segments, exceptions, log lines and failed traces, each by the first comparison that has such data.
+///
+/// Data that is not tagged with the flag can still be compared with the time before the onset.
+fn find_leads(
+    window: &Window<'_>,
+    rule: Option<&GuardRule>,
+    comparisons: &[&Sides<'_>],
+    incident: &mut Incident,
+) {
+    let leading = wording::leading(&incident.findings);
+    let on_route = leading
+        .and_then(|finding| finding.rule.clone())
+        .filter(|on_route| Some(&whole(on_route)) == rule);
+
+    // A finding about all traffic may have a cause that the variants share.
+    let is_shared = leading.is_none_or(|finding| finding.variant.is_empty());
+    let decides = |count: usize| count > 0 || !is_shared;
+
+    incident.segments = comparisons
+        .iter()
+        .filter_map(|sides| leads::segments(window, on_route.as_ref().or(rule)?, sides))
+        .find(|found| decides(found.len()))
+        .unwrap_or_default();
+    [incident.logs, incident.exceptions] = [&telemetry::LOGS, &EXCEPTIONS].map(|kind| {
+        comparisons
+            .iter()
+            .filter_map(|sides| leads::grown(window, kind, rule, sides))
+            .find(|found| decides(found.len()))
+            .unwrap_or_default()
+    });
+
+    // Failed traces say nothing about latency.
+    let is_about_errors =
+        rule.is_some_and(|rule| rule.metric.ends_with(".error") && rule.error_statuses.is_empty());
+    let newest = |[_, affected]: &Sides<'_>| -> Vec<String> {
+        window.core.replica.read(|state| {
+            let traces = affected.points(state, window, &FAILED_TRACES);
+            let ids = traces.iter().rev().take(MAX_TRACES);
+            ids.map(|(_, id, _)| (*id).to_owned()).collect()
+        })
+    };
+    incident.trace_ids = comparisons
+        .iter()
+        .filter(|_| is_about_errors)
+        .map(|sides| newest(sides))
+        .find(|ids| !ids.is_empty())
+        .unwrap_or_default();
+}
+
 fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut Incident) {
     let replica = &window.core.replica;
     let rule = incident
@@ -426,17 +392,7 @@ fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut In
 
     if let Some(rule) = &rule {
         rank_flags(window, rule, during, incident);
-        let whole = wording::leading(&incident.findings)
-            .filter(|finding| finding.rule.as_ref() == Some(rule) && !finding.variant.is_empty());
-        let route = whole.and_then(|finding| {
-            routes::worst(
-                &window.observe_routes(&incident.detected_by, rule),
-                finding,
-                during,
-            )
-        });
-
-        incident.findings.extend(route);
+        locate(window, rule, during, incident);
     }
 
     let flag = incident.flag.clone();
@@ -456,52 +412,9 @@ fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut In
         })
     });
 
-    let by_time = [window.first..=during.start() - 1, during.clone()].map(|periods| Side {
-        flag: ALL_TRAFFIC,
-        variant: ALL_TRAFFIC,
-        periods,
-        share: 1.0,
-    });
-
-    (
-        incident.segments,
-        incident.logs,
-        incident.exceptions,
-        incident.trace_ids,
-    ) = Default::default();
-
-    // Data that is not tagged with the flag can still be compared with the time before the onset.
-    for sides in by_variant.iter().chain([&by_time]) {
-        if let Some(rule) = rule.as_ref().filter(|_| incident.segments.is_empty()) {
-            incident.segments = replica.read(|state| segments(state, window, rule, sides));
-        }
-        if incident.logs.is_empty() {
-            incident.logs = replica.read(|state| grown(state, window, &telemetry::LOGS, sides));
-        }
-        if incident.exceptions.is_empty() {
-            incident.exceptions = replica.read(|state| grown(state, window, &EXCEPTIONS, sides));
-        }
-
-        // Failed traces say nothing about latency.
-        if incident.trace_ids.is_empty()
-            && rule
-                .iter()
-                .any(|rule| rule.metric.ends_with(".error") && rule.error_statuses.is_empty())
-        {
-            let [_, affected] = sides;
-            let newest = |state: &State| {
-                affected
-                    .points(state, window, &FAILED_TRACES)
-                    .iter()
-                    .rev()
-                    .take(MAX_TRACES)
-                    .map(|(_, id, _)| (*id).to_owned())
-                    .collect()
-            };
-
-            incident.trace_ids = replica.read(newest);
-        }
-    }
+    let by_time = leads::by_time(window, during);
+    let comparisons: Vec<&Sides<'_>> = by_variant.iter().chain([&by_time]).collect();
+    find_leads(window, rule.as_ref(), &comparisons, incident);
 
     let plan = replica
         .read(|state| state.guard_plan(window.environment, &incident.detected_by))

@@ -20,6 +20,7 @@ use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
 use featureops_state::guards::{GuardPlan, LEVEL};
 use featureops_state::store::{ABSENT, Stored, put_record, record_name};
+use prost_types::Timestamp;
 use tonic::Status;
 
 use super::{TASK, compute, diagnosis, interruptions, reversals};
@@ -70,6 +71,20 @@ fn dilutes(incident: &Incident, findings: &[GuardReading], onset_ms: i64, period
     !incident.actions.is_empty()
         && shares_metric(incident, findings)
         && onset_ms < millis(incident.onset_time) - SAME_ONSET * period_ms
+}
+
+/// A later decision about gradual harm dates it later each time. Only the first may do that, and not past the incident's opening.
+fn refined_onset(incident: &Incident, found: Option<Timestamp>) -> Option<Timestamp> {
+    let latest = if incident.actions.is_empty() {
+        incident.create_time
+    } else {
+        incident.onset_time
+    };
+    if incident.onset_time.is_some() && millis(found) > millis(latest) {
+        incident.onset_time
+    } else {
+        found
+    }
 }
 
 fn action_of(decision: &Decision) -> IncidentAction {
@@ -194,7 +209,7 @@ fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
 
     if incident.findings.is_empty() || !(findings.is_empty() || is_shared || is_diluted) {
         incident.findings = findings;
-        incident.onset_time = onset_time;
+        incident.onset_time = refined_onset(incident, onset_time);
         incident.variant.clone_from(&decision.variant);
     }
 
@@ -452,6 +467,25 @@ mod tests {
     use featureops_proto::v1::GuardRule;
 
     use super::*;
+
+    #[test]
+    fn the_onset_never_moves_past_the_opening_or_the_first_decision() {
+        let at = |minute: i64| Some(timestamp(minute * 60_000));
+        let detected = Incident {
+            onset_time: at(10),
+            create_time: at(20),
+            ..Incident::default()
+        };
+        assert_eq!(refined_onset(&detected, at(12)), at(12));
+        assert_eq!(refined_onset(&detected, at(45)), at(10));
+
+        let decided = Incident {
+            actions: vec![IncidentAction::default()],
+            ..detected
+        };
+        assert_eq!(refined_onset(&decided, at(12)), at(10));
+        assert_eq!(refined_onset(&decided, at(8)), at(8));
+    }
 
     #[test]
     fn a_later_decision_about_the_same_metric_does_not_move_the_onset_back() {

@@ -1,5 +1,7 @@
 //! Looks through the last hour's traces for a variant with more errors or slower requests, whether or not a guardrail watches its flag.
 
+pub mod deploys;
+
 use std::collections::BTreeSet;
 
 use featureops_core::Core;
@@ -28,6 +30,8 @@ pub struct RecentCauses {
     pub findings: Vec<(String, GuardReading)>,
     /// How far back the comparison went.
     pub seconds: i64,
+    /// Newest first. The caller adds them if its user may see them.
+    pub deploys: Vec<deploys::Deploy>,
 }
 
 /// Compares the variants of the flags that split their users, among those that `is_wanted` accepts.
