@@ -56,6 +56,14 @@ impl Step {
         matches!(self.verb, Verb::Experiments | Verb::WinRate) || self.is(Action::Recall)
     }
 
+    /// Whether it asks which rollouts started, or had the outcome in its value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn asks_for_past_rollouts(&self) -> bool {
+        self.verb == Verb::Rollouts
+            && ["rolled back", "completed", "cancelled", "started"].contains(&self.value.as_str())
+    }
+
     /// Whether the answer takes the whole sentence as its input.
     fn is_free_text(&self) -> bool {
         let actions = [Action::Improve, Action::Variations, Action::Help];
@@ -74,6 +82,7 @@ impl Step {
             (Verb::Flag, Action::Explain) => &[Audience],
             (Verb::Changes | Verb::Schedules, _) => &[Period, Author, Owner, Tag, Count],
             (Verb::Incidents | Verb::Decisions, _) => &[Period, Owner, Tag],
+            _ if self.asks_for_past_rollouts() => &[Period, Owner, Tag],
             (Verb::Campaigns | Verb::Rollouts, _) => &[Owner, Tag],
             (Verb::Comparison, _) => &[Owner, Tag],
             // What waits is listed however long it has waited.
@@ -219,6 +228,10 @@ pub fn by_cue(tokens: &[Token], now: i64) -> Option<Step> {
 
     let cues = [
         ("ask_any_dependencies", Verb::Dependencies, ""),
+        ("ask_rollouts_undone", Verb::Rollouts, "rolled back"),
+        ("ask_rollouts_completed", Verb::Rollouts, "completed"),
+        ("ask_rollouts_cancelled", Verb::Rollouts, "cancelled"),
+        ("ask_rollouts_started", Verb::Rollouts, "started"),
         ("ask_halted", Verb::Rollouts, "halted"),
         ("ask_under_way", Verb::Rollouts, ""),
         ("ask_per_owner", Verb::Owners, ""),

@@ -2,7 +2,7 @@
 
 mod options;
 mod set;
-mod settings;
+pub(crate) mod settings;
 mod show;
 
 use clap::{Args, Subcommand};

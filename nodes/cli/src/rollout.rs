@@ -9,17 +9,19 @@ use clap::{Args, Subcommand};
 use featureops_api::internal::unary;
 use featureops_guard::wording::command_line;
 use featureops_proto::Collection;
+use featureops_proto::internal::stages::effective_stages;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_rollout_request::Action;
 use featureops_proto::v1::rollout::Stage;
 use featureops_proto::v1::{self, ChangeRequest, OnHarm, Rollout};
-use featureops_state::rollouts::DEFAULT_STAGES;
 use featureops_terminal::calls;
 use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::page::Tone;
 use featureops_terminal::session::{Session, WriteArgs};
 use featureops_text::format::key_of;
-use featureops_text::internal::review::{parse_stages, stages};
+use featureops_text::internal::review::{parse_stages, rollouts_cut_note, stages};
+use featureops_text::span::parse_moment;
+use prost_types::Timestamp;
 
 use self::show::{describe, guardrails, on_harm, served};
 use crate::change;
@@ -62,12 +64,8 @@ With --wait, the exit code is 0 if it has completed, 4 if it was rejected, rolle
 person or an approval, is overdue, or is still running at the time limit."
     )]
     Status(StatusArgs),
-    /// List the rollouts that have not ended.
-    List {
-        /// Also each flag's last rollout if it has ended.
-        #[arg(long)]
-        all: bool,
-    },
+    /// List the rollouts that have not ended, or past ones with their outcomes.
+    List(ListArgs),
     /// Stop increasing the share. The guardrails keep watching.
     Pause(ChangeArgs),
     /// Continue after a pause, or try again after the traffic was reduced.
@@ -100,7 +98,7 @@ pub struct StartArgs {
     /// Only for users who meet these conditions [default: everyone whom no other rule serves].
     #[arg(long = "for", value_name = "CONDITIONS")]
     audience: Option<String>,
-    /// Rising percentages, each with an optional time. One that ends in ':approve' waits for a person [default: 1,5,25,50,100].
+    /// Rising percentages, each with an optional time. One that ends in ':approve' waits for a person [default: the environment's, or else 1,5,25,50,100].
     #[arg(long, value_name = "PERCENT[:SPAN],...")]
     stages: Option<String>,
     /// A guardrail beside the environment's defaults, as for 'guardrail set --metric'. Repeatable.
@@ -145,6 +143,17 @@ pub struct StartArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "Example:\n  featureops rollout list --since 2026-03-01")]
+pub struct ListArgs {
+    /// Also those that have ended, newest first.
+    #[arg(long)]
+    all: bool,
+    /// All that were under way at this time or later, such as 2026-03-01.
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    since: Option<Timestamp>,
+}
+
+#[derive(Debug, Args)]
 pub struct StatusArgs {
     /// The flag's key.
     flag: String,
@@ -184,7 +193,7 @@ pub async fn run(session: &Session, command: RolloutCommand) -> Result<(), Failu
             let rollout = fetch_release(session, &args).await?;
             return session.show(&rollout, |page| describe(page, &rollout, args.details));
         }
-        RolloutCommand::List { all } => return list(session, all).await,
+        RolloutCommand::List(args) => return list(session, &args).await,
         RolloutCommand::Pause(args) => (args, Action::Pause),
         RolloutCommand::Resume(args) => (args, Action::Resume),
         RolloutCommand::Advance(args) => (args, Action::Advance),
@@ -288,36 +297,44 @@ async fn status(session: &Session, flag: &str) -> Result<(), Failure> {
     session.show(&rollout, |page| describe(page, &rollout, false))
 }
 
-async fn list(session: &Session, show_ended: bool) -> Result<(), Failure> {
+async fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
+    let show_ended = args.all || args.since.is_some();
     let filters = v1::ListRolloutsRequest {
         show_ended,
+        show_earlier: show_ended,
+        start_time: args.since,
         ..Default::default()
     };
     let all = read_pages(session, MAX_LISTED, 500, filters).await?;
-    session.show(&all, |page| show::list(page, &all.rollouts))
+    session.show(&all, |page| {
+        show::list(page, &all.rollouts, show_ended);
+        if !all.next_page_token.is_empty() {
+            let shown = all.rollouts.len();
+            page.line(
+                Tone::Plain,
+                format!("Only the first {shown} rollouts are shown."),
+            );
+        }
+        if let Some(note) = rollouts_cut_note(all.complete_from_time.as_ref()) {
+            page.line(Tone::Plain, note);
+        }
+    })
 }
 
-fn planned(args: &StartArgs) -> Result<Vec<Stage>, Failure> {
+/// The stages that were given, or else the environment's, whose times yield to the options.
+async fn planned(session: &Session, args: &StartArgs) -> Result<Vec<Stage>, Failure> {
     let mut stages = match &args.stages {
         Some(text) => {
             parse_stages(text).map_err(|error| Failure::usage(format!("--stages: {error}")))?
         }
-        None => DEFAULT_STAGES
-            .map(|basis_points| Stage {
-                basis_points,
-                seconds: 0,
-                needs_approval: false,
-            })
-            .into(),
+        None => effective_stages(&guardrail::settings::get(session).await?),
     };
 
-    for (at, stage) in stages
-        .iter_mut()
-        .rev()
-        .enumerate()
-        .filter(|(_, stage)| stage.seconds == 0)
-    {
-        stage.seconds = if at == 0 { args.watch } else { args.stage_time }.unwrap_or(0);
+    for (at, stage) in stages.iter_mut().rev().enumerate() {
+        let option = if at == 0 { args.watch } else { args.stage_time };
+        if stage.seconds == 0 || args.stages.is_none() {
+            stage.seconds = option.unwrap_or(stage.seconds);
+        }
     }
 
     Ok(stages)
@@ -326,7 +343,7 @@ fn planned(args: &StartArgs) -> Result<Vec<Stage>, Failure> {
 async fn start(session: &Session, args: StartArgs) -> Result<(), Failure> {
     let rollout = Rollout {
         name: name(session, &args.flag)?,
-        stages: planned(&args)?,
+        stages: planned(session, &args).await?,
         variant: args.variant.unwrap_or_default(),
         conditions: crate::flag::everyday::conditions(args.audience.as_deref())?,
         attribute: args.by.unwrap_or_default(),

@@ -171,6 +171,10 @@ table! {
     METRIC_TYPES = 10, below: "a new leader learns it again";
     /// Reverting a decision leaves later decisions applied, and unrelated edits do not prevent it.
     SINGLE_REVERTS = 10, below: "it also reverts later moves, and any edit of the flag prevents the revert of a ship";
+    /// A flag keeps its earlier rollouts, and a rollout its last rollback.
+    PAST_ROLLOUTS = 10, below: "a new rollout replaces the last one, and a resume erases its rollback";
+    /// An environment has default stages for rollouts, and changing them needs approval.
+    DEFAULT_ROLLOUT_STAGES = 10, below: "they are refused";
     /// The policy `guard/7`, and the sums of every route of a service.
     ALL_ROUTES = 10, below: "`guard/6` decides, and judges requests that read no flag as one sum per service";
 }

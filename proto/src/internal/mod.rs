@@ -8,6 +8,7 @@ pub mod names;
 pub mod number;
 pub mod operation;
 pub mod roles;
+pub mod stages;
 pub mod targeting;
 pub mod token;
 pub mod units;

@@ -47,6 +47,7 @@ macro_rules! for_each_operation {
             StartRollout StartRolloutRequest, Rollouts.start_rollout, |request| request.rollout.as_ref().map_or("", |rollout| &rollout.name);
             ChangeRollout ChangeRolloutRequest, Rollouts.change_rollout, |request| &request.name;
             SetExperimentGuard SetExperimentGuardRequest, Guardrails.set_experiment_guard, |request| request.guard.as_ref().map_or("", |guard| &guard.name);
+            SetGuardSettings SetGuardSettingsRequest, Guardrails.set_guard_settings, |request| &request.parent;
             ConcludeExperiment ConcludeExperimentRequest, Summaries.conclude_experiment, |request| &request.name;
         }
     };

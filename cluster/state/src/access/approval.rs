@@ -14,7 +14,9 @@ use featureops_proto::log::{
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{Campaign, ChangePolicy, Decision, Flag, Guard, Principal};
+use featureops_proto::v1::{
+    Campaign, ChangePolicy, Decision, Flag, Guard, GuardSettings, Principal,
+};
 use prost::Message as _;
 
 use crate::State;
@@ -131,7 +133,10 @@ impl State {
                         .autonomy
                         .is_some_and(|levels| levels.growth > before.growth)
             }
-            C::PutRecord(put) => is_strict && self.redirects_rollback(put, environment, id),
+            C::PutRecord(put) => {
+                is_strict && self.redirects_rollback(put, environment, id)
+                    || self.changes_default_stages(put, environment)
+            }
             // The end is part of what was approved.
             C::CancelSchedule(cancel) => {
                 (is_strict && is_end(&cancel.name)) || self.drops_end_of_later_step(environment, id)
@@ -334,6 +339,15 @@ impl State {
             .zip(present.into_iter().zip(restored))
             .any(|(arm, (present, restored))| {
                 restored > present && arm.variant != flag.safe_variant()
+            })
+    }
+
+    /// Whether it changes the stages of later rollouts. Their reviewers may rely on the defaults, so no change counts as harmless.
+    fn changes_default_stages(&self, put: &PutRecord, environment: &str) -> bool {
+        self.feature_level() >= levels::DEFAULT_ROLLOUT_STAGES
+            && part(&put.name, 2) == GuardSettings::COLLECTION
+            && GuardSettings::decode(put.value.as_slice()).is_ok_and(|new| {
+                new.default_stages != self.guard_settings(environment).default_stages
             })
     }
 

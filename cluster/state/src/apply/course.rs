@@ -335,12 +335,14 @@ impl State {
         reason: String,
         effects: &mut Vec<Effect>,
     ) {
+        let decision = Name::format(&flag.0, Collection::Decisions, number);
+        self.note_rollback(ctx, flag, &reason, &decision);
         if let Some(rollout) = self.rollout_mut(flag) {
             rollout.undone = Some(Trip {
                 reason,
                 time: Some(timestamp(ctx.now_ms)),
                 principal: Some(ctx.principal.clone()),
-                decision: Name::format(&flag.0, Collection::Decisions, number),
+                decision,
             });
             self.reset_guard(ctx, flag);
             self.supersede_except(ctx, flag, number, effects);

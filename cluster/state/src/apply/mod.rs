@@ -48,7 +48,7 @@ mod owner;
 mod phase;
 mod receipts;
 mod replies;
-mod rollout;
+pub(crate) mod rollout;
 mod schedule;
 mod segment;
 mod skip;

@@ -29,8 +29,8 @@ use crate::guards::rollouts::{active, at_share, next_stage, served_share};
 use crate::guards::{check_rules, rollouts};
 use crate::state::{Key, key};
 
-const MAX_STAGES: usize = 20;
-const MAX_STAGE_SECONDS: u32 = 366 * 86_400;
+pub(crate) const MAX_STAGES: usize = 20;
+pub(crate) const MAX_STAGE_SECONDS: u32 = 366 * 86_400;
 const MAX_BYTES: usize = 64 << 10;
 const MAX_REASON_BYTES: usize = 2_000;
 const MAX_RELEASE_BYTES: usize = 128;
@@ -216,6 +216,7 @@ impl State {
         let detail = format!("{} in stages of {}", given.variant, stages.join(", "));
         let course =
             (self.feature_level() >= rollouts::COURSE_LEVEL).then(|| new_course(ctx.now_ms));
+        self.keep_last_rollout(&flag);
         if let Some(record) = self.flag_mut(&flag) {
             record.rollout = Some(Rollout {
                 state: Phase::Running.into(),
@@ -230,6 +231,7 @@ impl State {
                 before: Some(before),
                 course,
                 undone: None,
+                last_rollback: None,
                 measurement: 0,
                 ..given
             });

@@ -239,6 +239,7 @@ impl State {
         decision: &str,
         effects: &mut Vec<Effect>,
     ) {
+        self.note_rollback(ctx, key, reason, decision);
         let Some(record) = self.flag_mut(key) else {
             return;
         };

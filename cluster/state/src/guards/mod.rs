@@ -5,6 +5,8 @@ mod growth;
 mod logic;
 #[doc(hidden)]
 pub mod losses;
+#[doc(hidden)]
+pub mod past_rollouts;
 mod plan;
 pub(crate) mod ramps;
 mod readers;

@@ -37,7 +37,7 @@ const DAY_AFTER_PERIODS: i64 = 1_440;
 const DEFAULT_DEADLINE_SECONDS: u32 = 86_400;
 pub const COLLECTION: &str = "rollouts";
 /// In basis points.
-pub const DEFAULT_STAGES: [u32; 5] = [100, 500, 2_500, 5_000, BUCKETS];
+pub const DEFAULT_STAGES: [u32; 5] = featureops_proto::internal::stages::DEFAULT_STAGES;
 
 /// The environment and flag in a rollout's name.
 ///

@@ -1,18 +1,23 @@
 //! Guardrails that are not set on a flag: an environment's defaults and an experiment's. Also a rollout's stored sums.
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
+use featureops_proto::v1::rollout::Stage;
 use featureops_proto::v1::{
     ExperimentGuard, GateSums, GuardRule, GuardSettings, OnHarm, RolloutBaseline,
 };
 
 use super::{check_rules, rules};
 use crate::State;
+use crate::apply::rollout::{MAX_STAGE_SECONDS, MAX_STAGES};
 use crate::apply::{invalid, not_found, not_permitted, wrong_state};
+use crate::experiments::allocation::BUCKETS;
 use crate::guards::rollouts::LEVEL;
 use crate::store::{Change, Resource, WhenFull};
+use featureops_proto::internal::stages::{default_stages, stages_option};
 
 /// The id of an environment's [`GuardSettings`].
 pub const ID: &str = "default";
@@ -75,6 +80,29 @@ pub(super) fn fault(
         .map(|(_, field, fix)| (field, fix))
 }
 
+fn check_stages(stages: &[Stage]) -> Result<(), Refusal> {
+    let (Some(first), Some(last)) = (stages.first(), stages.last()) else {
+        return Ok(());
+    };
+    let is_rising = stages.is_sorted_by(|a, b| a.basis_points < b.basis_points);
+    let problem = if stages.len() > MAX_STAGES {
+        "must be at most 20"
+    } else if !is_rising
+        || !(1..BUCKETS).contains(&first.basis_points)
+        || last.basis_points != BUCKETS
+    {
+        "must begin below 100% and rise to it, as 5,25,100 does"
+    } else if first.needs_approval {
+        "cannot begin with a stage that needs approval, because the first stage is served at once"
+    } else if stages.iter().any(|stage| stage.seconds > MAX_STAGE_SECONDS) {
+        "must each last at most a year"
+    } else {
+        return Ok(());
+    };
+    let shown = stages.get(..=MAX_STAGES).unwrap_or(stages);
+    invalid("settings.default_stages", stages_option(shown), problem)
+}
+
 impl Resource for GuardSettings {
     const COLLECTION: &'static str = "guard-settings";
     const LEVEL: u32 = LEVEL;
@@ -98,6 +126,11 @@ impl Resource for GuardSettings {
                     .map(|_| "a Prometheus server".to_owned()),
             )
             .chain(undo)
+            .chain(
+                self.default_stages
+                    .iter()
+                    .map(|_| format!("stages {}", stages_option(&default_stages(self)))),
+            )
             .collect()
     }
 
@@ -108,6 +141,10 @@ impl Resource for GuardSettings {
                 &change.principal.id,
                 "only a person may change them",
             );
+        }
+
+        if change.state.feature_level() >= levels::DEFAULT_ROLLOUT_STAGES {
+            check_stages(&change.new.map(default_stages).unwrap_or_default())?;
         }
 
         let [old, new] = [change.old, change.new].map(|settings| settings?.defaults.as_ref());

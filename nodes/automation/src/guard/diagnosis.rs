@@ -136,7 +136,11 @@ fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<Incid
     }
 
     // Only a flag's last change can be found, so those that were listed before stay.
-    let is_new = |event: &&IncidentEvent| events.iter().all(|new| new.description != event.description);
+    let is_new = |event: &&IncidentEvent| {
+        events
+            .iter()
+            .all(|new| new.description != event.description)
+    };
     let earlier: Vec<_> = incident.related.iter().filter(is_new).cloned().collect();
     events.extend(earlier);
 
@@ -152,8 +156,15 @@ fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<Incid
 
     // Gradual harm may begin long after the change, and a flag's later changes hide it from the list above.
     if let Some(time_ms) = last_change_ms(state, window, &incident.flag, onset_ms) {
-        let change = event("flag_change", format!("flag {} changed", incident.flag), time_ms);
-        if events.iter().all(|listed| listed.description != change.description) {
+        let change = event(
+            "flag_change",
+            format!("flag {} changed", incident.flag),
+            time_ms,
+        );
+        if events
+            .iter()
+            .all(|listed| listed.description != change.description)
+        {
             events.truncate(MAX_RELATED - 1);
             events.push(change);
         }
@@ -293,7 +304,8 @@ fn locate(
         return;
     };
     let is_same_failure = |finding: &GuardReading| {
-        finding.variant == leading.variant && finding.rule.as_ref().map(whole).as_ref() == Some(rule)
+        finding.variant == leading.variant
+            && finding.rule.as_ref().map(whole).as_ref() == Some(rule)
     };
     if leading.variant.is_empty() || !is_same_failure(&leading) {
         return;

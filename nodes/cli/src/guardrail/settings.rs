@@ -1,12 +1,14 @@
 //! `guardrail defaults|prometheus`: an environment's default guardrails, and the server that queries go to.
 
 use clap::Args;
-use featureops_proto::v1::guard_settings::{Defaults, Prometheus};
+use featureops_proto::internal::stages::{effective_stages, stages_option};
+use featureops_proto::v1::guard_settings::{Defaults, Prometheus, Stage, Stages};
 use featureops_proto::v1::{self, GuardSettings};
 use featureops_state::guards::rules::option_text;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::Tone;
 use featureops_terminal::session::{Session, WriteArgs, rehearsed};
+use featureops_text::internal::review::parse_stages;
 
 use super::{RuleArg, parse_rule};
 use crate::rollout::OnHarmArg;
@@ -15,8 +17,9 @@ use crate::rollout::OnHarmArg;
 #[command(after_help = "Examples:
   featureops guardrail defaults
   featureops guardrail defaults --metric refund --metric server_spans.duration:limit=50%
+  featureops guardrail defaults --stages 5:30m,25:2h,100:approve
 
-Rollouts and experiments that have started keep their guardrails.")]
+Rollouts and experiments that have started keep their guardrails and stages.")]
 pub struct DefaultsArgs {
     /// A guardrail to add or change, as for 'guardrail set'. Repeatable.
     #[arg(long, value_name = "METRIC[:OPTIONS]", value_parser = parse_rule)]
@@ -30,6 +33,12 @@ pub struct DefaultsArgs {
     /// What a rollback does in rollouts that do not choose.
     #[arg(long, value_name = "WHAT")]
     on_harm: Option<OnHarmArg>,
+    /// The stages of rollouts that name none, as for 'rollout start'. Needs approval where changes do.
+    #[arg(long, value_name = "PERCENT[:SPAN],...")]
+    stages: Option<String>,
+    /// Go back to the stages 1,5,25,50,100.
+    #[arg(long, conflicts_with = "stages")]
+    reset_stages: bool,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -79,7 +88,24 @@ async fn set(
     session.writer(write)?.write(request).await
 }
 
+fn parsed_stages(text: &str) -> Result<Stages, Failure> {
+    let stages =
+        parse_stages(text).map_err(|error| Failure::usage(format!("--stages: {error}")))?;
+    let stages = stages.into_iter().map(|stage| Stage {
+        basis_points: stage.basis_points,
+        seconds: stage.seconds,
+        needs_approval: stage.needs_approval,
+    });
+    Ok(Stages {
+        stages: stages.collect(),
+    })
+}
+
 pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failure> {
+    let default_stages = match &args.stages {
+        Some(text) => Some(parsed_stages(text)?),
+        None => args.reset_stages.then(Stages::default),
+    };
     let mut rules = super::resolved(session, args.metric).await?;
     if !rules.is_empty() && !args.replace {
         let now = get(session).await?;
@@ -100,6 +126,7 @@ pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failu
         GuardSettings {
             defaults,
             on_harm: OnHarmArg::number(args.on_harm),
+            default_stages,
             ..Default::default()
         },
         &args.write,
@@ -116,6 +143,10 @@ pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failu
 
         page.line(Tone::Plain, heading);
         rules.iter().for_each(|rule| page.line(Tone::Plain, format!("  {}", option_text(rule))));
+        if settings.default_stages.is_some() || args.reset_stages {
+            let stages = stages_option(&effective_stages(&settings));
+            page.line(Tone::Plain, format!("Rollouts that name no stages use {stages}."));
+        }
         if settings.on_harm() == v1::OnHarm::Undo {
             page.line(Tone::Plain, "A rollback undoes only the rollout, unless that says otherwise.");
         }

@@ -11,7 +11,7 @@ use featureops_proto::v1::{self, OnHarm, Rollout};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{key_of, plural, word_of};
 use featureops_text::internal::cut::Cut;
-use featureops_text::internal::review::stages;
+use featureops_text::internal::review::{rollout_outcome, stages};
 use featureops_text::span::{moment_text, span_text};
 use featureops_text::words;
 
@@ -317,18 +317,34 @@ pub fn on_harm(rollout: &Rollout) -> String {
     .to_owned()
 }
 
-pub fn list(page: &mut Page, all: &[Rollout]) {
-    page.list(all.iter(), "no rollouts", |rollout| {
+pub fn list(page: &mut Page, all: &[Rollout], with_ended: bool) {
+    let columns = |rollout: &Rollout| {
         let share = words::basis_points(rollout.basis_points);
+        let outcome = rollout_outcome(rollout).map_or_else(|| state(rollout), str::to_owned);
         [
             ("FLAG", Cell::new(key_of(&rollout.name))),
             ("VARIANT", Cell::new(&rollout.variant)),
-            ("STATE", Cell::new(state(rollout))),
+            ("STATE", Cell::new(outcome)),
             ("SHARE", Cell::number(share)),
             (
                 "STARTED",
                 Cell::new(moment_text(rollout.start_time.as_ref())),
             ),
         ]
+    };
+    if !with_ended {
+        page.list(all.iter(), "no rollouts", columns);
+        return;
+    }
+
+    page.list(all.iter(), "no rollouts", |rollout| {
+        let [flag, variant, outcome, share, started] = columns(rollout);
+        let end = rollout
+            .end_time
+            .as_ref()
+            .map(|time| moment_text(Some(time)));
+        let ended = ("ENDED", Cell::new(end.unwrap_or_default()));
+        let release = ("RELEASE", Cell::new(&rollout.release));
+        [flag, variant, outcome, share, started, ended, release]
     });
 }

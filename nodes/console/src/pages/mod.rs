@@ -23,6 +23,7 @@ mod layers;
 mod memory;
 mod metrics;
 mod models;
+mod rollouts;
 mod segments;
 mod settings;
 mod stale;
@@ -102,6 +103,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["flags", _, "release"] => flags::switch::show(cx).boxed(),
         ["inbox"] => inbox::show(cx).boxed(),
         ["guardrails"] => guardrails::list(cx).boxed(),
+        ["rollouts"] => rollouts::list(cx).boxed(),
         ["incidents"] => incidents::list(cx).boxed(),
         ["incidents", _] => incidents::show(cx).boxed(),
         ["memory"] => memory::search(cx).boxed(),

@@ -40,6 +40,7 @@ static SECTIONS: [Section; 8] = [
         first: ("flags", "Flags"),
         icon: "M4 18V3h12l-3 4 3 4H4",
         further: &[
+            ("rollouts", "Rollouts"),
             ("guardrails", "Guarded flags"),
             ("stale", "Stale flags"),
             ("environments", "Environments"),

@@ -12,9 +12,11 @@ use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
+use featureops_state::guards::past_rollouts::was_rolled_back;
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::cut::{Cut, more_text};
+use featureops_text::internal::review::{rollout_outcome, rollouts_cut_note};
 use featureops_text::span::moment_text;
 use featureops_text::words;
 use prost_types::Timestamp;
@@ -24,7 +26,7 @@ use super::describe::{self, Setup};
 use super::kept::{self, Shortened};
 use super::reports::{self, MAX_ITEMS, counted, list};
 use super::search::{self, author, in_period, versions};
-use super::{Caller, answer, experiments, scope};
+use super::{Caller, answer, causes, experiments, scope};
 use crate::services::administration::Administration;
 
 const DIGEST_SECONDS: i64 = 7 * 86_400;
@@ -434,7 +436,7 @@ fn flag_changes(caller: &Caller, step: &Step) -> (Cut<Changed>, Shortened) {
     (Cut::new(found, MAX_ITEMS).map(line), shortened)
 }
 
-/// Changes to flags, experiments, segments and metrics, newest first.
+/// Deploys, and changes to flags, experiments, segments and metrics, newest first.
 pub async fn changes(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
     let intent = &step.intent;
     let only = match step.value.as_str() {
@@ -494,6 +496,24 @@ pub async fn changes(caller: &Caller, step: &Step) -> Result<AskResponse, Status
         }));
     }
     notes.extend(kept::audit_note(caller, intent));
+
+    // A deploy has no author here.
+    if only.is_empty() && intent.author.is_none() {
+        let deploys = causes::deploys(caller, step, 0).await?;
+        notes.extend(causes::deploys_note(caller, step).filter(|_| !deploys.is_empty()));
+        all.extend(deploys.iter().map(|deploy| {
+            let time = featureops_proto::timestamp(deploy.time_ms);
+            Changed {
+                text: format!(
+                    "{}: deploy: {}",
+                    moment_text(Some(&time)),
+                    causes::deploy_text(deploy)
+                ),
+                time: Some(time),
+                flag: String::new(),
+            }
+        }));
+    }
 
     all.sort_by_key(|changed| {
         std::cmp::Reverse(changed.time.as_ref().map(featureops_proto::unix_ms))
@@ -619,8 +639,52 @@ async fn all_under_way(caller: &Caller) -> Result<Vec<under_way::Entry>, Status>
     .await
 }
 
+/// The rollouts that started in the question's period, or that had the outcome that it asks for then.
+fn past_rollouts(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    caller.may_call("RolloutService/ListRollouts")?;
+    let replica = &caller.host.replica;
+    let history = replica.read(|state| state.rollout_history(&caller.environment, &|_| true));
+    let time_of = |rollout: &v1::Rollout| match (step.value.as_str(), rollout.state()) {
+        ("rolled back", _) => rollout.last_rollback.as_ref()?.time,
+        ("completed", v1::rollout::State::Completed) => rollout.end_time,
+        ("cancelled", v1::rollout::State::Cancelled) if !was_rolled_back(rollout) => {
+            rollout.end_time
+        }
+        ("started", _) => rollout.start_time,
+        _ => None,
+    };
+
+    let line = |(_, rollout): &(String, v1::Rollout)| {
+        let flag = key_of(&rollout.name);
+        let time = time_of(rollout).filter(|time| in_period(&step.intent, Some(*time)))?;
+        let release = reason_text(&rollout.release);
+        let state = reports::word(rollout.state().as_str_name());
+        let outcome = rollout_outcome(rollout).unwrap_or(&state);
+        let rollback = rollout.last_rollback.as_ref();
+        let reason = rollback.map(|rollback| format!(": {}", rollback.reason));
+        reports::sees(caller, step, flag).then(|| {
+            let time = moment_text(Some(&time));
+            format!(
+                "{time}: {flag}{release}: {outcome}{}",
+                reason.unwrap_or_default()
+            )
+        })
+    };
+
+    let qualifier = format!(" {}{}", step.value, scope::text(step));
+    let found = history.rollouts.iter().filter_map(line).collect();
+    let mut lines = counted("rollout", &qualifier, found);
+    let complete_from = history.complete_from_ms.map(featureops_proto::timestamp);
+    let is_reached = |time: &Timestamp| step.intent.since < Some(time.seconds);
+    lines.extend(rollouts_cut_note(complete_from.filter(is_reached).as_ref()));
+    Ok(lines)
+}
+
 /// The rollouts under way, or only those that stand still, each with its standing.
 pub async fn rollouts(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    if step.asks_for_past_rollouts() {
+        return past_rollouts(caller, step);
+    }
     let is_halted = step.value == "halted";
     let mut entries = all_under_way(caller).await?;
     entries.retain(|entry| {

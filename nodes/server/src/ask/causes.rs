@@ -63,7 +63,10 @@ pub fn deploy_text(deploy: &Deploy) -> String {
         name => name,
     };
 
-    let mut parts = vec![format!("{service} started to report version {}", deploy.version)];
+    let mut parts = vec![format!(
+        "{service} started to report version {}",
+        deploy.version
+    )];
     if deploy.fails_more {
         parts.push(format!(
             "{} of its first {} failed, against {} for earlier versions",
@@ -140,7 +143,11 @@ pub fn findings(causes: &RecentCauses, environment: &str) -> Vec<String> {
 /// Says what a comparison that blamed no flag has covered.
 pub fn coverage(causes: &RecentCauses) -> String {
     let mut lines = vec![flag_coverage(causes)];
-    lines.extend(deploy_lines(causes, false, "A deploy showed no clear harm in its first requests"));
+    lines.extend(deploy_lines(
+        causes,
+        false,
+        "A deploy showed no clear harm in its first requests",
+    ));
     lines.join("\n")
 }
 

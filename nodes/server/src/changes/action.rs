@@ -1,9 +1,11 @@
 //! Names a command in a few words, for the title of its review.
 
 use featureops_automation::campaigns::actor::price_bounds;
+use featureops_proto::internal::stages::{effective_stages, stages_option};
 use featureops_proto::log::ChangeCampaign;
 use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command;
+use featureops_proto::v1::GuardSettings;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
     AutonomyLevel, Campaign, ExperimentConclusion, ExperimentGuard, GuardRule, OnHarm, Rollout,
@@ -314,6 +316,13 @@ fn protection_action(command: &Command) -> Option<String> {
                 key(&put.name),
                 guardrails(&guard.rules)
             )
+        }
+        Command::PutRecord(put)
+            if put.name.split('/').nth(2) == Some(GuardSettings::COLLECTION) =>
+        {
+            let settings = <GuardSettings as prost::Message>::decode(put.value.as_slice());
+            let stages = stages_option(&effective_stages(&settings.unwrap_or_default()));
+            format!("set the defaults of rollouts, with the stages {stages}")
         }
         Command::PutRecord(put) => {
             let guard =

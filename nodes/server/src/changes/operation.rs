@@ -38,13 +38,24 @@ use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::summary::Summaries;
 
-/// Refuses an operation that an older node would drop from a stored change request.
+/// Refuses an operation that an older node would drop from a stored change request, or that must not be stored there.
 fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
+    if let Operation::SetGuardSettings(set) = operation
+        && set
+            .settings
+            .iter()
+            .any(|settings| settings.prometheus.is_some())
+    {
+        let message = "a change request cannot name a Prometheus server, because its readers would see the secrets; run that command by itself";
+        return Err(Status::invalid_argument(message));
+    }
+
     let is_new = matches!(
         operation,
         Operation::ResumeCampaign(_)
             | Operation::StopCampaign(_)
             | Operation::ConcludeExperiment(_)
+            | Operation::SetGuardSettings(_)
     );
     let level = levels::APPROVAL_BY_EFFECT;
     if is_new
@@ -54,7 +65,7 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
             .read(|state| state.feature_level() < level)
     {
         let message = format!(
-            "a change request can resume or stop a campaign, or save a conclusion, from feature level {level}; \
+            "a change request can resume or stop a campaign, save a conclusion or change guardrail defaults, from feature level {level}; \
              run that command by itself, or see 'featureops upgrade plan'"
         );
         return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));

@@ -6,6 +6,7 @@ use featureops_guard::{ALL_TRAFFIC, Bin};
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::internal::flag::on_variant;
 use featureops_proto::internal::names;
+use featureops_proto::internal::stages::{effective_stages, stages_option};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::guard_rule::Source;
@@ -16,7 +17,6 @@ use featureops_proto::v1::{
     AssessImpactRequest, Flag, GuardRule, ImpactAssessment, Rollout, RolloutOutlook,
 };
 use featureops_state::State;
-use featureops_state::rollouts::DEFAULT_STAGES;
 use featureops_state::telemetry::{Histogram, TOTALS};
 use featureops_text::format::{key_of, shell_word};
 use featureops_text::rule::describe_clause;
@@ -181,7 +181,7 @@ fn release(before: &Flag, after: &Flag) -> Option<Rollout> {
     })
 }
 
-fn command_line(environment: &str, flag: &Flag, given: &Rollout) -> String {
+fn command_line(environment: &str, flag: &Flag, given: &Rollout, defaults: &[Stage]) -> String {
     let mut words = vec![format!(
         "featureops rollout start {}",
         shell_word(key_of(&flag.name))
@@ -198,12 +198,8 @@ fn command_line(environment: &str, flag: &Flag, given: &Rollout) -> String {
     if !given.conditions.is_empty() {
         option("for", &describe_clause(&given.conditions));
     }
-    let shares = given.stages.iter().map(|stage| stage.basis_points);
-    if shares.clone().ne(DEFAULT_STAGES) {
-        option(
-            "stages",
-            &Vec::from_iter(shares.map(|share| (f64::from(share) / 100.0).to_string())).join(","),
-        );
+    if given.stages != defaults {
+        option("stages", &stages_option(&given.stages));
     }
 
     given
@@ -228,7 +224,7 @@ fn present_share(before: &Flag, after: &Flag) -> u32 {
 }
 
 /// The stages that were asked for, or else the default ones between the present share and the draft's.
-fn wanted_stages(assessment: &ImpactAssessment, present: u32) -> Vec<Stage> {
+fn wanted_stages(assessment: &ImpactAssessment, present: u32, defaults: &[Stage]) -> Vec<Stage> {
     let mut shares: Vec<u32> = assessment
         .stages
         .iter()
@@ -238,18 +234,27 @@ fn wanted_stages(assessment: &ImpactAssessment, present: u32) -> Vec<Stage> {
     if let [last] = shares[..] {
         shares.splice(
             ..0,
-            DEFAULT_STAGES
-                .into_iter()
+            defaults
+                .iter()
+                .map(|stage| stage.basis_points)
                 .filter(|share| present < *share && *share < last),
         );
     }
 
     shares
         .into_iter()
-        .map(|basis_points| Stage {
-            basis_points,
-            seconds: 0,
-            needs_approval: false,
+        .map(|basis_points| {
+            let default = defaults
+                .iter()
+                .find(|stage| stage.basis_points == basis_points);
+            let plain = Stage {
+                basis_points,
+                ..Stage::default()
+            };
+            default
+                .copied()
+                .filter(|_| assessment.stages.len() == 1)
+                .unwrap_or(plain)
         })
         .collect()
 }
@@ -288,7 +293,12 @@ pub fn advise(
 
     // A running ramp counts as far as it has come.
     let [present, drafted] = Serving::around(before, after, state.log_time_ms());
-    let wanted = wanted_stages(assessment, present_share(present.fixed(), drafted.fixed()));
+    let defaults = effective_stages(&state.guard_settings(environment));
+    let wanted = wanted_stages(
+        assessment,
+        present_share(present.fixed(), drafted.fixed()),
+        &defaults,
+    );
     recommend(
         assessment,
         &stages(&wanted, 0, true, state.telemetry_period_ms()),
@@ -365,7 +375,7 @@ pub fn advise(
     );
 
     assessment.rollout = Some(RolloutOutlook {
-        command: command_line(environment, before, &given),
+        command: command_line(environment, before, &given, &defaults),
         seconds: seconds.map(|seconds| seconds.into_iter().fold(0, u32::saturating_add)),
         checks,
         by_time: given.by_time,

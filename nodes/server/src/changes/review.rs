@@ -15,6 +15,7 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{
     AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, OnHarm, Rule,
 };
+use featureops_state::store::Resource as _;
 use featureops_state::store::parse_record_name;
 use featureops_state::{Shards, State};
 use featureops_text::format::{key_of, plural};
@@ -292,6 +293,19 @@ fn add_guardrails(
     after: &State,
     commands: &[Command],
 ) {
+    let defaults = [before, after].map(|state| {
+        let settings = state.guard_settings(environment).audited();
+        Some(
+            settings
+                .into_iter()
+                .map(|line| line + "\n")
+                .collect::<String>(),
+        )
+    });
+    if defaults.first() != defaults.last() {
+        add_diff(review, "Defaults of rollouts", defaults);
+    }
+
     for command in commands {
         if let Command::PutRecord(put) = command
             && let Ok((_, key)) = parse_record_name::<Guard>(&put.name)

@@ -9,6 +9,7 @@ use featureops_core::{Core, refusal};
 use featureops_guard::suggest::{refusals, with_defaults};
 use featureops_guard::wording::is_business_metric_per_event;
 use featureops_proto::internal::flag::on_variant;
+use featureops_proto::internal::stages::effective_stages;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self};
 use featureops_proto::v1::edit_flag_request::Share;
@@ -157,20 +158,15 @@ fn check_alone(
 
 /// The stages above the present share, with their times.
 pub fn stages(given: &[Stage], present: u32, is_guarded: bool, period_ms: i64) -> Vec<Stage> {
-    let defaults = rollouts::DEFAULT_STAGES.map(|basis_points| Stage {
-        basis_points,
-        seconds: 0,
-        needs_approval: false,
-    });
-
-    let mut stages = if given.is_empty() { &defaults } else { given }.to_vec();
+    let mut stages = given.to_vec();
     stages.retain(|stage| present == 0 || stage.basis_points > present);
 
     // A rollout begins with a control to compare with.
+    // The first stage is served at once, so it cannot be one that waits for approval.
     if present > 0
         && stages
             .first()
-            .is_some_and(|first| first.basis_points == ALL)
+            .is_some_and(|first| first.basis_points == ALL || first.needs_approval)
     {
         stages.insert(
             0,
@@ -329,8 +325,13 @@ fn complete(
 
     let (guardrails, is_guarded) = guardrails(state, environment, key, given)?;
     check_alone(state, environment, key, &before, given, &guardrails)?;
+    let defaults = effective_stages(&state.guard_settings(environment));
     let stages = stages(
-        &given.stages,
+        if given.stages.is_empty() {
+            &defaults
+        } else {
+            &given.stages
+        },
         present,
         is_guarded,
         state.telemetry_period_ms(),

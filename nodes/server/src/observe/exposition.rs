@@ -400,6 +400,17 @@ impl Metrics {
             state.guarded_flags().len(),
         );
 
+        let rollouts = super::rollouts::count(state);
+        self.gauges(
+            "rollouts",
+            "rollouts that have not ended",
+            "state",
+            rollouts.states,
+        );
+        let help =
+            "rollouts that completed, were rolled back or were cancelled in the last 30 days";
+        self.gauges("rollout_outcomes", help, "outcome", rollouts.outcomes);
+
         let blind = health::blind_flags(state);
         let problems = blind
             .iter()

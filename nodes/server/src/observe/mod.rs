@@ -3,6 +3,7 @@
 pub mod doctor;
 pub mod exposition;
 mod otlp;
+mod rollouts;
 pub mod telemetry;
 
 pub use featureops_core::observation;

@@ -142,6 +142,12 @@ impl GuardrailService for Guardrails {
                 .into();
         }
 
+        if let Some(stages) = given.default_stages {
+            let level = featureops_proto::internal::levels::DEFAULT_ROLLOUT_STAGES;
+            self.0.require_level(level, "default stages need")?;
+            value.default_stages = Some(stages).filter(|all| !all.stages.is_empty());
+        }
+
         if let Some(mut defaults) = given.defaults {
             defaults.rules = self
                 .0

@@ -20,6 +20,7 @@ use featureops_proto::v1::{
     ListRolloutsResponse, Rollout, StartRolloutRequest,
 };
 use featureops_serving::host::Host;
+use featureops_state::guards::past_rollouts::{History, lasted_until};
 use featureops_state::{State, rollouts};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
@@ -100,6 +101,34 @@ fn newer_request(
         .map(|(_, rollout)| rollout)
 }
 
+fn history_page(
+    history: History,
+    environment: &str,
+    request: &ListRolloutsRequest,
+) -> Result<ListRolloutsResponse, Status> {
+    let since_ms = request.start_time.as_ref().map_or(i64::MIN, unix_ms);
+    let scope = ["earlier rollouts", environment, &since_ms.to_string()];
+    let page = Page::of(request.page_size, &request.page_token, &scope)?;
+    let shown = history
+        .rollouts
+        .into_iter()
+        .filter(|(key, rollout)| *key > page.after && lasted_until(rollout, since_ms));
+    let (found, next_page_token) = page.cut_by(
+        shown,
+        |(key, _)| key.clone(),
+        |(_, rollout)| rollout.encoded_len(),
+    );
+
+    Ok(ListRolloutsResponse {
+        rollouts: found.into_iter().map(|(_, rollout)| rollout).collect(),
+        next_page_token,
+        complete_from_time: history
+            .complete_from_ms
+            .filter(|from_ms| *from_ms > since_ms)
+            .map(featureops_proto::timestamp),
+    })
+}
+
 pub fn change_command(request: &ChangeRolloutRequest) -> Command {
     let ChangeRolloutRequest {
         name,
@@ -166,6 +195,15 @@ impl RolloutService for Rollouts {
     ) -> Reply<ListRolloutsResponse> {
         let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?;
+        if request.show_earlier {
+            let sees = |flag: &str| super::sees(&extensions, flag);
+            let history = self
+                .0
+                .replica
+                .read(|state| state.rollout_history(environment, &sees));
+            return history_page(history, environment, &request).map(Response::new);
+        }
+
         let page = Page::of(
             request.page_size,
             &request.page_token,
@@ -194,6 +232,7 @@ impl RolloutService for Rollouts {
         Ok(Response::new(ListRolloutsResponse {
             rollouts: found,
             next_page_token,
+            complete_from_time: None,
         }))
     }
 

@@ -30,6 +30,34 @@ pub fn status(status: &FlagStatus) -> String {
     text.to_owned()
 }
 
+/// What became of a rollout that was rolled back and then went on or ended. `None` if its state says everything.
+#[must_use]
+pub fn rollout_outcome(rollout: &featureops_proto::v1::Rollout) -> Option<&'static str> {
+    use featureops_proto::v1::rollout::State as Phase;
+
+    let rollback = rollout.last_rollback.as_ref()?;
+    let time_ms = |time: Option<_>| time.as_ref().map(featureops_proto::unix_ms);
+    match rollout.state() {
+        Phase::Completed if time_ms(rollback.time) > time_ms(rollout.end_time) => {
+            Some("completed, then rolled back")
+        }
+        Phase::Completed => Some("rolled back, then completed"),
+        Phase::Cancelled => Some("rolled back, then cancelled"),
+        _ => None,
+    }
+}
+
+/// What to say below a list of rollouts that is complete only from a time on.
+#[must_use]
+pub fn rollouts_cut_note(complete_from: Option<&prost_types::Timestamp>) -> Option<String> {
+    complete_from.map(|time| {
+        format!(
+            "Rollouts from before {} may be missing, because a flag keeps only its newest.",
+            crate::span::moment_text(Some(time))
+        )
+    })
+}
+
 /// Reads percentages with optional times, as `1, 5%:30m, 100`.
 ///
 /// # Errors

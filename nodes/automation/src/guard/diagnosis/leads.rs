@@ -62,7 +62,12 @@ impl Side<'_> {
     }
 
     /// The events of a telemetry metric by period. A counter has them in its sum, if `may_be_counter`.
-    fn events(&self, window: &Window<'_>, metric: &str, may_be_counter: bool) -> BTreeMap<i64, f64> {
+    fn events(
+        &self,
+        window: &Window<'_>,
+        metric: &str,
+        may_be_counter: bool,
+    ) -> BTreeMap<i64, f64> {
         let prefix = [window.environment, self.flag, metric, self.variant];
         window.core.replica.read(|state| {
             let mut events = BTreeMap::new();
@@ -93,7 +98,8 @@ impl Side<'_> {
             // A label holds only the start of a long name.
             !rule.service.is_empty()
                 && service.is_some_and(|service| {
-                    service != rule.service && !(service.len() > 40 && rule.service.starts_with(service))
+                    service != rule.service
+                        && !(service.len() > 40 && rule.service.starts_with(service))
                 })
         };
 
@@ -105,11 +111,13 @@ impl Side<'_> {
                 let period = point.start_ms / window.period_ms;
                 if self.periods.contains(&period) && !point.segment.iter().any(is_other_service) {
                     periods.insert(period);
-                    sums.entry(point.segment.to_vec()).or_default().add(Sums::new(
-                        scale * point.n,
-                        scale * point.sum,
-                        scale * point.sum_squares,
-                    ));
+                    sums.entry(point.segment.to_vec())
+                        .or_default()
+                        .add(Sums::new(
+                            scale * point.n,
+                            scale * point.sum,
+                            scale * point.sum_squares,
+                        ));
                 }
             }
         });
@@ -174,11 +182,16 @@ pub fn segments(
         let [(mut before, periods_before), (mut during, periods_during)] =
             segment_metrics(rule, is_only_route)
                 .iter()
-                .map(|metric| sides.each_ref().map(|side| side.segment_sums(window, rule, metric)))
+                .map(|metric| {
+                    sides
+                        .each_ref()
+                        .map(|side| side.segment_sums(window, rule, metric))
+                })
                 .find(|[_, (during, _)]| !during.is_empty())?;
 
-        let is_occurrences =
-            |sums: &Sums| sums.n == 0.0 || (rule.source() == Source::Outcomes && sums.n == sums.sum);
+        let is_occurrences = |sums: &Sums| {
+            sums.n == 0.0 || (rule.source() == Source::Outcomes && sums.n == sums.sum)
+        };
         measure.is_count = before.values().chain(during.values()).all(is_occurrences);
 
         // If only occurrences are reported, each segment's exposure is that of its side.
@@ -188,7 +201,11 @@ pub fn segments(
             for ((sums, periods), side) in exposed.into_iter().zip(sides) {
                 let stretch = periods.first().map_or(0, |first| {
                     let is_by_variant = side.flag != ALL_TRAFFIC;
-                    let start = if is_by_variant { side.periods.start() } else { first };
+                    let start = if is_by_variant {
+                        side.periods.start()
+                    } else {
+                        first
+                    };
                     side.periods.end() - start + 1
                 });
                 for labels in all.iter().filter(|_| stretch > 0) {
@@ -199,7 +216,9 @@ pub fn segments(
         }
         [before, during]
     } else {
-        sides.each_ref().map(|side| side.segment_rates(window, rule))
+        sides
+            .each_ref()
+            .map(|side| side.segment_rates(window, rule))
     };
     if sums.iter().any(BTreeMap::is_empty) {
         return None;
@@ -263,18 +282,24 @@ fn requests(
             for (requests, side) in both.iter_mut().zip(sides) {
                 requests.retain(|period, count| side.periods.contains(period) && *count > 0.0);
             }
-            both.iter().all(|requests| !requests.is_empty()).then_some(both)
+            both.iter()
+                .all(|requests| !requests.is_empty())
+                .then_some(both)
         })
 }
 
 /// Stands in for requests that nothing counts: each side's share, in each of its periods in which anything was recorded.
 fn shares(window: &Window<'_>, kind: &AggregateKind, sides: &Sides<'_>) -> [BTreeMap<i64, f64>; 2] {
     let recorded: BTreeSet<i64> = window.core.replica.read(|state| {
-        let points = sides.iter().flat_map(|side| side.points(state, window, kind));
+        let points = sides
+            .iter()
+            .flat_map(|side| side.points(state, window, kind));
         points.map(|(period, ..)| period).collect()
     });
     sides.each_ref().map(|side| {
-        let periods = recorded.iter().filter(|period| side.periods.contains(period));
+        let periods = recorded
+            .iter()
+            .filter(|period| side.periods.contains(period));
         periods.map(|period| (*period, side.share)).collect()
     })
 }
@@ -312,7 +337,9 @@ pub fn grown(
             .into_iter()
             .map(|(start_ms, _)| start_ms / window.period_ms)
             .collect();
-        let points = sides.each_ref().map(|side| side.points(state, window, kind));
+        let points = sides
+            .each_ref()
+            .map(|side| side.points(state, window, kind));
 
         // Logs may begin to arrive later than spans. Exceptions are absent while all is well.
         let first_recorded = points.iter().flatten().map(|(period, ..)| *period).min();

@@ -87,7 +87,10 @@ fn histories(state: &State, window: &Window<'_>) -> BTreeMap<String, BTreeMap<St
     services
 }
 
-fn pooled<'a>(histories: impl Iterator<Item = &'a History>, periods: &RangeInclusive<i64>) -> Requests {
+fn pooled<'a>(
+    histories: impl Iterator<Item = &'a History>,
+    periods: &RangeInclusive<i64>,
+) -> Requests {
     let mut all = Requests::default();
     for (_, requests) in histories.flat_map(|history| history.range(periods.clone())) {
         all.add(*requests);
@@ -123,7 +126,9 @@ pub fn find(core: &Core, environment: &str, since_ms: i64) -> Vec<Deploy> {
         for (version, history) in versions.iter().filter(|(version, _)| !version.is_empty()) {
             let first = first_period(history);
             // Versions that run side by side need not be seen in the same period first.
-            let older = versions.values().filter(|other| first_period(other) < first - 1);
+            let older = versions
+                .values()
+                .filter(|other| first_period(other) < first - 1);
             if older.clone().next().is_none() || first < since_ms.div_euclid(window.period_ms) {
                 continue;
             }
@@ -146,7 +151,12 @@ pub fn find(core: &Core, environment: &str, since_ms: i64) -> Vec<Deploy> {
         let new = deploy.requests;
         let old = deploy.earlier;
         deploy.fails_more = is_worse(REQUEST_ERRORS, new.failures, old.failures, candidates);
-        deploy.is_slower = is_worse(REQUEST_DURATION, new.milliseconds, old.milliseconds, candidates);
+        deploy.is_slower = is_worse(
+            REQUEST_DURATION,
+            new.milliseconds,
+            old.milliseconds,
+            candidates,
+        );
     }
 
     let failing = deploys.iter_mut().filter(|deploy| deploy.fails_more);

@@ -1,6 +1,7 @@
 //! A flag's rollout: starting it, its stages and evidence, and the buttons that steer it.
 
 use featureops_proto::internal::levels;
+use featureops_proto::internal::stages::{effective_stages, stages_option};
 use featureops_text::internal::review::parse_stages;
 use v1::change_rollout_request::Action;
 use v1::rollout::State;
@@ -43,8 +44,19 @@ async fn standing_guardrails(cx: &Context) -> Result<Vec<v1::GuardRule>> {
         .collect())
 }
 
+/// The stages that an empty field stands for, as people type them.
+async fn default_stages(cx: &Context) -> Result<String> {
+    let request = v1::GetGuardSettingsRequest {
+        parent: cx.parent(),
+    };
+    let settings = cx.optional(request).await?.unwrap_or_default();
+    let stages = effective_stages(&settings);
+    Ok(stages_option(&stages).replace(',', ", "))
+}
+
 pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let standing = standing_guardrails(cx).await?;
+    let default_stages = default_stages(cx).await?;
     let metrics = metrics::all(cx).await?;
     let watched: Vec<String> = standing
         .iter()
@@ -67,7 +79,7 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         }
         div.fields {
             (cx.field("rollout_guardrail", label).select([("", none.to_owned())].into_iter().chain(keys)))
-            (cx.field("rollout_stages", "Stages (%)").example("1, 5, 25, 50, 100").hint("A stage may have a time, as 25:2h, or wait for a person, as 100:approve."))
+            (cx.field("rollout_stages", "Stages (%)").example(&default_stages).hint("A stage may have a time, as 25:2h, or wait for a person, as 100:approve."))
             (release::variant_field(cx, flag, "rollout_variant"))
         }
         (release::audience_fields(cx, "rollout_audience", "rollout_by"))

@@ -2,6 +2,7 @@
 
 mod later;
 mod serving;
+mod stages;
 
 use featureops_automation::guard::defaults;
 use featureops_automation::tasks::precondition;

@@ -232,11 +232,10 @@ impl Planner<'_> {
                 ]);
             }
             _ => {
-                let stages: Vec<u32> = intent
-                    .rollout_stages(f64::from(current) / 100.0)
-                    .into_iter()
-                    .map(basis_points)
-                    .collect();
+                let stages = self.default_shares(intent, current)?.unwrap_or_else(|| {
+                    let percents = intent.rollout_stages(f64::from(current) / 100.0);
+                    percents.into_iter().map(basis_points).collect()
+                });
 
                 if stages.first() < Some(&current) || stages.last() <= Some(&current) {
                     return Err(format!(
@@ -655,11 +654,8 @@ impl Planner<'_> {
             );
         }
 
-        let stage = |share: &u32| v1::rollout::Stage {
-            basis_points: *share,
-            seconds: if *share == last { 0 } else { seconds.max(1) },
-            needs_approval: false,
-        };
+        let stage =
+            |share: &u32| self.stage(*share, if *share == last { 0 } else { seconds.max(1) });
 
         let mut rollout = v1::Rollout {
             name: caller.name("rollouts", &self.intent.flag),

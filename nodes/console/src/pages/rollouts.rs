@@ -1,0 +1,55 @@
+//! The rollouts of an environment, with their outcomes.
+
+use featureops_text::internal::review::{rollout_outcome, rollouts_cut_note};
+
+use crate::pages::prelude::*;
+
+const UNDER_WAY: i32 = 1;
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let request = v1::ListRolloutsRequest {
+        show_earlier: cx.form.choice("filter") != UNDER_WAY,
+        ..cx.current_page(PAGE_SIZE)
+    };
+    let page = cx.read(request).await?;
+    let flags = page.rollouts.iter().map(|rollout| key_of(&rollout.name));
+    cx.read_flag_names(flags.collect()).await?;
+
+    let rows = page.rollouts.iter().map(|rollout| {
+        let outcome = match rollout_outcome(rollout) {
+            Some(outcome) => ui::badge(Tone::Bad, &text::sentence(outcome)),
+            None => ui::state(rollout.state().as_str_name()),
+        };
+        let rollback = rollout.last_rollback.as_ref();
+        row![
+            cx.link("flags", key_of(&rollout.name)),
+            rollout.release,
+            html! { (outcome) @if let Some(rollback) = rollback { " " small { (rollback.reason) } } },
+            text::share(rollout.basis_points),
+            cx.time(rollout.start_time),
+            html! { @if rollout.end_time.is_some() { (cx.time(rollout.end_time)) } }
+        ]
+    });
+
+    let empty = ui::empty(
+        "No rollouts",
+        html! { "Start one on the page of a " a href=(cx.url("flags")) { "flag" } "." },
+    );
+    let columns = [
+        "Flag",
+        "Release",
+        "Outcome",
+        "#Last share",
+        "Started",
+        "Ended",
+    ];
+    let content = html! {
+        (card("", table(&columns, rows, empty)))
+        (cx.pager(&page.next_page_token))
+        @if let Some(note) = rollouts_cut_note(page.complete_from_time.as_ref()) { p { (note) } }
+    };
+    Ok(Page::new("Rollouts", content)
+        .summary("Present and past rollouts, and how they ended.")
+        .tabs(cx.filters(&[(0, "All"), (UNDER_WAY, "Not ended")]))
+        .live())
+}
