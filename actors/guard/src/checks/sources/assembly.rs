@@ -91,6 +91,7 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
     }
 
     found.coverage = GuardCoverage {
+        loss: String::new(),
         rule: Some(rule.clone()),
         evidence: evidence.into(),
         problem: problem.into(),
