@@ -71,6 +71,22 @@ class Models(unittest.TestCase):
             ask(node, REQUEST, "--yes --trust-model")
             self.assertEqual(list_flags(node)[0]["rules"][0]["split"]["variants"][0]["weightBasisPoints"], 1000)
 
+    def test_the_plan_that_was_read_is_the_one_that_is_applied(self) -> None:
+        node = self.start()
+
+        def share() -> Any:
+            return list_flags(node)[0]["rules"][0]["split"]["variants"][0]["weightBasisPoints"]
+
+        sentence = "bestow dark mode on 10% of users, or was it 20%"
+        self.replies = [completion(), completion(percent=20)]
+        ask(node, sentence, "--plan-only")
+        ask(node, sentence, "--yes --trust-model")
+        self.assertEqual((share(), len(self.requests)), (1000, 1))
+
+        # An applied plan is forgotten.
+        ask(node, sentence, "--yes --trust-model")
+        self.assertEqual((share(), len(self.requests)), (2000, 2))
+
     def test_a_failing_model_changes_nothing_and_sees_no_secret(self) -> None:
         node = self.start("llm.timeout_seconds=3")
         before = list_flags(node)

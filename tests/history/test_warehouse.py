@@ -374,7 +374,7 @@ class Exposures(TableTest):
         kill_and_restart(self.node)
         self.node.run("doctor", attempts=20)
         self.node.run("experiment stop past")
-        wait_for("the summary", lambda: "past" in self.node.run("experiment summary list"))
+        wait_for("the summary", lambda: "past" in str(self.node.read("experiment summary list")))
         wait_for("the memory", lambda: "past" in self.node.run("memory search 'shorter form'"))
         self.assertEqual(self.result("past")["reading"], "BETTER")
 

@@ -51,6 +51,7 @@ AREAS = {
     "ask": Area(
         tests=[
             "test_scenarios",
+            "test_meanings",
             "test_models",
             "test_recorded",
             "test_memory",

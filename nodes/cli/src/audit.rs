@@ -58,10 +58,10 @@ pub struct ListArgs {
     /// Only records of people or tokens whose name contains this text.
     #[arg(long, value_name = "PERSON")]
     by: Option<String>,
-    /// Only records from this time on: RFC 3339, or Unix seconds.
+    /// Only records from this time on: RFC 3339, Unix seconds, or a time with a zone, as '2027-03-01 09:00 Berlin'.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     since: Option<Timestamp>,
-    /// Only records from before this time.
+    /// Only records from before this time, which may name a zone.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     until: Option<Timestamp>,
     /// Only records of what was refused.

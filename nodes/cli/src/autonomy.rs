@@ -111,9 +111,10 @@ pub enum FreezeCommand {
     List,
     /// Add a freeze window.
     Add {
-        /// Start time, in RFC 3339 or Unix seconds [default: now].
+        /// Start time, in RFC 3339, in Unix seconds, or with a zone, as '2027-03-01 09:00 Berlin' [default: now].
         #[arg(long, value_name = "TIME", value_parser = parse_moment)]
         from: Option<prost_types::Timestamp>,
+        /// End time, as for --from.
         #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "span")]
         until: Option<prost_types::Timestamp>,
         /// Duration, e.g. 48h, instead of --until.

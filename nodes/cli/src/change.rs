@@ -82,7 +82,7 @@ pub struct SubmitArgs {
     /// Why, for the reviewer and the audit log.
     #[arg(long)]
     reason: String,
-    /// When to apply it: RFC 3339, Unix seconds, or an offset such as +2h [default: at once, or on approval].
+    /// When to apply it: RFC 3339, Unix seconds, an offset such as +2h, or a time with a zone, as '2027-03-01 09:00 Berlin' [default: at once, or on approval].
     #[arg(long, value_name = "TIME", value_parser = crate::schedule::moment)]
     at: Option<Timestamp>,
     /// Wait for approval although the environment does not require it.

@@ -292,10 +292,14 @@ async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> 
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = all(session).await?;
+    let outcomes = find::outcomes(session, v1::ExperimentFilter::default()).await;
     let none = "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT";
     session.show(&all, |page| {
         page.list(all.experiments.iter(), none, |experiment| {
             let (state, tone) = state(experiment);
+            let result = outcomes
+                .get(key_of(&experiment.name))
+                .map(find::readings_text);
             [
                 ("EXPERIMENT", Cell::new(key_of(&experiment.name))),
                 ("STATE", Cell::new(state).tone(tone)),
@@ -306,6 +310,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
                     "STARTED",
                     Cell::new(moment_text(experiment.start_time.as_ref())),
                 ),
+                ("RESULT", Cell::new(result.unwrap_or_default())),
+                ("SHIPPED", Cell::new(&experiment.shipped_variant)),
             ]
         });
     })

@@ -57,7 +57,7 @@ the schedule records the error and the flag is unchanged. A freeze window delays
 pub struct CreateArgs {
     /// The flag.
     flag: String,
-    /// When to run: RFC 3339, Unix seconds or milliseconds, or an offset such as +2h.
+    /// When to run: RFC 3339, Unix seconds or milliseconds, an offset such as +2h, or a time with a zone, as '2027-03-01 09:00 Berlin'.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Timestamp,
     /// Schedule ID [default: derived from the flag and time].

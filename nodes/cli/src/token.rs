@@ -128,7 +128,7 @@ pub struct CreateArgs {
     /// Restrict a browser token to the flags that are marked with --client.
     #[arg(long)]
     client_flags: bool,
-    /// Expiry: RFC 3339, Unix seconds or milliseconds, or a duration such as 90d [default: never].
+    /// Expiry: RFC 3339, Unix seconds or milliseconds, a duration such as 90d, or a time with a zone, as '2027-03-01 09:00 Berlin' [default: never].
     #[arg(long, value_name = "TIME", value_parser = moment)]
     expires: Option<Timestamp>,
     /// What the token is for.

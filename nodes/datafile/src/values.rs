@@ -1,9 +1,11 @@
 //! The spellings of missing values, booleans and times.
 
+use std::sync::{Arc, OnceLock};
+
 use featureops_text::internal::zone;
 use featureops_text::span::parse_moment;
 use jiff::civil::{Date, DateTime};
-use jiff::tz::{Offset, TimeZone};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use prost_types::Timestamp;
 
 /// Whether text is empty or is what databases, spreadsheets, R or pandas write for a missing value.
@@ -137,7 +139,11 @@ pub fn event_time(text: &str) -> Result<Timestamp, &'static str> {
 /// The zone of times that name none.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
-pub struct Zone(TimeZone);
+pub struct Zone {
+    rules: TimeZone,
+    /// Shared by all copies. It is about the first time that a change of the clocks repeats or skips.
+    warning: Arc<OnceLock<String>>,
+}
 
 /// Any offset that RFC 3339 allows.
 fn fixed(text: &str) -> Option<TimeZone> {
@@ -155,19 +161,22 @@ impl std::str::FromStr for Zone {
             .ok()
             .or_else(|| zone::named(text))
             .or_else(|| fixed(text))
-            .map(Self);
+            .map(|rules| Self {
+                rules,
+                warning: Arc::default(),
+            });
         found.ok_or("is no time zone that this machine knows; write a name such as America/New_York, or an offset such as -05:00")
     }
 }
 
 impl std::fmt::Display for Zone {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.0.iana_name() {
+        match self.rules.iana_name() {
             Some(name) => formatter.write_str(name),
             None => write!(
                 formatter,
                 "UTC{}",
-                self.0.to_offset(jiff::Timestamp::UNIX_EPOCH)
+                self.rules.to_offset(jiff::Timestamp::UNIX_EPOCH)
             ),
         }
     }
@@ -196,21 +205,38 @@ pub fn has_zone(text: &str) -> bool {
 impl Zone {
     /// Corrects the time that [`event_time`] read from `text`, unless that is Unix time or has a zone of its own.
     ///
-    /// Of an hour that a clock change repeats, the first is taken.
+    /// Of an hour that a clock change repeats, the first is taken. [`Self::warning`] then says so.
     pub fn apply(&self, text: &str, time: Timestamp) -> Result<Timestamp, &'static str> {
         if has_zone(text) {
             return Ok(time);
         }
         let local = Offset::UTC
             .to_datetime(jiff::Timestamp::from_second(time.seconds).map_err(|_| NOT_A_TIME)?);
+        let possible = self.rules.to_ambiguous_timestamp(local);
+        let doubt = match possible.offset() {
+            AmbiguousOffset::Unambiguous { .. } => None,
+            AmbiguousOffset::Fold { before, .. } => Some(("occurs twice", "back", before)),
+            AmbiguousOffset::Gap { before, .. } => Some(("does not exist", "forward", before)),
+        };
+        if let Some((problem, way, offset)) = doubt {
+            self.warning.get_or_init(|| {
+                format!(
+                    "'{}' {problem} in {self}, because the clocks go {way} then; it and other times of that hour were read as UTC{offset}. To be exact, write such times with their offset",
+                    excerpt(text)
+                )
+            });
+        }
+
         Ok(Timestamp {
-            seconds: self
-                .0
-                .to_timestamp(local)
-                .map_err(|_| NOT_A_TIME)?
-                .as_second(),
+            seconds: possible.compatible().map_err(|_| NOT_A_TIME)?.as_second(),
             ..time
         })
+    }
+
+    /// Says that [`Self::apply`] had to choose between two offsets.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        self.warning.get().cloned()
     }
 }
 
@@ -347,5 +373,20 @@ mod tests {
         );
 
         assert!("Mars/Olympus".parse::<Zone>().is_err());
+    }
+
+    #[test]
+    fn a_zone_warns_of_a_time_that_is_repeated_or_skipped() {
+        let warning = |text| {
+            let zone: Zone = "America/New_York".parse().unwrap();
+            zone.apply(text, event_time(text).unwrap()).unwrap();
+            zone.warning().unwrap_or_default()
+        };
+
+        let repeated = warning("2026-11-01 01:30");
+        assert!(repeated.contains("occurs twice") && repeated.contains("UTC-04"));
+        assert!(warning("2026-03-08 02:30").contains("does not exist"));
+        assert_eq!(warning("2026-11-01 02:30"), "");
+        assert_eq!(warning("2026-11-01T01:30:00-05:00"), "");
     }
 }

@@ -170,7 +170,7 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[optional(
             "query",
             "string",
-            "For example \"about checkout, changed last week\". Omit it to list all flags.",
+            "Like \"about checkout\". Omit for all.",
         )],
         method: "AskService/Ask",
         build: |args| json!({"parent": args.parent, "text": format!("list flags {}", args.text("query")), "no_model": true}),
@@ -187,15 +187,11 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "explain_flag",
-        description: "Explain, rule by rule, what a user gets. Records no exposure.",
+        description: "Explain what a user gets. Records no exposure.",
         effect: Effect::None,
         parameters: &[
             FLAG,
-            required(
-                "context",
-                "object",
-                "The evaluation context: targetingKey and the user's attributes.",
-            ),
+            required("context", "object", "targetingKey and attributes."),
         ],
         method: "EvaluationService/Explain",
         build: |args| json!({"environment": args.parent, "flag": args.text("flag"), "context": args.get("context")}),
@@ -203,15 +199,11 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "propose_change",
-        description: "Preview a change: who gets what before and after, and warnings. Nothing is stored.",
+        description: "Preview who a change affects. Stores nothing.",
         effect: Effect::None,
         parameters: &[
             OPERATIONS,
-            optional(
-                "text",
-                "string",
-                "Instead of operations, a simple change in English.",
-            ),
+            optional("text", "string", "Or a simple change in English."),
         ],
         method: "AskService/Ask",
         build: ask,
@@ -220,14 +212,10 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "describe_operations",
-        description: "List the operations of a change, or the fields of some. An example: \
+        description: "List operations, or the fields of some. Example: \
                       {\"operation\":\"edit_flag\",\"name\":\"dark-mode\",\"turn_on\":{\"conditions\":\"plan = \\\"pro\\\"\",\"basis_points\":\"25%\"}}",
         effect: Effect::None,
-        parameters: &[optional(
-            "names",
-            "array",
-            "For example edit_flag, start_rollout, create_experiment, archive_flag.",
-        )],
+        parameters: &[optional("names", "array", "Like edit_flag.")],
         method: "",
         build: |args| json!(args.get("names")),
         handler: Handler::DescribeOperations,
@@ -237,11 +225,7 @@ pub const TOOLS: &[Tool] = &[
         name: "ask",
         description: "Ask about experiments, incidents, decisions, approvals, usage, segments or changes.",
         effect: Effect::None,
-        parameters: &[required(
-            "text",
-            "string",
-            "For example \"is onboarding-test significant yet?\" or \"what changed in the last hour?\".",
-        )],
+        parameters: &[required("text", "string", "Like \"what changed today?\".")],
         method: "AskService/Ask",
         build: ask,
         handler: Handler::Answer,
@@ -249,7 +233,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "list_metrics",
-        description: "List the metrics that experiments and guardrails can use.",
+        description: "List metrics.",
         effect: Effect::None,
         parameters: &[PAGE],
         method: "MetricService/ListMetrics",
@@ -269,7 +253,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "get_incident",
-        description: "Get an incident's findings, suspected flags, logs and related changes.",
+        description: "Get an incident's findings and suspects.",
         effect: Effect::None,
         parameters: &[required("incident", "string", "")],
         method: "IncidentService/GetIncident",
@@ -279,20 +263,16 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "create_flag",
-        description: "Create a flag that is off, or serves its first value. It never replaces an existing flag.",
+        description: "Create a new flag that is off, or serves its first value.",
         effect: Effect::Adds,
         parameters: &[
             FLAG,
             optional(
                 "variants",
                 "values",
-                "The values, the default first. Omit them for a boolean flag.",
+                "Values, default first. Omit for a boolean.",
             ),
-            optional(
-                "json",
-                "boolean",
-                "The values are JSON: numbers or objects.",
-            ),
+            optional("json", "boolean", "The values are JSON."),
             optional("description", "string", ""),
             optional("owner", "string", ""),
             optional("tags", "array", ""),
@@ -305,15 +285,11 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "queue_change",
-        description: "Store a change for a person to approve. Nothing changes until then.",
+        description: "Store a change until a person approves it.",
         effect: Effect::Adds,
         parameters: &[
             OPERATIONS,
-            optional(
-                "text",
-                "string",
-                "Instead of operations, a simple change in English.",
-            ),
+            optional("text", "string", "Or a simple change in English."),
             optional("reason", "string", "Why, for the approver."),
         ],
         method: "AskService/Ask",
@@ -337,7 +313,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "withdraw_change",
-        description: "Withdraw a change that you queued.",
+        description: "Withdraw your queued change.",
         effect: Effect::Adds,
         parameters: &[required("change", "string", "")],
         method: "ChangeService/CancelChange",
@@ -357,7 +333,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "compare_environments",
-        description: "List the flags that differ from another environment.",
+        description: "List flags that differ from another environment.",
         effect: Effect::None,
         parameters: &[required("other", "string", "")],
         method: "AskService/Ask",
@@ -367,7 +343,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "get_removal_task",
-        description: "Get the task of removing a flag from code, with a patch.",
+        description: "Get a task and patch to remove a flag from code.",
         effect: Effect::None,
         parameters: &[FLAG, PATH],
         method: "StaleFlagService/ExplainStaleFlag",
@@ -396,7 +372,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "find_stale_flags",
-        description: "Report which flags are safe to remove.",
+        description: "List flags that are safe to remove.",
         effect: Effect::None,
         parameters: &[PAGE],
         method: "StaleFlagService/GetStaleReport",
@@ -406,7 +382,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "assess_impact",
-        description: "Get a release's reach, risk and rollout command.",
+        description: "Get a release's reach and risk.",
         effect: Effect::None,
         parameters: &[
             FLAG,
@@ -492,8 +468,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "analyze_experiment",
-        description: "Get an experiment's `result`: its reading, headline, action and warnings, every metric with its lift and interval, and \
-                      notable segments. Valid at any time. Report the headline as it is. MIXED is no win, and EARLY and BLOCKED are no verdicts.",
+        description: "Get an experiment's `result`, valid at any time. Report the headline as it is. MIXED is no win, and EARLY and BLOCKED are no verdicts.",
         effect: Effect::None,
         parameters: &[
             EXPERIMENT,
@@ -506,7 +481,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "list_incidents",
-        description: "List detected regressions with their likely causes and the action taken.",
+        description: "List regressions and their likely causes.",
         effect: Effect::None,
         parameters: &[optional("flag", "string", ""), PAGE],
         method: "IncidentService/ListIncidents",
@@ -515,8 +490,7 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "search_past_experiments",
-        description: "Find past experiments that resemble a change, and forecast its result from them. `reading` and \
-                      `measured` are what an experiment found, unless it is marked `early`. `shrunken` is a model's estimate, never a verdict.",
+        description: "Find past experiments like a change, and forecast its result. `reading` and `measured` are findings, unless marked `early`. `shrunken` is an estimate, never a verdict.",
         effect: Effect::None,
         parameters: &[required("query", "string", "")],
         method: "MemoryService/FindSimilarExperiments",
@@ -525,13 +499,9 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "design_experiment",
-        description: "Suggest experiments for a goal, where data supports them.",
+        description: "Suggest experiments for a goal.",
         effect: Effect::None,
-        parameters: &[required(
-            "goal",
-            "string",
-            "For example \"improve checkout conversion\".",
-        )],
+        parameters: &[required("goal", "string", "Like \"more orders\".")],
         method: "MemoryService/DesignExperiment",
         build: Arguments::with_parent,
         ..PLAIN
@@ -541,12 +511,12 @@ pub const TOOLS: &[Tool] = &[
         description: "Generate variations of an element.",
         effect: Effect::None,
         parameters: &[
-            required("element", "string", "For example \"checkout button\"."),
+            required("element", "string", "Like \"checkout button\"."),
             optional("current", "string", "The current text or price."),
             optional("count", "integer", "At most 20."),
             optional("max_length", "integer", ""),
             optional("banned_words", "array", ""),
-            optional("claims", "array", "True statements that the text may use."),
+            optional("claims", "array", "Facts that it may use."),
         ],
         method: "VariationService/GenerateVariations",
         build: |args| json!({"parent": args.parent, "brief": args.values}),
@@ -554,16 +524,12 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "draft_experiment",
-        description: "Save a fixed-allocation experiment on an existing flag. It gets no traffic until a person starts it.",
+        description: "Save an A/B test on an existing flag, for a person to start.",
         effect: Effect::Adds,
         parameters: &[
             EXPERIMENT,
             FLAG,
-            required(
-                "variants",
-                "array",
-                "The flag's variants to compare, control first.",
-            ),
+            required("variants", "array", "Control first."),
             required("metric", "string", ""),
             required("hypothesis", "string", ""),
             optional("even_split", "boolean", "Not 80/20."),
@@ -574,13 +540,9 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "raise_alarm",
-        description: "Report that a flag is causing harm. At protection autonomy A3 or higher, this serves its safe variant to everyone at once; \
-                      at A2 it proposes that to a person. Only a person can resume the flag.",
+        description: "Report a harmful flag. From protection autonomy A3, everyone gets its safe variant at once; A2 only proposes that. Only a person can resume it.",
         effect: Effect::MovesTraffic,
-        parameters: &[
-            FLAG,
-            required("reason", "string", "The evidence, for the audit log."),
-        ],
+        parameters: &[FLAG, required("reason", "string", "The evidence.")],
         method: "AdministrationService/RaiseAlarm",
         build: |args| json!({"name": args.resource("flag"), "source": "mcp", "reason": args.text("reason")}),
         ..PLAIN

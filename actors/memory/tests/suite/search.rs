@@ -1,8 +1,12 @@
 //! Search, similarity and imports.
 
 use featureops_memory::entry::check_import;
-use featureops_memory::{Memory, Query, nearest};
-use featureops_proto::v1::MemoryMatch;
+use featureops_memory::query::{Candidate, select};
+use featureops_memory::{Memory, Query, nearest, outcome};
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::find_experiments_request::Order;
+use featureops_proto::v1::metric_condition::Direction;
+use featureops_proto::v1::{ExperimentFilter, MemoryMatch, MetricCondition};
 
 use crate::{entry, history};
 
@@ -109,4 +113,54 @@ fn invalid_imports_name_the_experiment() {
                 .starts_with("experiment 'b'")
         );
     }
+}
+
+#[test]
+fn an_exact_match_comes_before_one_by_meaning() {
+    let memory = history();
+    let position = |id| {
+        let mut entries = memory.entries().iter();
+        entries.position(|entry| entry.id == id).unwrap()
+    };
+    let semantic = [(position("quotes"), 0.9), (position("stars"), 0.8)];
+
+    for (text, first) in [("green_button", "green_button"), ("security", "seal")] {
+        let found = ids(memory.search(&Query {
+            semantic: &semantic,
+            ..query(text)
+        }));
+        assert_eq!(found, [first, "quotes", "stars"], "{text}");
+    }
+}
+
+#[test]
+fn no_effect_needs_a_verdict() {
+    let readings = [
+        ("flat", Reading::Inconclusive),
+        ("early", Reading::Early),
+        ("blocked", Reading::Blocked),
+        ("won", Reading::Better),
+    ];
+    let entries = readings.map(|(id, reading)| {
+        let mut test = entry(id, "A change", 0.01, 0.02);
+        test.effects[0].reading = reading.into();
+        test
+    });
+    let candidates = entries.iter().map(|entry| Candidate {
+        entry,
+        outcome: outcome::of_import(entry),
+    });
+    let filter = ExperimentFilter {
+        metrics: vec![MetricCondition {
+            metric: "purchase".into(),
+            direction: Direction::Changed.into(),
+            negated: true,
+        }],
+        ..ExperimentFilter::default()
+    };
+
+    let selected = select(candidates.collect(), &filter, Order::Unspecified, 0, "");
+    let found = Vec::from_iter(selected.matches.iter().map(|found| found.entry.id.as_str()));
+    assert_eq!(found, ["flat"]);
+    assert_eq!(selected.unjudged.verdict, 2);
 }

@@ -106,19 +106,14 @@ fn effect(effect: &MemoryEffect) -> String {
     let subject = format!("{} [{}] {}", variant(effect), effect.pattern, effect.metric);
     let result = match effect.measured {
         Some(measured) => {
-            let verdict = match verdict_text(&effect.verdict, effect.early) {
-                undecided if undecided == "keep running" => "undecided".to_owned(),
-                mixed if mixed == "mixed" => reading_text(Reading::Mixed).to_owned(),
-                verdict => verdict,
-            };
-
-            // A runner-up is better than control, although the recommendation is not to ship it.
-            let is_runner_up =
-                judgement(effect) == Reading::Better && verdict == VerdictWord::Iterate;
-            let verdict = if is_runner_up {
-                reading_text(Reading::Better).to_owned()
-            } else {
-                verdict
+            let verdict = match VerdictWord::of(&effect.verdict).filter(|_| !effect.early) {
+                Some(VerdictWord::KeepRunning) => "undecided".to_owned(),
+                Some(VerdictWord::Mixed) => reading_text(Reading::Mixed).to_owned(),
+                // A runner-up is better than control, although the recommendation is not to ship it.
+                Some(VerdictWord::Iterate) if judgement(effect) == Reading::Better => {
+                    reading_text(Reading::Better).to_owned()
+                }
+                _ => verdict_text(&effect.verdict, effect.early),
             };
 
             let label = if effect.secondary || effect.early {

@@ -1,5 +1,7 @@
 //! `experiment find`: the query over experiments and imported results.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, ValueEnum};
 use featureops_proto::v1;
 use featureops_proto::v1::experiment::State;
@@ -9,12 +11,16 @@ use featureops_proto::v1::find_experiments_request::Order;
 use featureops_proto::v1::metric_condition::Direction;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
-use featureops_terminal::session::Session;
+use featureops_terminal::session::{Session, progress};
+use featureops_terminal::settings::Output;
 use featureops_text::internal::outcome::{
     conditions_text, listed_effect_text, order_text, result_text, total_text,
 };
+use featureops_text::internal::result::reading_text;
 use featureops_text::span::{moment_text, parse_moment};
 use prost_types::Timestamp;
+
+const PAGE_SIZE: u32 = 1_000;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Outcome {
@@ -72,10 +78,10 @@ pub struct FindArgs {
     /// Only experiments in one of these states. Imported ones are stopped.
     #[arg(long, value_enum, value_delimiter = ',')]
     state: Vec<Stage>,
-    /// Only experiments that ended at this time or later, such as 2026-03-01.
+    /// Only experiments that ended at this time or later, such as 2026-03-01, or with a zone '2026-03-01 09:00 Berlin'.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     since: Option<Timestamp>,
-    /// Only experiments that ended before this time.
+    /// Only experiments that ended before this time, which may name a zone.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     until: Option<Timestamp>,
     /// What must lie between --since and --until.
@@ -162,6 +168,56 @@ fn filter(args: FindArgs) -> v1::ExperimentFilter {
         shipped: (args.shipped || args.not_shipped).then_some(args.shipped),
         ..Default::default()
     }
+}
+
+/// How each experiment that ran here stands, by its key. Only tables show that, so other formats ask for nothing.
+pub(super) async fn outcomes(
+    session: &Session,
+    filter: v1::ExperimentFilter,
+) -> BTreeMap<String, v1::ExperimentOutcome> {
+    let mut all = BTreeMap::new();
+    let mut request = v1::FindExperimentsRequest {
+        parent: session.parent(),
+        filter: Some(v1::ExperimentFilter {
+            origin: v1::experiment_filter::Origin::RanHere.into(),
+            ..filter
+        }),
+        limit: PAGE_SIZE,
+        ..Default::default()
+    };
+
+    while session.settings.output == Output::Table {
+        let found = match session.read(request.clone()).await {
+            Ok(found) => found,
+            // A node of an older release has no such query, and can still list its experiments.
+            Err(failure) => {
+                progress(&format!(
+                    "warning: results are left out: {}",
+                    failure.message
+                ));
+                break;
+            }
+        };
+
+        for outcome in found.experiments {
+            let key = outcome.entry.as_ref().map(|entry| entry.id.clone());
+            all.insert(key.unwrap_or_default(), outcome);
+        }
+        if found.omitted == 0 {
+            break;
+        }
+        request.offset += PAGE_SIZE;
+    }
+    all
+}
+
+/// Such as `on: better, large: worse`.
+pub(super) fn readings_text(outcome: &v1::ExperimentOutcome) -> String {
+    let readings = outcome
+        .variants
+        .iter()
+        .map(|variant| format!("{}: {}", variant.variant, reading_text(variant.reading())));
+    Vec::from_iter(readings).join(", ")
 }
 
 fn row(outcome: &v1::ExperimentOutcome) -> [(&'static str, Cell); 7] {

@@ -6,10 +6,9 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;
 use featureops_text::format::{count_text, key_of, word_of};
-use featureops_text::internal::result::reading_text;
-use featureops_text::results::fallback;
 use featureops_text::span::moment_text;
 
+use super::find;
 use crate::listing::{MAX_LISTED, read_pages};
 
 #[derive(Debug, Subcommand)]
@@ -57,12 +56,30 @@ async fn get(session: &Session, key: String) -> Result<(), Failure> {
 }
 
 async fn list(session: &Session, flag: String) -> Result<(), Failure> {
+    let ended = v1::ExperimentFilter {
+        flag: flag.clone(),
+        states: vec![v1::experiment::State::Stopped.into()],
+        ..Default::default()
+    };
     let filters = v1::ListExperimentSummariesRequest {
         flag,
         ..Default::default()
     };
 
     let all = read_pages(session, MAX_LISTED, 200, filters).await?;
+    let mut outcomes = find::outcomes(session, ended).await;
+    let mut rows: Vec<Vec<Cell>> = all
+        .summaries
+        .iter()
+        .map(|summary| row(summary, outcomes.remove(key_of(&summary.name)).as_ref()))
+        .collect();
+    if all.next_page_token.is_empty() {
+        let started = outcomes
+            .values()
+            .filter(|outcome| outcome.start_time.is_some());
+        rows.extend(started.map(unwritten_row));
+    }
+
     session.show(&all, |page| {
         let headings = [
             "EXPERIMENT",
@@ -74,35 +91,18 @@ async fn list(session: &Session, flag: String) -> Result<(), Failure> {
             "SUMMARY",
         ];
 
-        page.table(
-            &headings,
-            all.summaries.iter().map(row).collect(),
-            "no summaries yet",
-        );
+        page.table(&headings, rows, "no summaries yet");
     })
 }
 
-fn row(summary: &v1::ExperimentSummary) -> Vec<Cell> {
+fn row(summary: &v1::ExperimentSummary, outcome: Option<&v1::ExperimentOutcome>) -> Vec<Cell> {
     let experiment = summary.experiment.clone().unwrap_or_default();
     let analysis = summary.analysis.clone().unwrap_or_default();
-    let reading = |variant_result: &v1::VariantResult| {
-        format!(
-            "{}: {}",
-            variant_result.variant,
-            reading_text(variant_result.reading())
-        )
-    };
-
-    let mut readings = fallback::of_analysis(&analysis)
-        .variants
-        .iter()
-        .map(reading)
-        .collect::<Vec<_>>()
-        .join(", ");
-
+    let mut readings = outcome.map(find::readings_text).unwrap_or_default();
     if let Some(earlier) = analysis.earlier_phases.last() {
         readings += &format!(" (phase {})", earlier.number + 1);
     }
+
     vec![
         Cell::new(key_of(&summary.name)),
         Cell::new(&experiment.flag),
@@ -115,6 +115,20 @@ fn row(summary: &v1::ExperimentSummary) -> Vec<Cell> {
         } else {
             "provisional"
         }),
+    ]
+}
+
+/// An experiment that has just ended.
+fn unwritten_row(outcome: &v1::ExperimentOutcome) -> Vec<Cell> {
+    let entry = outcome.entry.clone().unwrap_or_default();
+    vec![
+        Cell::new(&entry.id),
+        Cell::new(&entry.flag),
+        Cell::new(moment_text(entry.end_time.as_ref())),
+        Cell::number(count_text(outcome.users)),
+        Cell::new(find::readings_text(outcome)),
+        Cell::new(&entry.shipped_variant),
+        Cell::new("not written yet"),
     ]
 }
 

@@ -94,10 +94,10 @@ struct WhenArgs {
     /// Why, for the history. Required where the change needs approval.
     #[arg(long)]
     reason: Option<String>,
-    /// When to apply it: RFC 3339, Unix seconds, or an offset such as +2h [default: at once].
+    /// When to apply it: RFC 3339, Unix seconds, an offset such as +2h, or a time with a zone, as '2027-03-01 09:00 Berlin' [default: at once].
     #[arg(long, value_name = "TIME", value_parser = crate::schedule::moment)]
     at: Option<Timestamp>,
-    /// When to undo the change.
+    /// When to undo the change, as for --at.
     #[arg(long, value_name = "TIME", value_parser = crate::schedule::moment)]
     until: Option<Timestamp>,
     #[command(flatten)]

@@ -59,7 +59,7 @@ pub struct AssessArgs {
     /// A metric that will guard the rollout. Repeatable.
     #[arg(long, value_name = "METRIC")]
     guardrail: Vec<String>,
-    /// When the rollout would start [default: now].
+    /// When the rollout would start, as '2027-03-01 09:00 Berlin' or in another zone [default: now].
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     at: Option<Timestamp>,
     /// The whole draft as JSON or YAML, as for `flag set --file`.

@@ -177,7 +177,7 @@ pub async fn run(
                 ..Chosen::default()
             };
 
-            let mut columns = EventColumns::new(chosen).in_zone(args.time_zone);
+            let mut columns = EventColumns::new(chosen).in_zone(args.time_zone.clone());
             columns.follow(&v1::Metric {
                 filter: query.event_filter.clone(),
                 ..v1::Metric::default()
@@ -223,6 +223,10 @@ pub async fn run(
             args.user_column,
             &query,
         )?);
+    }
+
+    if let Some(warning) = args.time_zone.as_ref().and_then(Zone::warning) {
+        progress(&format!("warning: {warning}"));
     }
 
     let result = ask(session, query, batches).await?;

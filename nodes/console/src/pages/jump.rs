@@ -30,6 +30,19 @@ pub async fn exact(cx: &Context, key: &str) -> Result<Option<String>> {
     Ok(experiment.map(|_| format!("experiments/{key}")))
 }
 
+fn experiment_link(cx: &Context, outcome: &v1::ExperimentOutcome) -> Markup {
+    let entry = outcome.entry.clone().unwrap_or_default();
+    let experiment = v1::Experiment {
+        name: cx.name("experiments", &entry.id),
+        state: outcome.state,
+        shipped_variant: entry.shipped_variant,
+        ..Default::default()
+    };
+    html! {
+        a href=(cx.url_of("experiments", &experiment.name)) { strong { (entry.id) } small { "Experiment" } (experiments::status(&experiment)) }
+    }
+}
+
 pub async fn suggestions(cx: &Context) -> Result<Markup> {
     let query = cx.form.text("q").to_lowercase();
     if !(1..=WORDS_MAX).contains(&query.split_whitespace().count()) {
@@ -43,7 +56,20 @@ pub async fn suggestions(cx: &Context) -> Result<Markup> {
     let matches = cx.read(request).await?;
     let mut found = matches.flags;
     found.sort_by_key(|flag| !key_of(&flag.name).to_lowercase().starts_with(&query));
-    let experiments = experiments::list::matching(cx, &query).await?;
+    let experiments = cx
+        .read(v1::FindExperimentsRequest {
+            parent: cx.parent(),
+            filter: Some(v1::ExperimentFilter {
+                // The list follows the typing, so the last word may be unfinished.
+                topic: format!("{query}*"),
+                origin: v1::experiment_filter::Origin::RanHere.into(),
+                ..Default::default()
+            }),
+            limit: SUGGESTIONS_MAX as u32,
+            ..Default::default()
+        })
+        .await?;
+
     Ok(html! {
         @for flag in found.iter().take(SUGGESTIONS_MAX) {
             a href=(cx.url_of("flags", &flag.name)) { strong { (names::of_flag(flag)) } small { "Flag" } (flags::status(cx, flag)) }
@@ -51,8 +77,9 @@ pub async fn suggestions(cx: &Context) -> Result<Markup> {
         @if matches.total > SUGGESTIONS_MAX as u64 {
             a href=(cx.url_with("flags", &[("q", &query)])) { strong { "All " (text::plural(matches.total, "matching flag")) } small { "Search" } }
         }
-        @for experiment in experiments.iter().take(SUGGESTIONS_MAX) {
-            a href=(cx.url_of("experiments", &experiment.name)) { strong { (key_of(&experiment.name)) } small { "Experiment" } (experiments::status(experiment)) }
+        @for outcome in &experiments.experiments { (experiment_link(cx, outcome)) }
+        @if experiments.omitted > 0 {
+            a href=(cx.url_with("experiments", &[("q", &query)])) { strong { "All " (text::plural(experiments.total.into(), "matching experiment")) } small { "Search" } }
         }
         @for (path, label) in ui::pages_named(&query).take(SUGGESTIONS_MAX) { a href=(cx.url(path)) { strong { (label) } small { "Page" } } }
     })

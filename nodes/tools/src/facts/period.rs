@@ -52,6 +52,7 @@ pub(super) struct Times {
     pub span: Option<(i64, i64)>,
     pub by_day: BTreeMap<i64, u64>,
     has_time_of_day: bool,
+    zone: Option<Zone>,
 }
 
 impl PeriodArgs {
@@ -80,6 +81,7 @@ impl PeriodArgs {
             span,
             by_day,
             has_time_of_day,
+            zone: self.time_zone.clone(),
         };
 
         let Some((from, until)) = self.from.as_ref().zip(self.until.as_ref()) else {
@@ -182,7 +184,11 @@ impl Times {
         });
         let midnight = "every time is midnight, so an event on the day of its user's first exposure does not count; export the time of day too";
         let midnight = (self.span.is_some() && !self.has_time_of_day).then(|| midnight.to_owned());
-        [too_old, outside, midnight].into_iter().flatten().collect()
+        let unclear = self.zone.as_ref().and_then(Zone::warning);
+        [too_old, outside, midnight, unclear]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// The line that gives the rows' first and last time.

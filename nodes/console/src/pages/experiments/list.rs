@@ -10,8 +10,6 @@ use crate::pages::prelude::*;
 
 /// Each row costs a result.
 const ROWS: i32 = 20;
-/// Suggestions read at most this many pages of the API.
-const PAGES_MAX: usize = 100;
 const FILTERS: [(State, &str); 6] = [
     (State::Unspecified, "All"),
     (State::Running, "Running"),
@@ -20,32 +18,6 @@ const FILTERS: [(State, &str); 6] = [
     (State::Tripped, "Rolled back"),
     (State::Stopped, "Ended"),
 ];
-
-/// About a page of the experiments that contain the lowercase text, for suggestions while someone types.
-pub async fn matching(cx: &Context, query: &str) -> Result<Vec<v1::Experiment>> {
-    let mut page_token = String::new();
-    let mut experiments = Vec::new();
-    for _ in 0..PAGES_MAX {
-        let request = cx.page_at::<v1::ListExperimentsRequest>(ROWS, page_token);
-        let page = cx.read(request).await?;
-        experiments.extend(page.experiments.into_iter().filter(|experiment| {
-            let texts = [
-                key_of(&experiment.name),
-                &experiment.flag,
-                &experiment.hypothesis,
-            ];
-
-            texts.iter().any(|text| text.to_lowercase().contains(query))
-        }));
-
-        page_token = page.next_page_token;
-        if page_token.is_empty() || experiments.len() >= ROWS as usize {
-            break;
-        }
-    }
-
-    Ok(experiments)
-}
 
 /// The final result of an ended experiment, or else the current one.
 pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::ExperimentResult> {
