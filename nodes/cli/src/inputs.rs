@@ -109,10 +109,58 @@ enum Unread {
     With(&'static str),
     /// Always, for this reason. The command shares its options with others.
     Because(&'static str),
+    /// Unless `bench` runs one of these benchmarks.
+    WithoutBenchmark(&'static [&'static str]),
 }
+
+/// Stands for the benchmarks that run when none is named.
+const USUAL_BENCHMARKS: &str = "the usual set";
 
 /// Commands, their options, and when these have no effect.
 const UNREAD: &[(&[&str], &[&str], Unread)] = &[
+    (
+        &["bench"],
+        &["--runs", "--golden"],
+        Unread::WithoutBenchmark(&["peeking"]),
+    ),
+    (
+        &["bench"],
+        &["--etcd"],
+        Unread::WithoutBenchmark(&["replicated"]),
+    ),
+    (
+        &["bench"],
+        &["--corpus"],
+        Unread::WithoutBenchmark(&["ask", USUAL_BENCHMARKS]),
+    ),
+    (
+        &["bench"],
+        &["--python"],
+        Unread::WithoutBenchmark(&["contextual", "parquet", "analyze", USUAL_BENCHMARKS]),
+    ),
+    (
+        &["bench"],
+        &["--seconds", "--data"],
+        Unread::WithoutBenchmark(&[
+            "evaluate",
+            "sticky",
+            "contextual",
+            "experiments",
+            "flagd",
+            "learning",
+            "facts",
+            "lag",
+            "scale",
+            "memory",
+            "console",
+            "failover",
+            "replicated",
+            "owners",
+            "parquet",
+            "analyze",
+            USUAL_BENCHMARKS,
+        ]),
+    ),
     (
         &["environment get", "environment set", "environment delete"],
         &["--environment"],
@@ -270,11 +318,21 @@ impl Given {
                     format!("without {}", others.join(" or "))
                 }
                 Unread::Because(reason) => format!("here, because {reason}"),
-                Unread::With(_) | Unread::Without(_) => continue,
+                Unread::WithoutBenchmark(readers) if !self.runs_any(readers) => {
+                    "on these benchmarks".to_owned()
+                }
+                Unread::With(_) | Unread::Without(_) | Unread::WithoutBenchmark(_) => continue,
             };
             for option in options.iter().filter(|option| self.has(option)) {
                 progress(&format!("warning: {option} has no effect {condition}"));
             }
+        }
+    }
+
+    fn runs_any(&self, benchmarks: &[&str]) -> bool {
+        match self.typed.get("MEASUREMENTS") {
+            Some(named) => named.iter().any(|name| benchmarks.contains(&name.as_str())),
+            None => benchmarks.contains(&USUAL_BENCHMARKS),
         }
     }
 
