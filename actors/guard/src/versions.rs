@@ -116,6 +116,8 @@ pub struct Policy {
     pub waits_out_outages: bool,
     /// A large user is blamed only if the other users are within the limit.
     pub compares_other_users: bool,
+    /// Without user ids, a higher failure rate reduces no traffic while the total has not risen.
+    pub excuses_moved_failures: bool,
 }
 
 impl Policy {
@@ -159,6 +161,7 @@ impl Policy {
         follows_doubts: true,
         waits_out_outages: true,
         compares_other_users: true,
+        excuses_moved_failures: true,
     };
 
     /// The policy of feature level 9.
@@ -171,6 +174,7 @@ impl Policy {
         follows_doubts: false,
         waits_out_outages: false,
         compares_other_users: false,
+        excuses_moved_failures: false,
         ..Self::LIVE
     };
 

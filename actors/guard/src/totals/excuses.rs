@@ -1,11 +1,13 @@
-//! Checks a series, and then weighs what speaks against the rollout as the cause: its control, and the mix of routes.
+//! Checks a series, and then weighs what speaks against the rollout as the cause: its control, and the mix of routes or users.
 
 use featureops_proto::v1::totals_check::Outcome;
-use featureops_proto::v1::{GuardRule, TotalsCheck};
+use featureops_proto::v1::{GuardEvidence, GuardInputs, GuardRule, TotalsCheck};
 
 use super::control::{Spared, Split};
 use super::series::{Frame, Series};
-use super::{ALL_BASIS_POINTS, Comparison, HOUR};
+use super::tally::Tally;
+use super::{ALL_BASIS_POINTS, Comparison, HOUR, is_mean, mix};
+use crate::data::measure::quantile_of;
 use crate::data::periods::{GRACE_PERIODS, HORIZON};
 
 /// Up to this share, only a rise in the first periods is put down to an increase.
@@ -113,6 +115,35 @@ impl Comparison<'_> {
             && !check.variant_is_worse
             && self.is_outage(series);
         Some(check)
+    }
+
+    /// Keeps a mean or a failure rate without user ids from reducing traffic while the variant's users explain its difference
+    /// from control. The gate and the totals still judge it.
+    pub(super) fn excuse_user_mix(&self, inputs: &mut GuardInputs) {
+        let may_be_mix = |series: &&Series| {
+            series.of_audience
+                && quantile_of(&series.rule).is_none()
+                && (is_mean(&series.rule) || self.frame.policy.excuses_moved_failures)
+        };
+
+        for audience in self.series.iter().filter(may_be_mix) {
+            let rule = &audience.rule;
+            let stored = self.record.series.get(&audience.key);
+            let usual = Tally::load(stored.and_then(|stored| stored.usual.as_ref()));
+
+            for series in inputs.series.iter_mut().filter(|series| {
+                series.evidence() == GuardEvidence::Split && series.rule.as_ref() == Some(rule)
+            }) {
+                let is_mix = mix::explains(series, &usual, self.frame.stage);
+                series.gross_only |= is_mix;
+
+                // A failing bot looks like serious harm to the gate. Its check stays open, so a person is asked.
+                for check in &mut inputs.gate {
+                    let is_same = check.rule == series.rule && check.variant == series.variant;
+                    check.harmful &= !(is_mix && is_same && !is_mean(rule));
+                }
+            }
+        }
     }
 
     /// Whether control got as much worse as the variant did, and not soon after an increase.

@@ -1,7 +1,7 @@
 //! Tells a slower variant from one that was given slower users, where the events name no users.
 //!
 //! A slower variant raises the total and leaves control as it was. Slow users who move into the variant leave the total as it
-//! was, and control becomes faster by as much as the variant's events are slower.
+//! was, and control becomes faster by as much as the variant's events are slower. The same holds for a bot whose requests fail.
 
 use featureops_detection::Moments;
 use featureops_proto::v1::{GuardPeriod, GuardSeries};
@@ -57,7 +57,7 @@ pub fn explains(series: &GuardSeries, usual: &Tally, stage: i64) -> bool {
         let rise = sign(rule) * (total - usual.mean());
         let rise_if_slower = sign(rule) * (total - control);
         let error = (usual.variance() / all + usual.variance() / usual.events).sqrt();
-        !is_gross(rule, false, series.margin, variant, control)
+        !is_gross(rule, !super::is_mean(rule), series.margin, variant, control)
             && rise.abs() < rise_if_slower / 2.0
             && rise_if_slower - rise > z * error
     })
@@ -95,6 +95,34 @@ mod tests {
             &Tally::exactly(100.0),
             0,
         )
+    }
+
+    /// A bot has always caused 2.5 of the 3.5 points of failures.
+    #[test]
+    fn failures_that_moved_into_the_variant_are_excused_and_new_ones_are_not() {
+        let is_excused = |control: f64, treated: f64| {
+            let sums = |events: f64, rate: f64| vec![events, events * rate, events * rate];
+            let row = |period| GuardPeriod {
+                period,
+                control: sums(1_500.0, control),
+                treated: sums(500.0, treated),
+                ..GuardPeriod::default()
+            };
+            let series = GuardSeries {
+                rule: Some(GuardRule {
+                    statistic: "rate".to_owned(),
+                    ..GuardRule::default()
+                }),
+                periods: (1..=3).map(row).collect(),
+                margin: 0.2,
+                ..GuardSeries::default()
+            };
+            explains(&series, &Tally::of_failures(20_000.0, 700.0), 0)
+        };
+
+        assert!(is_excused(0.01, 0.11));
+        assert!(!is_excused(0.035, 0.135), "new failures");
+        assert!(!is_excused(0.01, 0.2), "the bot and new failures");
     }
 
     #[test]

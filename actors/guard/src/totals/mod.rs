@@ -673,27 +673,6 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Leaves a mean without user ids to the gate and the totals while the variant's users explain its difference from control.
-    fn excuse_user_mix(&self, inputs: &mut GuardInputs) {
-        let is_plain_mean = |series: &&Series| {
-            series.of_audience && is_mean(&series.rule) && quantile_of(&series.rule).is_none()
-        };
-        for audience in self.series.iter().filter(is_plain_mean) {
-            let usual = Tally::load(
-                self.record
-                    .series
-                    .get(&audience.key)
-                    .and_then(|stored| stored.usual.as_ref()),
-            );
-            for series in inputs.series.iter_mut().filter(|series| {
-                series.evidence() == GuardEvidence::Split
-                    && series.rule.as_ref() == Some(&audience.rule)
-            }) {
-                series.gross_only |= mix::explains(series, &usual, self.frame.stage);
-            }
-        }
-    }
-
     /// Adds the series over all traffic of each service.
     fn add_services(&mut self, rules: &[GuardRule], source: &impl Source) {
         // Scanners are refused on paths that never read the flag, so only the audience's refusals count.
