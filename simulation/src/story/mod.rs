@@ -12,6 +12,7 @@ mod clock;
 mod compute;
 mod connection;
 mod network;
+mod peer;
 mod person;
 
 use std::cell::RefCell;
@@ -28,6 +29,8 @@ use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
 use featureops_serving::host::Host;
 use network::Network;
+#[doc(hidden)]
+pub use peer::Peer;
 pub use person::{Output, Person};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -51,6 +54,7 @@ pub struct Story {
     environment: Environment,
     /// Holds the node's keys.
     machine: Machine,
+    network: Network,
     channel: Channel,
     command_line: RefCell<CommandLine>,
     /// Holds the event history and the story's files.
@@ -119,10 +123,11 @@ impl Story {
                 clock: Arc::new(PausedClock::starting_at(EPOCH_MS)),
                 entropy: machine.environment().entropy,
                 storage: Arc::new(MemoryDisk::default()),
-                transport: Arc::new(network),
+                transport: Arc::new(network.clone()),
                 compute: Arc::new(OneAtATime),
             },
             machine,
+            network,
             command_line: RefCell::default(),
             folder: tempfile::tempdir().expect("a temporary folder should be available"),
             background: RefCell::default(),

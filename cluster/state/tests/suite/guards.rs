@@ -2,6 +2,7 @@
 
 mod bypasses;
 mod holds;
+mod losses;
 mod pauses;
 
 use featureops_proto::log::entry::Command;

@@ -169,6 +169,17 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
         &status.next_step
     };
 
+    let lost = v1::guard_coverage::Problem::LostTelemetry;
+    let calm = if status
+        .coverage
+        .iter()
+        .any(|coverage| coverage.problem() == lost)
+    {
+        "Cannot tell"
+    } else {
+        NO_HARM
+    };
+
     card(
         "Current readings and forecast",
         html! {
@@ -181,7 +192,7 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
                 @if !status.last_decision.is_empty() { (fact("Last decision", html! { a href=(cx.url_of("decisions", &status.last_decision)) { "See why" } })) }
             }
             (ui::bullets(&status.notes))
-            (readings(cx, &status.readings))
+            (reading_table(cx, &status.readings, calm))
         },
     )
 }
@@ -248,7 +259,14 @@ pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -
     html! { @if !charts.is_empty() { div.columns { @for chart in &charts { (chart) } } } }
 }
 
+const NO_HARM: &str = "No harm found";
+
 pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
+    reading_table(cx, readings, NO_HARM)
+}
+
+/// `calm` is the verdict on a reading that shows no harm.
+fn reading_table(cx: &Context, readings: &[v1::GuardReading], calm: &str) -> Markup {
     let rows = wording::distinct(readings).map(|reading| {
         let format = |value: f64| match &reading.rule {
             Some(rule) if !reading.is_count => amount(cx, rule, value),
@@ -273,7 +291,7 @@ pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
                 Some(_) => html! { (ui::state("harm")) " " (cx.time(reading.onset_time)) },
                 None if is_beyond_limit(reading) =>
                     ui::badge(Tone::Warning, "Looks worse, not yet certain"),
-                None => ui::badge(Tone::Neutral, "No harm found"),
+                None => ui::badge(Tone::Neutral, calm),
             },
         ]
     });

@@ -122,24 +122,26 @@ impl Shop<'_> {
     }
 
     pub fn play_with_period(period: &str, seed: u64, steps: impl FnOnce(&Shop<'_>) + Send) {
-        Story::play(seed, |story| {
-            story
-                .operator()
-                .run(&format!("telemetry configure --period {period}"));
-            let shop = Shop {
-                story,
-                operator: story.operator().working_in("shop"),
-                application: Rc::new(RefCell::new(Application::new(seed))),
-                traffic: Rc::new(RefCell::new(Box::new(|_| {}))),
-            };
-            shop.add_flag("f");
-            story.spawn(run_application(
-                shop.operator.connection(),
-                shop.application.clone(),
-                shop.traffic.clone(),
-            ));
-            steps(&shop);
-        });
+        Story::play(seed, |story| steps(&Shop::open(story, period, seed)));
+    }
+
+    pub fn open<'a>(story: &'a Story, period: &str, seed: u64) -> Shop<'a> {
+        story
+            .operator()
+            .run(&format!("telemetry configure --period {period}"));
+        let shop = Shop {
+            story,
+            operator: story.operator().working_in("shop"),
+            application: Rc::new(RefCell::new(Application::new(seed))),
+            traffic: Rc::new(RefCell::new(Box::new(|_| {}))),
+        };
+        shop.add_flag("f");
+        story.spawn(run_application(
+            shop.operator.connection(),
+            shop.application.clone(),
+            shop.traffic.clone(),
+        ));
+        shop
     }
 
     pub fn add_flag(&self, key: &'static str) {
