@@ -156,6 +156,15 @@ fn check_alone(
     }
 }
 
+/// The stages that a rollout names, or else the environment's.
+fn wanted_stages(state: &State, environment: &str, given: &Rollout) -> Vec<Stage> {
+    if given.stages.is_empty() {
+        effective_stages(&state.guard_settings(environment))
+    } else {
+        given.stages.clone()
+    }
+}
+
 /// The stages above the present share, with their times.
 pub fn stages(given: &[Stage], present: u32, is_guarded: bool, period_ms: i64) -> Vec<Stage> {
     let mut stages = given.to_vec();
@@ -325,17 +334,8 @@ fn complete(
 
     let (guardrails, is_guarded) = guardrails(state, environment, key, given)?;
     check_alone(state, environment, key, &before, given, &guardrails)?;
-    let defaults = effective_stages(&state.guard_settings(environment));
-    let stages = stages(
-        if given.stages.is_empty() {
-            &defaults
-        } else {
-            &given.stages
-        },
-        present,
-        is_guarded,
-        state.telemetry_period_ms(),
-    );
+    let wanted = wanted_stages(state, environment, given);
+    let stages = stages(&wanted, present, is_guarded, state.telemetry_period_ms());
 
     let Some(first) = stages
         .first()

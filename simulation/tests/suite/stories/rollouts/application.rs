@@ -24,6 +24,8 @@ pub struct Request {
     pub route: &'static str,
     pub service: &'static str,
     pub status: Option<u16>,
+    /// Further attributes of its span.
+    pub attributes: Vec<(&'static str, &'static str)>,
     /// The message of the `KeyError` that a failure records.
     pub exception: Option<String>,
     /// Whether the span records its evaluations.
@@ -149,6 +151,7 @@ impl Application {
                 route: "GET /page",
                 service: "web",
                 status: None,
+                attributes: Vec::new(),
                 exception: None,
                 names_flags: true,
                 hangs: false,
@@ -231,6 +234,9 @@ impl Application {
             self.accounts
                 .map(|accounts| attribute("account", request.user % accounts)),
         );
+        let further = request.attributes.iter();
+        span.attributes
+            .extend(further.map(|(name, value)| attribute(name, value)));
         if let Some(path_start) = request.route.find('/') {
             span.kind = SpanKind::Server.into();
             span.attributes
