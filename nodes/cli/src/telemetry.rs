@@ -26,7 +26,7 @@ pub enum TelemetryCommand {
         #[arg(long)]
         segments: bool,
     },
-    /// Show or change the cluster's aggregation period and segment attributes.
+    /// Show or change the cluster's aggregation period, segment attributes and memory for traces.
     #[command(
         after_help = "Example:\n  featureops telemetry configure --period 10s --segments os.name,plan"
     )]
@@ -40,6 +40,9 @@ pub enum TelemetryCommand {
         /// Add the attributes of --segments to the list, instead of replacing it.
         #[arg(long, requires = "segments")]
         add: bool,
+        /// The leader's memory for recent traces, in MiB. Beyond it, guardrails judge a sample of the traces.
+        #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+        trace_memory: Option<u32>,
         #[command(flatten)]
         write: WriteArgs,
     },
@@ -79,6 +82,7 @@ pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Fai
             period,
             mut segments,
             add,
+            trace_memory,
             write,
         } => {
             if !segments.is_empty() {
@@ -95,13 +99,16 @@ pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Fai
             let given = v1::TelemetrySettings {
                 period_seconds: period.unwrap_or(0),
                 segment_attributes: segments,
+                trace_memory_mib: trace_memory.unwrap_or(0),
             };
 
             let settings = configure(session, given, &write).await?;
+            let memory_mib = featureops_state::telemetry::trace_memory_mib(&settings);
             session.show(&settings, |page| {
                 page.facts([
                     ("period", span_text(settings.period_seconds.into())),
                     ("segments", settings.segment_attributes.join(", ")),
+                    ("trace memory", format!("{memory_mib} MiB")),
                 ]);
 
                 rehearsed(page, &write);

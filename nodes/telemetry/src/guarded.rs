@@ -1,24 +1,26 @@
 //! Writes a point to the totals, and to the series that guardrails have reserved.
 
-use std::sync::Arc;
+pub mod point;
+
+use std::sync::{Arc, LazyLock};
 
 use featureops_state::guards::losses::{Affected, Loss};
 use featureops_state::guards::series::{
-    self, BLOCKS, BY_USER, FROM_SPANS, INCOMPLETE_TRACES, LARGE_USERS, NO_SERVER_SPAN, NO_UNIT,
-    OTHER, RANGES, ROUTE_LOGS, ROUTES, SPLIT, SUMS,
+    BLOCKS, BY_USER, FROM_SPANS, INCOMPLETE_TRACES, LARGE_USERS, NO_SERVER_SPAN, NO_UNIT, RANGES,
+    ROUTE_LOGS, ROUTES, SUMS,
 };
-use featureops_state::guards::settings::{REQUEST_DURATION, REQUEST_ERRORS};
-use featureops_state::guards::watches::{Need, Watch};
+use featureops_state::guards::settings::REQUEST_ERRORS;
 use featureops_state::guards::{CLUSTERS, USERS};
 use featureops_state::store::AggregateKind;
-use featureops_state::telemetry::ALL_TRAFFIC;
+use point::{Environment, Needed, Part, Point, Route, Served, Tag, Values, Watched};
 
-use crate::buffer::{self, Buffer};
+use crate::buffer::room::Claim;
+use crate::buffer::{self, Blocks, Buffer, Table, Total, add_to};
 use crate::harmed_users::Request;
+use crate::labels::{Label, mix, mix_all};
 use crate::large_users::BATCH;
-use crate::services::Failure;
 use crate::session::Dropped;
-use crate::{Bucket, Measurement, Value, hash};
+use crate::{Bucket, Value};
 
 /// The kinds of stored sums that guardrails read.
 pub const GUARDED_KINDS: [&AggregateKind; 4] = [&SUMS, &BY_USER, &BLOCKS, &RANGES];
@@ -30,67 +32,15 @@ pub const DETAILED_KINDS: [&AggregateKind; 3] = [&ROUTES, &LARGE_USERS, &USERS];
 pub const TRACE_KINDS: [&AggregateKind; 2] = [&ROUTE_LOGS, &INCOMPLETE_TRACES];
 /// Shorter latencies count as this many milliseconds, so that each has a logarithm.
 const MIN_LATENCY_MS: f64 = 0.1;
-/// The most pairs of a service and a route that are tracked in one environment.
-const MAX_ROUTES: usize = 200;
+/// A flag with more routes than this has span names with ids in them.
+pub const MAX_ROUTES_PER_FLAG: usize = 1_000;
+/// A flag's route takes four series: two metrics of two variants. The fifth is spare for further variants.
+const SERIES_PER_ROUTE: usize = 5;
+/// When room is short, a watched flag gets this many times the series of another.
+const UNWATCHED_COST: usize = 8;
 /// A service may send latencies as a histogram. If a bucket's upper bound is at most this multiple of its lower bound,
 /// one value stands for the whole bucket. For a wider bucket, both bounds are stored.
 const NARROW: f64 = 1.2;
-
-/// A flag and the variant that it served.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tag {
-    pub flag: String,
-    pub variant: String,
-    /// Whether a percentage split chose the variant. Only then are the variants' users comparable, because they were
-    /// assigned at random.
-    pub is_split: bool,
-    /// Whether the telemetry gave the evaluation's reason.
-    pub has_reason: bool,
-    /// If the flag splits by an attribute such as the account, instead of by user: the hash of that attribute's value.
-    pub group: Option<u64>,
-    /// Whether one of the flag's guardrails reads requests.
-    pub is_guarded: bool,
-}
-
-/// One metric's value from a point. A span, for example, gives a duration and a failure.
-#[derive(Clone)]
-pub struct Part<'a> {
-    pub metric: String,
-    /// The value as it is added to the metric's sums over all traffic. `None` if there is no room for another metric
-    /// name.
-    pub value: Option<Value<'a>>,
-    /// The guardrails whose filters accept this span or log line, each with the value that it reads.
-    pub watched: Vec<(Arc<Watch>, Value<'a>)>,
-    /// The service and the route, if this value comes from the span of a whole request or job.
-    pub route: Option<[String; 2]>,
-    /// The attributes by which guardrails group events, such as an account id, each with the hash of this point's
-    /// value.
-    pub units: Vec<(Arc<str>, u64)>,
-}
-
-impl Part<'_> {
-    /// For a flag that splits by an attribute such as the account: the hash of this request's account. It is taken from
-    /// the span that evaluated the flag, or else from this span or log line.
-    fn unit(&self, need: &Need, of_evaluation: Option<u64>) -> Option<u64> {
-        let attribute = need.unit_attribute.as_ref()?;
-        let of_point = self.units.iter().find(|(name, _)| name == attribute);
-
-        of_evaluation.or(of_point.map(|(_, unit)| *unit))
-    }
-}
-
-/// One span, log line or metric reading, without the flags that it was served under.
-#[derive(Clone, Default)]
-pub struct Point<'a> {
-    /// How many points this one stands for. It is above 1 for a sampled trace.
-    pub weight: f64,
-    pub time_ms: i64,
-    pub segment: Vec<(String, String)>,
-    pub parts: Vec<Part<'a>>,
-    /// For a log line: its text without the variable parts, such as numbers and ids, and whether it is an error.
-    pub log: Option<(String, bool)>,
-    pub failure: Option<Failure>,
-}
 
 /// How a point is written to the sums.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,20 +53,31 @@ pub enum Write {
     Retraction,
 }
 
-/// One value that a guardrail counts, with its user and its weight.
+/// Environment, flag, series name, variant and class.
+type Labels<'a> = [&'a Label; 5];
+
+/// One value that guardrails count, with its weight.
 #[derive(Clone, Copy)]
 struct Observation<'a> {
     time_ms: i64,
     value: Value<'a>,
-    /// The hash of whom the flag randomized: the user, or their account.
-    user: Option<u64>,
+    /// The value's count, sum and sum of squares.
+    sums: [f64; 3],
     /// How many events the value stands for. It is negative when a point is taken back.
     weight: f64,
 }
 
-/// Whether a guardrail reads every value of its metric as it is, with no filter and no conversion.
-pub fn is_unfiltered(watch: &Watch) -> bool {
-    watch.rule.filters.is_empty() && watch.rule.error_statuses.is_empty()
+/// One point's value for the guardrails that read its metric alike.
+struct Reading<'a> {
+    point: &'a Point,
+    part: &'a Part,
+    watched: &'a Watched,
+    observation: Observation<'a>,
+    user: Option<u64>,
+    /// The point's route, if it counts for that here.
+    route: Option<&'a Route>,
+    /// Set for the latency of a request on its route.
+    log_latency: Option<f64>,
 }
 
 /// Rounds a histogram bucket's bound away from the bucket's middle, unless it has at most two digits. Some senders
@@ -129,57 +90,38 @@ fn outward(bound: f64, is_upper: bool) -> f64 {
     f64::from_bits((below + u64::from(is_upper && below << 51 != bound.to_bits())) << 51)
 }
 
-/// Builds one row of stored sums for one event. The row begins with the values in `head`. A count and a sum follow for
-/// each of a few groups, into which users are hashed. Only this user's group is filled.
-fn by_user(head: &[f64], user: Option<u64>, sums: [f64; 2]) -> Vec<f64> {
-    let mut values = [head, &[0.0; 2 * CLUSTERS]].concat();
+/// Adds one event to a row that begins with the values in `head`. A count and a sum follow for each of a few groups, into
+/// which users are hashed. Returns false without a row.
+#[inline]
+fn add_by_user(row: Option<&mut [f64]>, head: &[f64], user: Option<u64>, sums: [f64; 2]) -> bool {
+    let Some(row) = row else { return false };
+    add_to(row, head);
     let start = user.map(|user| head.len() + 2 * (user as usize % CLUSTERS));
-    if let Some(group) = start.and_then(|start| values.get_mut(start..start + 2)) {
-        group.copy_from_slice(&sums);
+    if let Some(group) = start.and_then(|start| row.get_mut(start..)) {
+        add_to(group, &sums);
     }
-    values
+    true
 }
 
 impl Buffer {
-    fn add_histogram(
-        &mut self,
-        labels: [&str; 5],
-        Observation {
-            time_ms,
-            value,
-            weight,
-            ..
-        }: Observation<'_>,
-    ) -> bool {
+    fn add_histogram(&mut self, labels: Labels<'_>, observation: Observation<'_>) -> bool {
+        let Observation {
+            time_ms, weight, ..
+        } = observation;
         let mut has_room = true;
         let mut narrow = Vec::new();
-        let mut add = |kind, more: &[&str], values: &[f64]| {
-            has_room &= self.add(kind, &[&labels, more].concat(), time_ms, values)
-        };
-        let value = match value {
+        let value = match observation.value {
             Value::Histogram { n, sum, buckets } => {
-                for &Bucket {
-                    lower,
-                    upper,
-                    count,
-                } in buckets
-                {
+                for bucket @ &Bucket { lower, upper, .. } in buckets {
                     if upper <= NARROW * lower || upper <= 0.0 {
-                        narrow.push(Bucket {
-                            lower,
-                            upper,
-                            count,
-                        });
-                    } else {
-                        add(
-                            &RANGES,
-                            &[
-                                &format!("{:e}", outward(lower, false)),
-                                &format!("{:e}", outward(upper, true)),
-                            ],
-                            &[weight * count],
-                        );
+                        narrow.push(*bucket);
+                        continue;
                     }
+                    let bounds = [outward(lower, false), outward(upper, true)];
+                    let [lower, upper] = bounds.map(|bound| format!("{bound:e}"));
+                    let mut labels: Vec<&str> = labels.iter().map(|label| &***label).collect();
+                    labels.extend([lower.as_str(), upper.as_str()]);
+                    has_room &= self.add(&RANGES, &labels, time_ms, &[weight * bucket.count]);
                 }
 
                 Value::Histogram {
@@ -191,149 +133,145 @@ impl Buffer {
             value => value,
         };
 
-        for (block, counts) in value.blocks() {
-            add(
-                &BLOCKS,
-                &[&block.to_string()],
-                &counts.map(|count| weight * count),
-            );
-        }
-
-        has_room
+        let blocks = Blocks::of(value);
+        self.add_blocks(Table::Blocks, &labels, &blocks, (time_ms, weight), None) && has_room
     }
 
+    /// `unit` is the hash of whom the flag randomized: the user, or their account.
     fn add_guarded(
         &mut self,
-        labels: [&str; 5],
-        observation: Observation<'_>,
-        need: &Need,
+        labels: Labels<'_>,
+        reading: &Reading<'_>,
+        unit: Option<u64>,
+        Needed { need, tails }: &Needed,
     ) -> bool {
         let Observation {
             time_ms,
-            value,
-            user,
+            sums: [count, total, squares],
             weight,
-        } = observation;
+            ..
+        } = reading.observation;
 
-        let [environment, flag, name, variant, class] = labels;
-        let [count, total, _] = value.sums();
-        let sums = value.sums().map(|sum| weight * sum);
+        let [environment, flag, _, variant, class] = labels;
+        let sums = [count, total, squares].map(|sum| weight * sum);
         let [n, sum, _] = sums;
         let events = count * weight.signum();
-        let mut add = |kind, name: &str, values: &[f64]| {
-            self.add(
-                kind,
-                &[environment, flag, name, variant, class],
-                time_ms,
-                values,
-            )
+        let mut add = |name: &Label, values: [f64; 3]| {
+            let labels = [environment, flag, name, variant, class];
+            let row = self.row(Table::Sums, &labels, &[], time_ms, None);
+            row.map(|row| add_to(row, &values)).is_some()
         };
 
-        let mut has_room = add(&SUMS, name, &sums);
+        let mut has_room = add(&reading.watched.name, sums);
         if events != n {
-            has_room &= add(&SUMS, &series::sampled(name), &[0.0, events, n]);
+            has_room &= add(&reading.watched.sampled, [0.0, events, n]);
         }
-        if user.is_some() && count > 0.0 {
-            has_room &= add(&BY_USER, name, &by_user(&[events], user, [n, sum]));
-            for tail in &need.tails {
+        if unit.is_some() && count > 0.0 {
+            let row = self.row(Table::ByUser, &labels, &[], time_ms, None);
+            has_room &= add_by_user(row, &[events], unit, [n, sum]);
+            for (tail, name) in need.tails.iter().zip(tails) {
                 let beyond = if tail.contains(total / count) { n } else { 0.0 };
-                has_room &= add(
-                    &BY_USER,
-                    &tail.series,
-                    &by_user(&[events], user, [n, beyond]),
-                );
+                let labels = [environment, flag, name, variant, class];
+                let row = self.row(Table::ByUser, &labels, &[], time_ms, None);
+                has_room &= add_by_user(row, &[events], unit, [n, beyond]);
             }
         }
 
-        (!need.histogram || self.add_histogram(labels, observation)) && has_room
+        (!need.histogram || self.add_histogram(labels, reading.observation)) && has_room
+    }
+
+    /// A flag's route, or `(other)` if the flag has used up its share of the routes.
+    fn admit_route<'a>(
+        &mut self,
+        environment: &Arc<Environment>,
+        served: &Served,
+        route: &'a Route,
+    ) -> &'a Route {
+        static MERGED: LazyLock<Route> = LazyLock::new(|| Route::new("", buffer::OTHER));
+        let limit = ROUTES.max_series_at(self.level.unwrap_or(u32::MAX)) / SERIES_PER_ROUTE;
+        let claim = Claim {
+            owner: served.flag.id,
+            cost: 1,
+        };
+
+        let room = self.rooms.entry(environment.name.id).or_default();
+        if room.admit(claim, route.id, limit, MAX_ROUTES_PER_FLAG, self.now_ms) {
+            return route;
+        }
+        self.lose_for(environment, served, Loss::Routes);
+        &MERGED
     }
 
     fn add_route(
         &mut self,
-        labels: [&str; 5],
-        route: &[String; 2],
-        observation: Observation<'_>,
-        is_request_latency: bool,
+        served: &Served,
+        route: &Route,
+        reading: &Reading<'_>,
+        unit: Option<u64>,
     ) -> bool {
         let Observation {
             time_ms,
-            value,
-            user,
+            sums,
             weight,
-        } = observation;
+            ..
+        } = reading.observation;
 
-        let [environment, flag, ..] = labels;
-        let is_known = self.admit(["routes", environment, ""], hash(route), MAX_ROUTES);
-        let route = if is_known {
-            route.each_ref().map(String::as_str)
-        } else {
-            if flag != ALL_TRAFFIC {
-                self.lose(environment, Loss::Routes, Affected::ROUTES.of_flag(flag), 1);
-            }
-            ["", buffer::OTHER]
-        };
+        let environment = &reading.point.shape.environment;
+        let route = self.admit_route(environment, served, route);
+        let labels = [
+            &environment.name,
+            &served.flag,
+            &reading.watched.name,
+            &served.variant,
+            &served.class,
+            &route.service,
+            &route.name,
+        ];
 
-        let [n, sum, squares] = value.sums().map(|sum| weight * sum);
-        let values = by_user(
-            &[1.0, f64::from(user.is_some()), n, sum, squares],
-            user,
-            [n, sum],
-        );
+        let [n, sum, squares] = sums.map(|sum| weight * sum);
+        let head = [1.0, f64::from(unit.is_some()), n, sum, squares];
+        let row = self.row(Table::Routes, &labels, &[], time_ms, None);
+        let mut has_room = add_by_user(row, &head, unit, [n, sum]);
 
-        let [.., class] = labels;
-        let labels = [&labels[..], &route].concat();
-        let mut has_room = self.add(&ROUTES, &labels, time_ms, &values);
-
-        if let Value::One(ms) = value
-            && is_request_latency
-            && class == SPLIT
-        {
-            let log = libm::log(ms.max(MIN_LATENCY_MS));
-            has_room &= self.add(
-                &ROUTE_LOGS,
-                &labels,
-                time_ms,
-                &[1.0, weight, weight * log, weight * log * log],
-            );
+        if let Some(log) = reading.log_latency.filter(|_| served.is_split) {
+            let values = [1.0, weight, weight * log, weight * log * log];
+            let row = self.row(Table::RouteLogs, &labels, &[], time_ms, None);
+            has_room &= row.map(|row| add_to(row, &values)).is_some();
         }
-
         has_room
     }
 
     /// For a flag that splits by account: also counts failures by user, and counts the requests that name no account.
     /// The count by user lets the guard stop a variant that crashes for everyone in its only account.
-    fn add_member(
-        &mut self,
-        labels: [&str; 5],
-        observation: Observation<'_>,
-        has_account: bool,
-    ) -> bool {
+    fn add_member(&mut self, labels: Labels<'_>, reading: &Reading<'_>, has_account: bool) -> bool {
         let [environment, flag, name, variant, class] = labels;
         let Observation {
             time_ms,
-            value,
-            user,
+            sums: [count, failures, _],
             weight,
-        } = observation;
-        let [count, failures, _] = value.sums();
+            ..
+        } = reading.observation;
         let events = count * weight.signum();
 
         if !has_account {
-            let labels = [environment, flag, variant, NO_UNIT];
-            return name != REQUEST_ERRORS
+            let labels: [&str; 4] = [environment, flag, variant, NO_UNIT];
+            return &**name != REQUEST_ERRORS
                 || self.add(&INCOMPLETE_TRACES, &labels, time_ms, &[events]);
         }
 
-        let labels = [environment, flag, &series::of_members(name), variant, class];
-        let values = by_user(&[events], user, [weight * count, weight * failures]);
-        user.is_none() || self.add(&BY_USER, &labels, time_ms, &values)
+        let labels = [environment, flag, &reading.watched.members, variant, class];
+        let sums = [weight * count, weight * failures];
+        reading.user.is_none() || {
+            let row = self.row(Table::ByUser, &labels, &[], time_ms, None);
+            add_by_user(row, &[events], reading.user, sums)
+        }
     }
 
     /// Adds `traces` to the count of unfinished requests for these flags. A request is unfinished if it has evaluated a
     /// flag, and its server span has not arrived, as happens after a crash.
     pub fn count_unfinished(&mut self, environment: &str, tags: &[Tag], time_ms: i64, traces: f64) {
         for tag in tags.iter().filter(|tag| tag.is_guarded) {
-            let labels = [environment, &tag.flag, &tag.variant, NO_SERVER_SPAN];
+            let labels: [&str; 4] = [environment, &tag.flag, &tag.variant, NO_SERVER_SPAN];
             if !self.add(&INCOMPLETE_TRACES, &labels, time_ms, &[traces]) {
                 self.count(environment, "details_over_limit", 1);
             }
@@ -344,225 +282,257 @@ impl Buffer {
     /// requests are stored by id.
     pub fn note_user(
         &mut self,
-        environment: &str,
-        Tag {
-            flag,
-            variant,
-            group,
-            ..
-        }: &Tag,
-        user: &str,
+        environment: &Label,
+        served: &Served,
+        (user, user_hash): (&str, u64),
         time_ms: i64,
     ) {
-        let series = hash(&(environment, flag, variant));
-        if let Some(ranks) =
-            self.large_users
-                .add_distinct(series, hash(user), time_ms / USERS.period_ms)
-        {
-            self.add(
-                &USERS,
-                &[environment, flag, variant, FROM_SPANS],
-                time_ms,
-                &ranks,
-            );
+        let Served { flag, variant, .. } = served;
+        let series = mix_all([environment.id, flag.id, variant.id]);
+        let hour = time_ms / USERS.period_ms;
+        if let Some(ranks) = self.large_users.add_distinct(series, user_hash, hour) {
+            let labels: [&str; 4] = [environment, flag, variant, FROM_SPANS];
+            self.add(&USERS, &labels, time_ms, &ranks);
         }
 
-        if self.large_users.count(series, hash(user)) {
-            let group = (group.unwrap_or_else(|| hash(user)) as usize % CLUSTERS).to_string();
-            self.add(
-                &LARGE_USERS,
-                &[environment, flag, variant, &group, user],
-                time_ms,
-                &[BATCH.into()],
-            );
+        if self.large_users.count(series, user_hash) {
+            let group = (served.group.unwrap_or(user_hash) as usize % CLUSTERS).to_string();
+            let labels: [&str; 5] = [environment, flag, variant, &group, user];
+            self.add(&LARGE_USERS, &labels, time_ms, &[BATCH.into()]);
         }
     }
 
-    fn count_harmed_users(
-        &mut self,
-        environment: &str,
-        point: &Point<'_>,
-        part: &Part<'_>,
-        tags: &[Tag],
-        user: Option<u64>,
-    ) {
+    fn count_harmed_users(&mut self, reading: &Reading<'_>, served: &Served, needed: &Needed) {
         // A long job would dominate the mean latency of requests.
-        let is_job_duration = part.value.is_none() && part.metric == REQUEST_DURATION;
-        let Some(route) = part.route.as_ref().filter(|_| !is_job_duration) else {
+        let is_job_duration = !reading.part.has_totals && !reading.part.is_failure;
+        let route = reading
+            .route
+            .filter(|_| served.is_split && !is_job_duration);
+        let Some((route, test)) = route.zip(needed.need.harmed_users.as_ref()) else {
             return;
         };
-        for (watch, value) in &part.watched {
-            for tag in tags.iter().filter(|tag| tag.is_split) {
-                let Some(need) = watch.flags.get(&tag.flag) else {
-                    continue;
-                };
-                let Some(test) = &need.harmed_users else {
-                    continue;
-                };
+        let point = reading.point;
+        let Some(unit) = (if test.attribute.is_empty() {
+            reading.user
+        } else {
+            served.group.or(point.unit(&needed.need, None))
+        }) else {
+            return;
+        };
 
-                let Some(unit) = (if test.attribute.is_empty() {
-                    user
-                } else {
-                    tag.group.or(part.unit(need, None))
-                }) else {
-                    continue;
-                };
+        let [_, value, _] = reading.observation.sums;
+        let request = Request {
+            variant: &served.variant,
+            unit,
+            route: route.id,
+            time_ms: point.time_ms,
+            value,
+            weight: point.weight,
+        };
 
-                let [_, value, _] = value.sums();
-                let Point {
-                    time_ms, weight, ..
-                } = *point;
-                let request = Request {
-                    variant: &tag.variant,
-                    unit,
-                    route: hash(route),
-                    time_ms,
-                    value,
-                    weight,
-                };
-
-                let name = series::name(&watch.rule, &part.metric);
-                if !self.harmed_users.count(
-                    environment,
-                    &tag.flag,
-                    &name,
-                    test,
-                    self.period_ms,
-                    &request,
-                ) {
-                    self.lose(
-                        environment,
-                        Loss::HarmedUsers,
-                        Affected::SPANS.of_flag(&tag.flag),
-                        1,
-                    );
-                    self.count(environment, "details_over_limit", 1);
-                }
-            }
+        let environment = &point.shape.environment;
+        if !self.harmed_users.count(
+            &environment.name,
+            &served.flag,
+            &reading.watched.name,
+            test,
+            self.period_ms,
+            &request,
+        ) {
+            self.lose_for(environment, served, Loss::HarmedUsers);
+            self.count(&environment.name, "details_over_limit", 1);
         }
     }
 
-    /// Adds a point to the sums of each flag and variant in `tags`.
-    pub fn write(
+    /// Adds a reading to the guarded series of one variant, or of all traffic.
+    fn add_reading(&mut self, reading: &Reading<'_>, served: &Served, needed: &Needed) -> bool {
+        let environment = &reading.point.shape.environment.name;
+        let metric = &reading.part.metric.name;
+        let labels = [
+            environment,
+            &served.flag,
+            &reading.watched.name,
+            &served.variant,
+            &served.class,
+        ];
+        let need = &needed.need;
+        let account = reading.point.unit(need, served.group);
+        let unit = account.or(reading.user);
+        let mut has_room = true;
+
+        self.count_harmed_users(reading, served, needed);
+        if let Some(route) = reading.route.filter(|_| need.by_route) {
+            has_room &= self.add_route(served, route, reading, unit);
+        }
+        if reading.route.is_none() || !reading.watched.is_unfiltered {
+            has_room &= self.add_guarded(labels, reading, unit, needed);
+            if need.unit_attribute.is_some() && metric.ends_with(".error") {
+                has_room &= self.add_member(labels, reading, account.is_some());
+            }
+        }
+
+        if !has_room {
+            let affected = Affected::TELEMETRY.of_flag(&served.flag).of_metric(metric);
+            self.lose(environment, Loss::Series, affected, 1);
+        }
+        has_room
+    }
+
+    /// Adds a part to the general totals of each flag, and of all traffic if that is given.
+    ///
+    /// Span names times flags exceed any room. So flags share theirs, and a series that finds none is only a lost detail.
+    fn add_totals(
         &mut self,
-        environment: &str,
-        point: &Point<'_>,
+        point: &Point,
+        part: &Part,
+        observation: Observation<'_>,
+        tags: &[Tag],
+        all_traffic: Option<&Served>,
+    ) -> bool {
+        let Observation { weight, .. } = observation;
+        let metric = &part.metric;
+        let total = Total {
+            environment: &point.shape.environment.name,
+            metric: &metric.name,
+            segment: &point.segment,
+            time_ms: point.time_ms,
+            weight,
+            sums: observation.sums.map(|sum| weight * sum),
+            blocks: (!part.is_by_route).then(|| Blocks::of(observation.value)),
+        };
+
+        let mut has_totals = true;
+        let mut has_details = true;
+        if let Some(all_traffic) = all_traffic {
+            let kept = self.add_total(&total, all_traffic, None);
+            has_totals = kept.totals;
+            has_details = kept.details;
+        }
+        for tag in tags {
+            let claim = point.shape.is_span.then(|| {
+                let is_watched = metric.is_watched_for(&tag.flag);
+                Claim {
+                    owner: mix(tag.flag.id, (is_watched || metric.is_of_requests).into()),
+                    cost: if is_watched || tag.is_guarded {
+                        1
+                    } else {
+                        UNWATCHED_COST
+                    },
+                }
+            });
+            let kept = self.add_total(&total, tag, claim);
+            has_totals &= kept.totals || claim.is_some();
+            has_details &= kept.totals && kept.details;
+        }
+
+        if has_totals && !has_details {
+            self.count(total.environment, "details_over_limit", 1);
+        }
+        has_totals
+    }
+
+    /// Counts a log line's template, or a failed span's exception.
+    fn add_texts(&mut self, point: &Point, tags: &[Tag], all_traffic: Option<&Served>) {
+        let has_texts =
+            |details: &&point::Details| details.template.is_some() || details.failure.is_some();
+        let Some(details) = point.details.as_deref().filter(has_texts) else {
+            return;
+        };
+        let served = tags.iter().map(Arc::as_ref).chain(all_traffic);
+        let variants: Vec<(&str, &str)> = served
+            .map(|served| (&*served.flag, &*served.variant))
+            .collect();
+
+        let environment = &point.shape.environment.name;
+        let time_ms = point.time_ms;
+        if let Some(template) = &details.template {
+            self.record_log(environment, &variants, time_ms, template, point.failed);
+        }
+        if let Some(failure) = &details.failure {
+            self.record_failure(environment, &variants, time_ms, failure);
+        }
+    }
+
+    /// Adds a span or a log line to the sums of each flag and variant in `tags`.
+    pub fn write_traced(
+        &mut self,
+        point: &Point,
         tags: &[Tag],
         user: Option<u64>,
         write: Write,
     ) -> Result<(), Dropped> {
-        let is_new = write != Write::LateFlags;
-        let weight = if write == Write::Retraction {
-            -point.weight
-        } else {
-            point.weight
-        };
+        self.write(point, point.values(), tags, user, write)
+    }
 
-        let mut variants: Vec<(&str, &str)> = tags
-            .iter()
-            .map(|tag| (tag.flag.as_str(), tag.variant.as_str()))
-            .collect();
-
-        variants.extend(is_new.then_some((ALL_TRAFFIC, ALL_TRAFFIC)));
-        let segment: Vec<(&str, &str)> = point
-            .segment
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()))
-            .collect();
-
-        let time_ms = point.time_ms;
-        let mut result = Ok(());
-        if let Some((template, is_error)) = &point.log {
-            self.record_log(environment, &variants, time_ms, template, *is_error);
-        }
-        if let Some(failure) = &point.failure {
-            self.record_failure(environment, &variants, time_ms, failure);
-        }
-        for part @ Part {
-            metric,
+    /// Adds a point to the sums of each flag and variant in `tags`.
+    pub fn write<'a>(
+        &mut self,
+        point: &Point,
+        [value, failure]: Values<'a>,
+        tags: &[Tag],
+        user: Option<u64>,
+        write: Write,
+    ) -> Result<(), Dropped> {
+        let shape = &point.shape;
+        let all_traffic = (write != Write::LateFlags).then_some(&shape.environment.all_traffic);
+        let observe = |value: Value<'a>| Observation {
+            time_ms: point.time_ms,
             value,
-            watched,
-            route,
-            ..
-        } in &point.parts
-        {
-            if watched.iter().any(|(_, value)| !value.is_valid()) {
-                return Err(Dropped::Invalid);
-            }
-            if let Some(value) = *value {
-                let added = self.record_for(
-                    environment,
-                    &Measurement {
-                        metric,
-                        time_ms,
-                        variants: &variants,
-                        segment: &segment,
-                        value,
-                    },
-                    weight,
-                    route.is_none(),
-                );
+            sums: value.sums(),
+            weight: if write == Write::Retraction {
+                -point.weight
+            } else {
+                point.weight
+            },
+        };
+        if !value.is_valid() || !failure.is_valid() {
+            return Err(Dropped::Invalid);
+        }
 
-                result = result.and(added);
+        let mut has_room = true;
+        self.add_texts(point, tags, all_traffic);
+        for part in point.parts() {
+            let value = if part.is_failure { failure } else { value };
+            if part.has_totals {
+                has_room &= self.add_totals(point, part, observe(value), tags, all_traffic);
             }
 
-            self.count_harmed_users(environment, point, part, tags, user);
-            for (watch, value) in watched {
-                let name = series::name(&watch.rule, metric);
-                let all = watch.of_all_traffic();
-                let tagged_flags = tags.iter().filter_map(|tag| {
-                    Some((
-                        tag.flag.as_str(),
-                        tag.variant.as_str(),
-                        if tag.is_split { SPLIT } else { OTHER },
-                        watch.flags.get(&tag.flag)?,
-                        tag.group,
-                    ))
-                });
-
-                for (flag, variant, class, need, group) in tagged_flags.chain(is_new.then_some((
-                    ALL_TRAFFIC,
-                    ALL_TRAFFIC,
-                    OTHER,
-                    &all,
-                    None,
-                ))) {
-                    let labels = [environment, flag, &name, variant, class];
-                    let account = part.unit(need, group);
-                    let of_user = Observation {
-                        time_ms,
-                        value: *value,
-                        user,
-                        weight,
-                    };
-                    let observation = Observation {
-                        user: account.or(user),
-                        ..of_user
-                    };
-                    let mut has_room = true;
-
-                    if let Some(route) = route.as_ref().filter(|_| need.by_route) {
-                        // A job's part has no value of its own.
-                        let is_request_latency = metric == REQUEST_DURATION && part.value.is_some();
-                        has_room &= self.add_route(labels, route, observation, is_request_latency);
+            for watched in part.watches() {
+                let Some(value) = point.read(watched, value) else {
+                    continue;
+                };
+                let is_request_latency = part.is_by_route && part.has_totals && !part.is_failure;
+                let log_latency = match value {
+                    Value::One(ms) if is_request_latency && !tags.is_empty() => {
+                        Some(libm::log(ms.max(MIN_LATENCY_MS)))
                     }
+                    _ => None,
+                };
+                let reading = Reading {
+                    point,
+                    part,
+                    watched,
+                    observation: observe(value),
+                    user,
+                    route: shape.route.as_ref().filter(|_| part.is_by_route),
+                    log_latency,
+                };
 
-                    if route.is_none() || !is_unfiltered(watch) {
-                        has_room &= self.add_guarded(labels, observation, need);
-                        if need.unit_attribute.is_some() && metric.ends_with(".error") {
-                            has_room &= self.add_member(labels, of_user, account.is_some());
-                        }
+                for tag in tags {
+                    if let Some(needed) = watched.by_flag.get(&tag.flag.id) {
+                        has_room &= self.add_reading(&reading, tag, needed);
                     }
-
-                    if !has_room {
-                        let affected = Affected::TELEMETRY.of_flag(flag).of_metric(metric);
-                        self.lose(environment, Loss::Series, affected, 1);
-                        result = Err(Dropped::OverLimit);
-                    }
+                }
+                if let Some(all_traffic) = all_traffic {
+                    has_room &= self.add_reading(&reading, all_traffic, &watched.of_all_traffic);
                 }
             }
         }
 
-        result
+        if has_room {
+            Ok(())
+        } else {
+            Err(Dropped::OverLimit)
+        }
     }
 }

@@ -11,8 +11,9 @@ use featureops_proto::v1::harmed_users::Side;
 use featureops_state::guards::settings::REQUEST_DURATION;
 use featureops_state::guards::watches::UserTest;
 
+use crate::IDLE_MS;
+use crate::labels::{IdMap, Label, mix_all};
 use crate::route_latencies::RouteLatencies;
-use crate::{IDLE_MS, hash};
 
 /// Users are counted in time slots. With the default period of a minute, a slot lasts five seconds.
 const SLOTS_PER_PERIOD: i64 = 12;
@@ -311,26 +312,26 @@ impl Counter {
 }
 
 #[derive(Default)]
-pub struct Counters(BTreeMap<u64, Counter>);
+pub struct Counters(IdMap<Counter>);
 
 impl Counters {
     /// Counts a request for one guardrail of a flag. Returns false if there is no room for that guardrail's counts.
     pub fn count(
         &mut self,
-        environment: &str,
-        flag: &str,
-        series: &str,
+        environment: &Label,
+        flag: &Label,
+        series: &Label,
         test: &Arc<UserTest>,
         period_ms: i64,
         request: &Request<'_>,
     ) -> bool {
-        let key = hash(&(environment, flag, series, period_ms));
+        let key = mix_all([environment.id, flag.id, series.id, period_ms as u64]);
         if self.0.len() >= MAX_GUARDRAILS && !self.0.contains_key(&key) {
             return false;
         }
         let counter = self.0.entry(key).or_insert_with(|| Counter {
-            environment: environment.to_owned(),
-            flag: flag.to_owned(),
+            environment: environment.to_string(),
+            flag: flag.to_string(),
             test: Arc::clone(test),
             period_ms: period_ms.max(1),
             windows: Windows::default(),
@@ -369,6 +370,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::hash;
 
     #[test]
     fn each_kept_window_has_the_distinct_users_of_a_plain_count_in_bounded_memory() {

@@ -1,8 +1,8 @@
 //! Counts a guarded variant's users, and finds those who send a large part of its requests, so that a hold can name them.
 
-use std::collections::BTreeMap;
-
 use featureops_state::guards::USERS;
+
+use crate::labels::IdMap;
 
 /// Misra and Gries's summary keeps every user with more than one in this many requests.
 const COUNTERS: usize = 32;
@@ -15,14 +15,14 @@ const MAX_REQUESTS: u32 = 4_000;
 #[derive(Default)]
 struct Variant {
     requests: u32,
-    users: BTreeMap<u64, u32>,
+    users: Vec<(u64, u32)>,
     /// HyperLogLog registers, and the hour that they are of.
     ranks: Vec<u8>,
     hour: i64,
 }
 
 #[derive(Default)]
-pub struct LargeUsers(BTreeMap<u64, Variant>);
+pub struct LargeUsers(IdMap<Variant>);
 
 impl LargeUsers {
     fn of(&mut self, variant: u64) -> &mut Variant {
@@ -63,15 +63,18 @@ impl LargeUsers {
             (*requests, *users) = Default::default();
         }
         *requests += 1;
-        if users.len() >= COUNTERS && !users.contains_key(&user) {
-            users.retain(|_, count| {
+        if let Some((_, count)) = users.iter_mut().find(|(known, _)| *known == user) {
+            *count += 1;
+            return count.is_multiple_of(BATCH) && *count * BATCH >= *requests;
+        }
+        if users.len() < COUNTERS {
+            users.push((user, 1));
+        } else {
+            users.retain_mut(|(_, count)| {
                 *count -= 1;
                 *count > 0
             });
-            return false;
         }
-        let count = users.entry(user).or_default();
-        *count += 1;
-        count.is_multiple_of(BATCH) && *count * BATCH >= *requests
+        false
     }
 }

@@ -7,6 +7,7 @@ mod browser;
 mod buffer;
 mod guarded;
 mod harmed_users;
+mod labels;
 mod large_users;
 mod losses;
 mod metric_types;
@@ -16,6 +17,7 @@ mod route_latencies;
 mod sampling;
 mod services;
 mod session;
+mod spans;
 mod status;
 mod streams;
 mod targets;
@@ -36,6 +38,10 @@ use parking_lot::Mutex;
 #[doc(hidden)]
 pub use services::SERVICE_KINDS;
 pub use session::{Catalog, Receipt, Scope};
+#[doc(hidden)]
+pub use traces::TracesKept;
+#[doc(hidden)]
+pub use traces::forwarding::{ForLeader, Joined, Rest};
 pub use wire::{Compression, Error, Format, MAX_REQUEST_BYTES, Signal};
 
 /// Series and streams give up their slot after this long without data.
@@ -89,6 +95,23 @@ impl Collector {
     /// Sets the time and the aggregation period.
     pub fn advance(&self, now_ms: i64, period_ms: i64) {
         self.buffer.lock().advance(now_ms, period_ms);
+        if let Some(mut senders) = self.senders.try_lock() {
+            senders.2.advance(now_ms);
+        }
+    }
+
+    /// Sets the memory for traces, and the cluster's feature level. It waits for the request that is being decoded.
+    #[doc(hidden)]
+    pub fn set_limits(&self, trace_bytes: usize, level: u32) {
+        self.senders.lock().2.budget_bytes = trace_bytes;
+        self.buffer.lock().level = Some(level);
+    }
+
+    /// The traces in memory. It waits for the request that is being decoded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn traces_kept(&self) -> TracesKept {
+        self.senders.lock().2.kept()
     }
 
     /// Adds a measurement to the total over all traffic and to each of its variants.
@@ -109,6 +132,9 @@ impl Collector {
         format: Format,
         body: &[u8],
     ) -> Result<Receipt, Error> {
+        if format.signal == Signal::Traces {
+            return self.receive_traces(scope, format, body);
+        }
         let body = format.decompress(body)?;
 
         // Decoding under the lock bounds memory to one decoded request.
@@ -121,11 +147,10 @@ impl Collector {
         match format.signal {
             Signal::Metrics => otlp::metrics(&mut session, &format.decode_otlp(&body)?),
             Signal::Logs => otlp::logs(&mut session, &format.decode_otlp(&body)?, hash(&body)),
-            Signal::Traces => otlp::traces(&mut session, &format.decode_otlp(&body)?),
-            Signal::RemoteWrite => families.receive(&mut session, &format.decode_protobuf(&body)?),
+            _ => families.receive(&mut session, &format.decode_protobuf(&body)?),
         }
 
-        Ok(session.finish())
+        Ok(session.finish().receipt())
     }
 
     /// Call this repeatedly while another node receives the metrics, so that what it counts is not counted here later.
@@ -198,7 +223,11 @@ fn hash(value: &(impl Hash + ?Sized)) -> u64 {
 }
 
 /// At most the first `bytes` bytes.
+#[inline]
 fn clip(text: &str, bytes: usize) -> &str {
+    if text.len() <= bytes {
+        return text;
+    }
     (0..=bytes.min(text.len()))
         .rev()
         .find_map(|end| text.get(..end))

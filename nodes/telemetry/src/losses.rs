@@ -7,10 +7,15 @@ use crate::buffer::Buffer;
 use crate::session::Dropped;
 
 impl Dropped {
-    /// What a guardrail that reads the point has lost. `None` if the point held nothing new, or belongs to no environment.
+    /// What a guardrail that reads the point has lost. `None` if the point held nothing new, belongs to no environment,
+    /// or has others that stand for it.
     pub const fn loss(self) -> Option<Loss> {
         match self {
-            Self::Baseline | Self::Duplicate | Self::Replica | Self::UnknownEnvironment => None,
+            Self::Baseline
+            | Self::Duplicate
+            | Self::Replica
+            | Self::UnknownEnvironment
+            | Self::SampledOut => None,
             Self::Late | Self::Early => Some(Loss::WrongTime),
             Self::Invalid | Self::Unsupported | Self::Incomplete => Some(Loss::Unusable),
             Self::OverLimit => Some(Loss::Series),

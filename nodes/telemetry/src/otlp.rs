@@ -1,10 +1,9 @@
-//! OTLP metrics, logs and traces.
+//! OTLP metrics and logs.
 
 use std::borrow::Cow;
 
 use opentelemetry_proto::tonic::collector::logs::v1::ExportLogsServiceRequest;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::logs::v1::{LogRecord, SeverityNumber};
@@ -13,15 +12,12 @@ use opentelemetry_proto::tonic::metrics::v1::{
     metric, number_data_point,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
-use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
-use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 
 use crate::attributes::Attributes;
 use crate::session::{Data, Dropped, Session};
 use crate::streams::Reading;
-use crate::{Bucket, hash, sampling};
+use crate::{Bucket, hash};
 
-const MAX_FLAG_EVENTS: usize = 128;
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
 
 fn text(value: Option<&AnyValue>) -> Option<Cow<'_, str>> {
@@ -264,76 +260,6 @@ pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, reque
                 time_ns,
                 data,
             );
-        }
-    }
-}
-
-/// Whether an exception only says that a flag evaluation failed.
-/// OpenFeature's hooks record one, although the application carried on with its fallback value.
-fn is_failed_evaluation(exception: &Attributes<'_>) -> bool {
-    const CODES: [&str; 6] = [
-        "FLAG_NOT_FOUND",
-        "TYPE_MISMATCH",
-        "TARGETING_KEY_MISSING",
-        "INVALID_CONTEXT",
-        "PROVIDER_NOT_READY",
-        "PROVIDER_FATAL",
-    ];
-    exception.get("feature_flag.key").is_some()
-        || exception
-            .get("exception.type")
-            .is_some_and(|name| CODES.contains(&name))
-}
-
-pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
-    for group in &request.resource_spans {
-        let resource = of_resource(group.resource.as_ref());
-        for span in group.scope_spans.iter().flat_map(|scoped| &scoped.spans) {
-            let events = span
-                .events
-                .iter()
-                .filter(|event| event.name.starts_with("feature_flag"));
-
-            let events: Vec<_> = events
-                .take(MAX_FLAG_EVENTS)
-                .map(|event| attributes(&event.attributes, None))
-                .collect();
-
-            let span_attributes = attributes(&span.attributes, Some(&resource));
-            let exceptions = span
-                .events
-                .iter()
-                .rev()
-                .filter(|event| event.name == "exception");
-
-            let exception = exceptions
-                .take(MAX_FLAG_EVENTS)
-                .map(|event| attributes(&event.attributes, None))
-                .find(|event_attributes| !is_failed_evaluation(event_attributes));
-
-            let data = match span
-                .end_time_unix_nano
-                .checked_sub(span.start_time_unix_nano)
-            {
-                Some(duration_ns) if span.start_time_unix_nano != 0 => Data::Span {
-                    id: hash(&(&span.trace_id, &span.span_id)),
-                    trace: &span.trace_id,
-                    is_request: matches!(span.kind(), SpanKind::Server | SpanKind::Consumer),
-                    is_server: span.kind() == SpanKind::Server,
-                    weight: sampling::weight(&span.trace_state, &span_attributes),
-                    is_root: span.parent_span_id.is_empty(),
-                    duration_ms: duration_ns as f64 / 1e6,
-                    failed: span
-                        .status
-                        .as_ref()
-                        .is_some_and(|status| status.code() == StatusCode::Error),
-                    events: &events,
-                    exception: exception.as_ref(),
-                },
-                _ => Data::Unusable(Dropped::Invalid),
-            };
-
-            session.point(&span.name, &span_attributes, span.end_time_unix_nano, data);
         }
     }
 }

@@ -1,25 +1,28 @@
 //! One request: finds each point's environment, variants and segment, records it, and counts the results.
+
+mod flags;
 mod record;
+pub mod shapes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_state::guards::losses::{Affected, Loss};
-use featureops_state::guards::rules;
-use featureops_state::guards::settings::{REQUEST_DURATION, REQUEST_ERRORS};
 use featureops_state::guards::watches::Watch;
+pub use flags::has_room_for;
 use parking_lot::Mutex;
 
 use crate::attributes::Attributes;
 use crate::buffer::Buffer;
-use crate::guarded::{Part, Point, Tag, is_unfiltered};
+use crate::guarded::point::Environment;
+use crate::labels::{IdMap, id, mix, remember};
 use crate::services::MAX_SERVICE_BYTES;
 use crate::streams::{Reading, Streams};
-use crate::traces::{Trace, Traced, Traces};
+use crate::traces::{Joining, Traces};
 use crate::{Value, clip, hash, status};
 
 const MAX_LATE_MS: i64 = 10 * 60_000;
 const MAX_EARLY_MS: i64 = 60_000;
-pub const MAX_FLAGS: usize = 128;
 const MAX_EMPTY_ENVIRONMENTS: usize = 16;
 const MAX_NAME_BYTES: usize = 160;
 
@@ -84,6 +87,8 @@ pub enum Dropped {
     Incomplete,
     OverLimit,
     UnknownEnvironment,
+    /// Its trace is not in the sample. Those that are stand for it.
+    SampledOut,
 }
 
 impl Dropped {
@@ -99,6 +104,7 @@ impl Dropped {
             Self::Incomplete => "incomplete",
             Self::OverLimit => "over_limit",
             Self::UnknownEnvironment => "unknown_environment",
+            Self::SampledOut => "sampled_out",
         }
     }
 }
@@ -119,6 +125,8 @@ pub enum Data<'a> {
     Span {
         id: u64,
         trace: &'a [u8],
+        /// `None` if the span has nothing to do with the rest of its trace.
+        joining: Option<Joining<'a>>,
         is_request: bool,
         is_server: bool,
         is_root: bool,
@@ -126,6 +134,8 @@ pub enum Data<'a> {
         duration_ms: f64,
         failed: bool,
         events: &'a [Attributes<'a>],
+        /// The flags that were beyond the limits on events and attributes.
+        omitted_flags: usize,
         exception: Option<&'a Attributes<'a>>,
     },
     Log {
@@ -137,18 +147,52 @@ pub enum Data<'a> {
     Unusable(Dropped),
 }
 
-/// A flag's key and variants.
-type KnownFlag = Option<(String, Vec<String>)>;
+/// Which spans of a batch a session has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Portion {
+    /// All of them, or those that another node has sent to be joined here.
+    Joined,
+    /// Those that were not sent to the leader.
+    Rest,
+    /// Any of a batch that has been taken before.
+    Repeated,
+}
+
+/// What a sender is told, as numbers.
+#[derive(Default)]
+pub struct Outcome {
+    pub rejected: u64,
+    pub problems: BTreeMap<String, u64>,
+}
+
+impl Outcome {
+    pub fn receipt(self) -> Receipt {
+        let problems: Vec<String> = self
+            .problems
+            .iter()
+            .map(|(problem, count)| format!("{problem}: {count}"))
+            .collect();
+        Receipt {
+            rejected: self.rejected,
+            warning: problems.join(", "),
+        }
+    }
+}
 
 pub struct Session<'a> {
     pub scope: &'a Scope<'a>,
+    pub portion: Portion,
     buffer: &'a Mutex<Buffer>,
     streams: &'a mut Streams,
     traces: &'a mut Traces,
     watches: BTreeMap<u64, Vec<Arc<Watch>>>,
     clock_lead_ms: i64,
-    environments: BTreeMap<u64, bool>,
-    flags: BTreeMap<u64, KnownFlag>,
+    /// `None` for one that the sender may not report on.
+    environments: IdMap<Option<Arc<Environment>>>,
+    flags: flags::Known,
+    found: shapes::Found,
+    /// The latest points that all had the same environment and result, and their number.
+    run: Option<(Arc<Environment>, &'static str, u64)>,
     problems: BTreeMap<&'static str, u64>,
     rejected: u64,
 }
@@ -163,21 +207,6 @@ pub fn failures(n: f64, failed: bool) -> Value<'static> {
     }
 }
 
-/// A server span's service and route. Some instrumentations name the span after its method alone.
-fn route(name: &str, attributes: &Attributes<'_>) -> [String; 2] {
-    let method = attributes.first(&["http.request.method", "http.method"]);
-    let route = method.zip(attributes.get("http.route")).map_or_else(
-        || name.to_owned(),
-        |(method, path)| format!("{method} {path}"),
-    );
-    let service = attributes.get("service.name").unwrap_or_default();
-    [
-        clip(service, MAX_SERVICE_BYTES),
-        clip(&route, MAX_NAME_BYTES),
-    ]
-    .map(str::to_owned)
-}
-
 impl<'a> Session<'a> {
     pub fn new(
         scope: &'a Scope<'a>,
@@ -185,37 +214,64 @@ impl<'a> Session<'a> {
         streams: &'a mut Streams,
         traces: &'a mut Traces,
     ) -> Self {
+        traces.advance(scope.now_ms);
         Self {
             scope,
+            portion: Portion::Joined,
             buffer,
             streams,
             traces,
             watches: BTreeMap::new(),
             clock_lead_ms: scope.catalog.clock_lead_ms(),
-            environments: BTreeMap::new(),
-            flags: BTreeMap::new(),
+            environments: IdMap::default(),
+            flags: flags::Known::default(),
+            found: shapes::Found::default(),
+            run: None,
             problems: BTreeMap::new(),
             rejected: 0,
         }
     }
 
-    pub fn finish(self) -> Receipt {
-        let problems: Vec<String> = self
-            .problems
-            .iter()
-            .map(|(problem, count)| format!("{problem}: {count}"))
-            .collect();
-        Receipt {
+    pub fn finish(mut self) -> Outcome {
+        self.end_run();
+        self.buffer.lock().settle_losses();
+        let problems = self.problems.into_iter();
+        Outcome {
             rejected: self.rejected,
-            warning: problems.join(", "),
+            problems: problems
+                .map(|(problem, count)| (problem.to_owned(), count))
+                .collect(),
         }
     }
 
-    fn is_known(&mut self, environment: &str) -> bool {
-        *self
-            .environments
-            .entry(hash(environment))
-            .or_insert_with(|| self.scope.catalog.has_environment(environment))
+    fn known(&mut self, environment: &str) -> Option<Arc<Environment>> {
+        let key = id(environment);
+        let found = self.environments.get(&key).cloned();
+        found.unwrap_or_else(|| {
+            let is_known = self.scope.catalog.has_environment(environment);
+            let known = is_known.then(|| self.traces.shared.environment(environment));
+            remember(&mut self.environments, key, known)
+        })
+    }
+
+    fn end_run(&mut self) {
+        if let Some((environment, result, points)) = self.run.take() {
+            self.buffer.lock().count(&environment.name, result, points);
+        }
+    }
+
+    fn count_result(&mut self, environment: Arc<Environment>, result: &'static str) {
+        match &mut self.run {
+            Some((last, last_result, points))
+                if last.name.id == environment.name.id && *last_result == result =>
+            {
+                *points += 1;
+            }
+            _ => {
+                self.end_run();
+                self.run = Some((environment, result, 1));
+            }
+        }
     }
 
     fn environment<'v>(&self, attributes: &'v Attributes<'_>) -> &'v str
@@ -258,48 +314,46 @@ impl<'a> Session<'a> {
 
     /// Records a point. A time of 0 means now.
     pub fn point(&mut self, name: &str, attributes: &Attributes<'_>, time_ns: u64, data: Data<'_>) {
-        let scope = self.scope;
         let named = self.environment(attributes);
-        let is_span = matches!(data, Data::Span { .. });
-        let (environment, result) = if self.is_known(named) {
-            (
-                named,
-                self.record(named, clip(name, MAX_NAME_BYTES), attributes, time_ns, data),
-            )
-        } else {
-            (scope.environment, Err(Dropped::UnknownEnvironment))
+        let Some(environment) = self.known(named) else {
+            return self.reject_environment();
         };
+        let is_span = matches!(data, Data::Span { .. });
+        let clipped = clip(name, MAX_NAME_BYTES);
+        let result = self.record(&environment, clipped, attributes, time_ns, data);
 
         if let Err(reason) = result
-            && !matches!(
-                reason,
-                Dropped::Baseline | Dropped::Duplicate | Dropped::Replica
-            )
+            && let Some(loss) = reason.loss()
         {
-            self.rejected += 1;
-            *self.problems.entry(reason.as_str()).or_default() += 1;
+            self.reject(reason);
+            self.report_loss(named, name, attributes, loss, is_span);
         }
+        self.count_result(
+            environment,
+            result.map_or_else(Dropped::as_str, |()| "accepted"),
+        );
+    }
 
-        if let Some(loss) = result.err().and_then(Dropped::loss) {
-            self.report_loss(environment, name, attributes, loss, is_span);
-        }
+    fn reject(&mut self, reason: Dropped) {
+        self.rejected += 1;
+        *self.problems.entry(reason.as_str()).or_default() += 1;
+    }
+
+    fn reject_environment(&mut self) {
+        let environment = self.scope.environment;
+        self.reject(Dropped::UnknownEnvironment);
 
         // A sender that names an environment without flags should find its drops there.
-        let is_named = |buffer: &Mutex<Buffer>| {
-            scope.is_environment_fixed
-                && buffer.lock().admit(
+        let is_counted = self.known(environment).is_some()
+            || (self.scope.is_environment_fixed
+                && self.buffer.lock().admit(
                     ["environments", "", ""],
                     hash(environment),
                     MAX_EMPTY_ENVIRONMENTS,
-                )
-        };
-
-        if self.is_known(environment) || is_named(self.buffer) {
-            self.buffer.lock().count(
-                environment,
-                result.map_or_else(Dropped::as_str, |()| "accepted"),
-                1,
-            );
+                ));
+        if is_counted {
+            let environment = self.traces.shared.environment(environment);
+            self.count_result(environment, Dropped::UnknownEnvironment.as_str());
         }
     }
 
@@ -323,113 +377,6 @@ impl<'a> Session<'a> {
         self.buffer.lock().lose(environment, loss, affected, 1);
     }
 
-    /// The attribute that a flag splits by, which is empty for the targeting key. `None` if no guardrail reads its requests.
-    fn split_attribute(&mut self, environment: &str, flag: &str) -> Option<String> {
-        [REQUEST_ERRORS, REQUEST_DURATION]
-            .into_iter()
-            .filter_map(|metric| {
-                let needs = self
-                    .watches(environment, metric)
-                    .iter()
-                    .filter_map(|watch| watch.flags.get(flag));
-                let attributes = needs.map(|need| {
-                    let of_test = need
-                        .harmed_users
-                        .as_ref()
-                        .map(|test| test.attribute.as_str());
-                    need.unit_attribute
-                        .as_deref()
-                        .or(of_test)
-                        .unwrap_or_default()
-                });
-
-                attributes.max().map(str::to_owned)
-            })
-            .max()
-    }
-
-    /// Adds the flags that `source` names, if they and their variants exist. The first mention of a flag wins.
-    fn resolve(
-        &mut self,
-        environment: &str,
-        source: &Attributes<'_>,
-        request: &Attributes<'_>,
-        tags: &mut Vec<Tag>,
-    ) {
-        let catalog = self.scope.catalog;
-        for (flag, variant) in source.variants() {
-            let known = self
-                .flags
-                .entry(hash(&(environment, flag)))
-                .or_insert_with(|| {
-                    let spellings = [
-                        flag.to_owned(),
-                        flag.replace('_', "-"),
-                        flag.replace('_', "."),
-                    ];
-
-                    spellings.into_iter().find_map(|key| {
-                        catalog
-                            .variants(environment, &key)
-                            .map(|variants| (key, variants))
-                    })
-                });
-
-            match known.as_ref().filter(|(_, variants)| {
-                variants
-                    .iter()
-                    .any(|known_variant| known_variant == variant)
-            }) {
-                Some((key, _)) if tags.iter().any(|tag| tag.flag == *key) => {}
-                Some((key, _)) if tags.len() >= MAX_FLAGS => {
-                    let affected = Affected::TELEMETRY.of_flag(key);
-                    self.buffer
-                        .lock()
-                        .lose(environment, Loss::FlagsPerRequest, affected, 1);
-                    self.note(environment, "flags_over_limit", 1);
-                }
-                Some((key, _)) => {
-                    let attribute = |name: &str| {
-                        if name == "targetingKey" {
-                            source.user()
-                        } else {
-                            request.get(name)
-                        }
-                        .map(str::to_owned)
-                    };
-
-                    let reason = || {
-                        source.first(&[
-                            "feature_flag.result.reason",
-                            "feature_flag.evaluation.reason",
-                        ])
-                    };
-
-                    let is_split = catalog.is_split(environment, (key, variant), &attribute);
-                    let is_split = is_split.unwrap_or_else(|| {
-                        reason().is_some_and(|reason| reason.eq_ignore_ascii_case("split"))
-                    });
-                    let flag = key.clone();
-                    let split_by = self.split_attribute(environment, &flag);
-                    let group = split_by
-                        .as_deref()
-                        .filter(|name| !name.is_empty())
-                        .and_then(|name| source.get(name).or_else(|| request.get(name)))
-                        .map(hash);
-                    tags.push(Tag {
-                        flag,
-                        variant: variant.to_owned(),
-                        is_split,
-                        has_reason: reason().is_some(),
-                        is_guarded: split_by.is_some(),
-                        group,
-                    });
-                }
-                None => self.note(environment, "unknown_variant", 1),
-            }
-        }
-    }
-
     /// Drops duplicates and turns cumulative readings into increases.
     fn deduplicate(
         &mut self,
@@ -439,6 +386,10 @@ impl<'a> Session<'a> {
         time_ns: u64,
         data: &mut Data<'_>,
     ) -> Result<(), Dropped> {
+        if let Data::Span { id: span, .. } = data {
+            let is_new = self.traces.spans.insert(mix(id(environment), *span));
+            return is_new.then_some(()).ok_or(Dropped::Duplicate);
+        }
         let stream = hash(&(environment, name, attributes.id));
         let owned_since_ns = self.streams.owned_since_ns;
         let id = match data {
@@ -539,68 +490,6 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// One metric of a point, with the watches that take it. `has_room`: its name has room in the totals.
-    fn part<'v>(
-        &mut self,
-        environment: &str,
-        metric: String,
-        value: Value<'v>,
-        has_room: bool,
-        attributes: &Attributes<'_>,
-    ) -> Part<'v> {
-        let buffer = self.buffer;
-        let matches = |name: &str, pattern: &str| {
-            attributes
-                .get(name)
-                .is_some_and(|attribute_value| rules::matches(pattern, attribute_value))
-        };
-
-        let watched = self
-            .watches(environment, &metric)
-            .iter()
-            .filter(|watch| rules::passes(&watch.rule.filters, matches));
-
-        let watched = watched
-            .filter(|watch| watch.is_named || buffer.lock().admit_match(environment, &metric))
-            .filter_map(|watch| {
-                let statuses = &watch.rule.error_statuses;
-                let [n, ..] = value.sums();
-                let counted = || {
-                    status::http(attributes).map(|http_status| {
-                        failures(
-                            n,
-                            statuses
-                                .iter()
-                                .any(|status| rules::matches(status, &http_status)),
-                        )
-                    })
-                };
-
-                Some((
-                    Arc::clone(watch),
-                    if statuses.is_empty() {
-                        value
-                    } else {
-                        counted()?
-                    },
-                ))
-            });
-
-        let watched: Vec<_> = watched.collect();
-        let units = watched
-            .iter()
-            .flat_map(|(watch, _)| &watch.unit_attributes)
-            .filter_map(|name| Some((Arc::clone(name), hash(attributes.get(name)?))));
-
-        Part {
-            units: units.collect(),
-            watched,
-            value: has_room.then_some(value),
-            metric,
-            route: None,
-        }
-    }
-
     /// Whether a metric's observations failed. `None` if its attributes do not tell, because a rate of 0 would hide failures.
     fn has_failed(
         &mut self,
@@ -620,86 +509,5 @@ impl<'a> Session<'a> {
             .has_error_types(environment, name, time_ns, is_error);
         (failure.is_some() || is_known || status::reports_error_type(name))
             .then_some(failure == Some(true) || is_error)
-    }
-
-    fn write_traced(
-        &mut self,
-        environment: &str,
-        id: &[u8],
-        traced: Traced,
-    ) -> Result<(), Dropped> {
-        let mut buffer = self.buffer.lock();
-        if id.iter().all(|byte| *byte == 0) || (traced.tags.is_empty() && !traced.inherits) {
-            return Trace::finished().add(&mut buffer, environment, traced);
-        }
-        let forgotten = self.traces.rotate(self.scope.now_ms);
-        if forgotten > 0 {
-            buffer.count(environment, "traces_over_limit", forgotten);
-            buffer.lose(
-                environment,
-                Loss::TracesForgotten,
-                Affected::SPANS,
-                forgotten,
-            );
-        }
-        self.traces
-            .get(hash(&(environment, id)), 1 + traced.tags.len())
-            .add(&mut buffer, environment, traced)
-    }
-
-    /// Adds a server span's parts in `server_spans` to its point, and returns those of its request.
-    fn request(
-        &mut self,
-        environment: &str,
-        name: &str,
-        attributes: &Attributes<'_>,
-        values: [Value<'static>; 2],
-        point: &mut Point<'static>,
-    ) -> Point<'static> {
-        let mut request = Point {
-            time_ms: point.time_ms,
-            weight: point.weight,
-            ..Point::default()
-        };
-
-        for (metric, value) in [REQUEST_DURATION, REQUEST_ERRORS].into_iter().zip(values) {
-            let mut part = self.part(environment, metric.to_owned(), value, true, attributes);
-            point.parts.push(Part {
-                route: Some(route(name, attributes)),
-                ..part.clone()
-            });
-
-            part.watched.retain(|(watch, _)| is_unfiltered(watch));
-            request.parts.push(part);
-        }
-
-        request
-    }
-
-    /// A root span that is no request counts like a route. It stays out of the requests' totals, which a long job would dominate.
-    fn add_job(
-        &mut self,
-        environment: &str,
-        name: &str,
-        attributes: &Attributes<'_>,
-        values: [Value<'static>; 2],
-        point: &mut Point<'static>,
-    ) {
-        for (metric, value) in [REQUEST_DURATION, REQUEST_ERRORS].into_iter().zip(values) {
-            let mut part = self.part(environment, metric.to_owned(), value, false, attributes);
-            part.watched.retain(|(watch, _)| is_unfiltered(watch));
-            point.parts.extend((!part.watched.is_empty()).then(|| Part {
-                route: Some(route(name, attributes)),
-                ..part
-            }));
-        }
-    }
-
-    fn note_user(&mut self, environment: &str, tags: &[Tag], user: &str, time_ms: i64) {
-        for tag in tags.iter().filter(|tag| tag.is_guarded) {
-            self.buffer
-                .lock()
-                .note_user(environment, tag, user, time_ms);
-        }
     }
 }

@@ -1,105 +1,251 @@
 //! Recent traces. A flag that is evaluated in one span counts for the whole request and its logs, in any order of arrival.
+//!
+//! Traces are kept by age, within a memory budget. When the budget is short, only a sample of whole traces is kept.
 
-use std::collections::BTreeMap;
+pub mod forwarding;
+mod sample;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use featureops_state::guards::losses::{Affected, Loss};
+use featureops_state::telemetry::DEFAULT_TRACE_MEMORY_MIB;
+pub use sample::is_in_sample;
 
 use crate::buffer::Buffer;
-use crate::guarded::{Point, Tag, Write};
-use crate::session::{Dropped, MAX_FLAGS, failures};
+use crate::guarded::Write;
+use crate::guarded::point::{Environment, Point, Served, Tag};
+use crate::labels::{IdMap, IdSet, id, mix};
+use crate::session::shapes::Shared;
+use crate::session::{Dropped, has_room_for};
 
-/// Traces are kept in two batches of this length, an older and a newer one.
-/// Each trace therefore stays for one to two minutes.
-const GENERATION_MS: i64 = 60_000;
-/// The limit on memory for the traces of one minute, as a number of flag evaluations, spans and log lines.
-const MAX_ITEMS: usize = 50_000;
-const MAX_POINTS_PER_TRACE: usize = 64;
+/// How long a trace stays while memory lasts.
+const MAX_KEPT_MS: i64 = 120_000;
 /// A trace that is dropped from memory sooner than this is reported as possibly incomplete. Exporters send spans only
 /// every five seconds, so more of them could still arrive.
-const MIN_KEPT_MS: i64 = 10_000;
+const MIN_KEPT_MS: i64 = 15_000;
+const MAX_POINTS_PER_TRACE: usize = 64;
+/// A trace's entries in the table and in the queue, with the spare capacity of both.
+const INDEX_BYTES: usize = 112;
+/// Between this many ids and twice as many are remembered, of spans and of whole batches.
+const RECENT_IDS: usize = 200_000;
 
-/// A trace seen as one request. It lasts as long as its longest server span, and fails if any server span does.
-#[derive(Clone)]
-pub struct Request {
-    /// The request's measurement, with one part for its duration and one for its failure.
-    pub point: Point<'static>,
-    /// Decides which span stands for the request: a server span beats a consumer span, and then the longer one
-    /// wins.
-    pub rank: (bool, f64),
-    pub failed: bool,
+/// `None` for a span or log line that belongs to no trace.
+pub fn trace_hash(trace: &[u8]) -> Option<u64> {
+    trace.iter().any(|byte| *byte != 0).then(|| id(trace))
 }
 
-impl Request {
-    /// Combines two server spans of one trace into one request. The request keeps the time of the span that arrived
-    /// first.
-    fn joined(&self, other: &Self) -> Self {
-        let mut joined = if other.rank > self.rank { other } else { self }.clone();
-        joined.point.time_ms = self.point.time_ms;
-        joined.failed = self.failed || other.failed;
-        if let Some(error) = joined.point.parts.last_mut() {
-            let value = failures(1.0, joined.failed);
-            error.value = Some(value);
-            error
-                .watched
-                .iter_mut()
-                .for_each(|(_, watched_value)| *watched_value = value);
-        }
-        joined
-    }
+/// A span or log line that only the node with the rest of its trace can count.
+#[derive(Clone, Copy)]
+pub struct Joining<'a> {
+    pub trace: &'a [u8],
+    pub start_ns: u64,
+}
+
+/// A trace that the sample has room for.
+#[derive(Clone, Copy)]
+pub struct Place {
+    key: u64,
+    /// How many traces it stands for.
+    pub one_in: u32,
+}
+
+/// The traces in a node's memory.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct TracesKept {
+    pub traces: usize,
+    pub bytes: usize,
+    /// One new trace in this many is kept.
+    pub one_in: u32,
 }
 
 #[derive(Default)]
+pub struct RecentIds {
+    recent: IdSet,
+    older: IdSet,
+}
+
+impl RecentIds {
+    pub fn contains(&self, id: u64) -> bool {
+        self.recent.contains(&id) || self.older.contains(&id)
+    }
+
+    /// Returns whether the id is new.
+    pub fn insert(&mut self, id: u64) -> bool {
+        if self.recent.len() >= RECENT_IDS {
+            std::mem::swap(&mut self.recent, &mut self.older);
+            self.recent.clear();
+        }
+        !self.older.contains(&id) && self.recent.insert(id)
+    }
+}
+
+/// A trace seen as one request. It lasts as long as its longest server span, and fails if any server span does.
+struct Request {
+    point: Point,
+    is_server: bool,
+}
+
+impl Request {
+    /// Decides which span stands for the request: a server span beats a consumer span, and then the longer one wins.
+    const fn rank(&self) -> (bool, f64) {
+        (self.is_server, self.point.duration_ms)
+    }
+
+    /// The request with one more server span, if that changes it. It keeps the time of the span that arrived first.
+    fn joined(&self, span: &Point, is_server: bool) -> Option<Self> {
+        let (mut point, is_server) = if (is_server, span.duration_ms) > self.rank() {
+            (span.as_request(), is_server)
+        } else if span.failed && !self.point.failed {
+            (self.point.clone(), self.is_server)
+        } else {
+            return None;
+        };
+        point.time_ms = self.point.time_ms;
+        point.failed = self.point.failed || span.failed;
+        Some(Self { point, is_server })
+    }
+}
+
 pub struct Trace {
+    environment: Arc<Environment>,
     tags: Vec<Tag>,
     user: Option<u64>,
-    /// The spans and log lines of the trace that have arrived so far. Each comes with the flags for which it has
-    /// already been counted.
-    points: Vec<(Point<'static>, Vec<String>)>,
+    /// The spans and log lines that count for flags which arrive later.
+    points: Vec<Point>,
+    /// Whether there were more of them than are kept.
+    is_cut: bool,
     /// The time at which the trace was counted as unfinished, because the span of its whole request had not arrived.
     /// `None` once that span has arrived.
     unfinished_ms: Option<i64>,
     is_finished: bool,
     request: Option<Request>,
+    one_in: u32,
+    /// The memory of its points' details, and of the shared values that were made for it.
+    other_bytes: usize,
 }
 
-#[derive(Default)]
 pub struct Traces {
-    recent: BTreeMap<u64, Trace>,
-    older: BTreeMap<u64, Trace>,
-    items: usize,
-    started_ms: i64,
+    by_key: IdMap<Box<Trace>>,
+    /// When each trace was first seen, oldest first.
+    arrivals: VecDeque<(i64, u64)>,
+    bytes: usize,
+    pub budget_bytes: usize,
+    sample: sample::Sample,
+    pub shared: Shared,
+    pub spans: RecentIds,
+    pub batches: RecentIds,
+}
+
+impl Default for Traces {
+    fn default() -> Self {
+        Self {
+            by_key: IdMap::default(),
+            arrivals: VecDeque::new(),
+            bytes: 0,
+            budget_bytes: (DEFAULT_TRACE_MEMORY_MIB as usize) << 20,
+            sample: sample::Sample::default(),
+            shared: Shared::default(),
+            spans: RecentIds::default(),
+            batches: RecentIds::default(),
+        }
+    }
 }
 
 impl Traces {
-    /// Drops the older batch of traces, if it is time or memory is short.
-    /// Returns how many traces were dropped while spans of them could still arrive.
-    pub fn rotate(&mut self, now_ms: i64) -> u64 {
-        let age_ms = now_ms - self.started_ms;
-        if self.items < MAX_ITEMS && age_ms < GENERATION_MS {
-            return 0;
-        }
-        let forgotten = std::mem::replace(&mut self.older, std::mem::take(&mut self.recent));
-        self.items = 0;
-        self.started_ms = now_ms;
-        if age_ms < MIN_KEPT_MS {
-            forgotten.len() as u64
-        } else {
-            0
+    pub fn kept(&self) -> TracesKept {
+        TracesKept {
+            traces: self.by_key.len(),
+            bytes: self.bytes,
+            one_in: self.sample.one_in(),
         }
     }
 
-    /// Finds or creates a trace, and reserves room for `items` more flags or points.
-    pub fn get(&mut self, id: u64, items: usize) -> &mut Trace {
-        self.items += items;
-        self.older
-            .get_mut(&id)
-            .unwrap_or_else(|| self.recent.entry(id).or_default())
+    /// Drops the traces that have stayed their time.
+    pub fn advance(&mut self, now_ms: i64) {
+        self.sample.advance(now_ms);
+        self.shared.expire(now_ms);
+        let is_old = |(since_ms, _): &(i64, u64)| now_ms - since_ms >= MAX_KEPT_MS;
+        while self.arrivals.front().is_some_and(is_old) {
+            self.remove_oldest();
+        }
+        if self.arrivals.capacity() > 4 * self.arrivals.len() {
+            self.arrivals.shrink_to(2 * self.arrivals.len());
+            self.by_key.shrink_to(2 * self.arrivals.len());
+        }
+    }
+
+    /// The sample that other nodes must send. It includes every trace that is kept or that may be from now on.
+    pub fn needed_one_in(&self, now_ms: i64) -> u32 {
+        let oldest = self.arrivals.front();
+        self.sample
+            .thickest_since(oldest.map_or(now_ms, |(since_ms, _)| *since_ms))
+    }
+
+    /// Whether a trace is in the sample. That is decided when its first span arrives, and holds for its later ones.
+    pub fn place(&self, environment: u64, trace: u64, start_ms: i64) -> Option<Place> {
+        let key = mix(environment, trace);
+        if let Some(kept) = self.by_key.get(&key) {
+            let one_in = kept.one_in;
+            return Some(Place { key, one_in });
+        }
+        let one_in = self.sample.thinnest_since(start_ms);
+        is_in_sample(trace, one_in).then_some(Place { key, one_in })
+    }
+
+    fn remove_oldest(&mut self) -> Option<(i64, Box<Trace>)> {
+        let (since_ms, key) = self.arrivals.pop_front()?;
+        let trace = self.by_key.remove(&key)?;
+        self.bytes -= trace.bytes();
+        Some((since_ms, trace))
+    }
+
+    /// Adds a span or a log line to its trace, and then drops the oldest traces that exceed the budget.
+    pub fn add(
+        &mut self,
+        buffer: &mut Buffer,
+        Place { key, one_in }: Place,
+        traced: Traced,
+        now_ms: i64,
+    ) -> Result<(), Dropped> {
+        let mut before = None;
+        let trace = self.by_key.entry(key).or_insert_with(|| {
+            before = Some(0);
+            self.arrivals.push_back((now_ms, key));
+            Box::new(Trace {
+                one_in,
+                ..Trace::of(&traced.point)
+            })
+        });
+        let before = before.unwrap_or_else(|| trace.bytes());
+        trace.other_bytes += std::mem::take(&mut self.shared.new_bytes);
+        let result = trace.add(buffer, traced);
+
+        let growth = trace.bytes() - before;
+        self.bytes += growth;
+        self.sample
+            .offer(growth as u64 * u64::from(one_in), self.budget_bytes as u64);
+        while self.bytes > self.budget_bytes
+            && let Some((since_ms, oldest)) = self.remove_oldest()
+        {
+            if now_ms - since_ms < MIN_KEPT_MS {
+                oldest.report_forgotten(buffer);
+            }
+        }
+        result
     }
 }
 
 /// A span or a log line, with the flags that it was served under.
 pub struct Traced {
-    pub point: Point<'static>,
-    /// The request that the span stands for, if it is a server's or a consumer's span.
-    pub request: Option<Request>,
+    pub point: Point,
+    /// Whether it is a server's or a consumer's span.
+    pub is_request: bool,
+    pub is_server: bool,
     pub tags: Vec<Tag>,
     pub user: Option<u64>,
     /// Whether this span or log line also counts for the flags that were evaluated in other spans of its trace.
@@ -108,122 +254,167 @@ pub struct Traced {
     pub is_outermost: bool,
 }
 
-fn is_in(tags: &[Tag], tag: &Tag) -> bool {
-    tags.iter().any(|listed_tag| listed_tag.flag == tag.flag)
+impl Traced {
+    /// Counts a span or a log line that is joined with no other.
+    pub fn add_alone(self, buffer: &mut Buffer) -> Result<(), Dropped> {
+        let mut write =
+            |point: &Point| buffer.write_traced(point, &self.tags, self.user, Write::New);
+        let request = self.is_request.then(|| write(&self.point.as_request()));
+        request.unwrap_or(Ok(())).and(write(&self.point))
+    }
+}
+
+pub fn has_flag(tags: &[Tag], flag: u64) -> bool {
+    tags.iter().any(|tag| tag.flag.id == flag)
 }
 
 impl Trace {
-    /// Creates a trace for a single span or log line that has no trace id. Nothing else can be added to it.
-    pub fn finished() -> Self {
+    fn of(first: &Point) -> Self {
         Self {
-            is_finished: true,
-            ..Self::default()
+            environment: Arc::clone(&first.shape.environment),
+            tags: Vec::new(),
+            user: None,
+            points: Vec::new(),
+            is_cut: false,
+            unfinished_ms: None,
+            is_finished: false,
+            request: None,
+            one_in: 1,
+            other_bytes: 0,
+        }
+    }
+
+    /// Never decreases.
+    fn bytes(&self) -> usize {
+        INDEX_BYTES
+            + size_of::<Self>()
+            + self.tags.capacity() * size_of::<Tag>()
+            + self.points.capacity() * size_of::<Point>()
+            + self.other_bytes
+    }
+
+    fn report_forgotten(&self, buffer: &mut Buffer) {
+        let environment = &self.environment;
+        buffer.count(&environment.name, "traces_over_limit", 1);
+        for tag in &self.tags {
+            buffer.lose_for(environment, tag, Loss::TracesForgotten);
+        }
+
+        // It may have been waiting for any flag.
+        if self.tags.is_empty() {
+            buffer.lose(&environment.name, Loss::TracesForgotten, Affected::SPANS, 1);
+        }
+    }
+
+    /// Adds the flags that the trace did not have.
+    fn add_tags(&mut self, buffer: &mut Buffer, tags: &[Tag]) {
+        let known = self.tags.len();
+        for tag in tags {
+            if has_flag(self.tags.get(..known).unwrap_or_default(), tag.flag.id) {
+                continue;
+            }
+            if !has_room_for(&self.tags, tag) {
+                buffer.count(&self.environment.name, "flags_over_limit", 1);
+                buffer.lose_for(&self.environment, tag, Loss::FlagsPerRequest);
+                continue;
+            }
+            if self.is_cut {
+                buffer.lose_for(&self.environment, tag, Loss::LongTraces);
+            }
+            if self.tags.len() == known {
+                self.tags.reserve_exact(tags.len());
+            }
+            self.tags.push(Arc::clone(tag));
+
+            // A tag with an account is not shared.
+            self.other_bytes += tag.group.map_or(0, |_| size_of::<Served>() + 16);
         }
     }
 
     /// Adds a span or a log line to the guardrails' sums. A trace's spans arrive in any order, so this one may show
     /// that the request also used another flag, or took longer. What was already counted for the trace is then
     /// corrected.
-    pub fn add(
-        &mut self,
-        buffer: &mut Buffer,
-        environment: &str,
-        traced: Traced,
-    ) -> Result<(), Dropped> {
+    fn add(&mut self, buffer: &mut Buffer, traced: Traced) -> Result<(), Dropped> {
         let Traced {
             point,
-            request,
             mut tags,
             user,
             inherits,
-            is_outermost,
+            is_server,
+            ..
         } = traced;
 
-        let new = tags.iter().filter(|tag| !is_in(&self.tags, tag));
-        let new: Vec<Tag> = new
-            .take(MAX_FLAGS.saturating_sub(self.tags.len()))
-            .cloned()
-            .collect();
+        let known = self.tags.len();
+        self.add_tags(buffer, &tags);
+        let (old, new) = self.tags.split_at(known);
+        let environment = &self.environment.name;
 
-        self.is_finished |= is_outermost;
+        self.is_finished |= traced.is_outermost;
         if !self.is_finished {
             let time_ms = *self.unfinished_ms.get_or_insert(point.time_ms);
-            buffer.count_unfinished(environment, &new, time_ms, 1.0);
+            buffer.count_unfinished(environment, new, time_ms, 1.0);
         } else if let Some(time_ms) = self.unfinished_ms.take() {
-            buffer.count_unfinished(environment, &self.tags, time_ms, -1.0);
+            buffer.count_unfinished(environment, old, time_ms, -1.0);
         }
-
-        let has_room = self.points.len() < MAX_POINTS_PER_TRACE;
-        let mut result = Ok(());
 
         // A trace with so many server spans is a batch job or a session, whose requests count one by one.
-        if !has_room && request.is_some() {
+        let has_room = self.points.len() < MAX_POINTS_PER_TRACE;
+        if !has_room && traced.is_request {
             self.request = None;
         }
-        let joined = match (&self.request, request) {
-            (Some(old), Some(request)) => (request.rank > old.rank
-                || (request.failed && !old.failed))
-                .then(|| old.joined(&request)),
-            (_, request) => request,
+        let joined = match &self.request {
+            _ if !traced.is_request => None,
+            Some(request) => request.joined(&point, is_server),
+            None => Some(Request {
+                point: point.as_request(),
+                is_server,
+            }),
         };
 
+        let mut result = Ok(());
         let is_changed =
             joined.is_some() || !new.is_empty() || (self.user.is_none() && user.is_some());
-        if let Some(old) = self.request.as_ref().filter(|_| is_changed) {
-            result = buffer.write(
-                environment,
-                &old.point,
-                &self.tags,
-                self.user,
-                Write::Retraction,
-            );
+        if let Some(request) = self.request.as_ref().filter(|_| is_changed) {
+            result = buffer.write_traced(&request.point, old, self.user, Write::Retraction);
         }
 
         self.user = self.user.or(user);
-        for (earlier, counted) in self.points.iter().filter(|_| !new.is_empty()) {
-            let late: Vec<Tag> = new
-                .iter()
-                .filter(|tag| !counted.contains(&tag.flag))
-                .cloned()
-                .collect();
-
-            if buffer
-                .write(environment, earlier, &late, self.user, Write::LateFlags)
-                .is_err()
-            {
+        for earlier in self.points.iter().filter(|_| !new.is_empty()) {
+            let late = buffer.write_traced(earlier, new, self.user, Write::LateFlags);
+            if late.is_err() {
                 buffer.count(environment, "details_over_limit", 1);
             }
         }
 
-        self.tags.extend(new);
-        self.request = joined.or(self.request.take());
+        if let Some(request) = joined {
+            self.other_bytes += request.point.heap_bytes();
+            self.request = Some(request);
+        }
         if let Some(request) = self.request.as_ref().filter(|_| is_changed) {
-            result = result.and(buffer.write(
-                environment,
-                &request.point,
-                &self.tags,
-                self.user,
-                Write::New,
-            ));
+            let written = buffer.write_traced(&request.point, &self.tags, self.user, Write::New);
+            result = result.and(written);
         }
 
-        let inherited: Vec<Tag> = self
-            .tags
-            .iter()
-            .filter(|tag| inherits && !is_in(&tags, tag))
-            .cloned()
-            .collect();
+        let counted = if inherits && tags.is_empty() {
+            old
+        } else {
+            for tag in old.iter().filter(|_| inherits) {
+                if !has_flag(&tags, tag.flag.id) {
+                    tags.push(Arc::clone(tag));
+                }
+            }
+            &tags
+        };
+        result = result.and(buffer.write_traced(&point, counted, user.or(self.user), Write::New));
 
-        tags.extend(inherited);
-        result =
-            result.and(buffer.write(environment, &point, &tags, user.or(self.user), Write::New));
         if inherits && has_room {
-            self.points
-                .push((point, tags.into_iter().map(|tag| tag.flag).collect()));
+            self.other_bytes += point.heap_bytes();
+            self.points.reserve_exact(1);
+            self.points.push(point);
         } else if inherits {
+            self.is_cut = true;
             buffer.count(environment, "traces_over_limit", 1);
         }
-
         result
     }
 }

@@ -6,6 +6,7 @@ use std::io::Read as _;
 use opentelemetry_proto::tonic::collector::metrics::v1::{
     ExportMetricsPartialSuccess, ExportMetricsServiceResponse,
 };
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use serde::de::DeserializeOwned;
@@ -16,9 +17,9 @@ use crate::Receipt;
 /// Maximum size of a request after decompression.
 pub const MAX_REQUEST_BYTES: usize = 16 << 20;
 /// An empty element is two bytes on the wire and far more in memory, so size alone does not bound memory.
-const MAX_ELEMENTS: usize = 1_000_000;
+pub const MAX_ELEMENTS: usize = 1_000_000;
 /// A span, log record or data point counts as this many elements.
-const RECORD_ELEMENTS: usize = 4;
+pub const RECORD_ELEMENTS: usize = 4;
 /// prost rejects deeper messages.
 const MAX_DEPTH: usize = 100;
 
@@ -32,7 +33,7 @@ pub enum Error {
     Malformed(String),
 }
 
-fn malformed(error: impl ToString) -> Error {
+pub fn malformed(error: impl ToString) -> Error {
     Error::Malformed(crate::clip(&error.to_string(), 300).to_owned())
 }
 
@@ -143,6 +144,16 @@ impl Format {
         } else {
             Ok(plain)
         }
+    }
+
+    /// Traces as plain protobuf, which is the one form that their decoder reads.
+    pub(crate) fn traces(self, body: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
+        let plain = self.decompress(body)?;
+        if !self.json {
+            return Ok(plain);
+        }
+        let request: ExportTraceServiceRequest = self.decode_otlp(&plain)?;
+        Ok(request.encode_to_vec().into())
     }
 
     pub(crate) fn decode_protobuf<T: Message + Default>(self, body: &[u8]) -> Result<T, Error> {

@@ -167,6 +167,8 @@ table! {
     EXCLUSIONS = 10, below: "a policy may give such a variant traffic again";
     /// Lost telemetry and events hold the flags whose guardrails would have read them.
     TELEMETRY_LOSSES = 10, below: "losses are only counted";
+    /// A node decodes the spans that it receives, traces have a memory setting, and an environment stores more routes.
+    TELEMETRY_AT_SCALE = 10, below: "the leader decodes all spans, the setting is refused, and guarded flags share 2,000 routes";
     /// What the leader has learned of a metric's type is replicated.
     METRIC_TYPES = 10, below: "a new leader learns it again";
     /// Reverting a decision leaves later decisions applied, and unrelated edits do not prevent it.

@@ -31,6 +31,10 @@ pub const DROPS: [&str; 8] = [
     "traces_over_limit",
     "details_over_limit",
 ];
+/// The leader's memory for recent traces, unless the settings give another.
+#[doc(hidden)]
+pub const DEFAULT_TRACE_MEMORY_MIB: u32 = 256;
+const MAX_TRACE_MEMORY_MIB: u32 = 65_536;
 const MAX_SEGMENT_ATTRIBUTES: usize = 12;
 const DEFAULT_SEGMENTS: [&str; 10] = [
     "browser",
@@ -104,16 +108,21 @@ impl Resource for TelemetrySettings {
     const ESSENTIAL: bool = true;
 
     fn audited(&self) -> Vec<String> {
-        vec![
+        let mut facts = vec![
             format!("period {}s", self.period_seconds),
             format!("segments {}", self.segment_attributes.join(",")),
-        ]
+        ];
+        if self.trace_memory_mib != 0 {
+            facts.push(format!("trace memory {} MiB", self.trace_memory_mib));
+        }
+        facts
     }
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         let Some(Self {
             period_seconds,
             segment_attributes,
+            trace_memory_mib,
         }) = change.new
         else {
             return Ok(());
@@ -122,6 +131,11 @@ impl Resource for TelemetrySettings {
         if 300u32.checked_rem(*period_seconds) != Some(0) {
             let message = "must divide 300, for example 1, 10 or 60";
             return invalid("period_seconds", period_seconds, message);
+        }
+
+        if *trace_memory_mib > MAX_TRACE_MEMORY_MIB {
+            let message = format!("must be at most {MAX_TRACE_MEMORY_MIB}");
+            return invalid("trace_memory_mib", trace_memory_mib, message);
         }
 
         let is_invalid =
@@ -136,6 +150,16 @@ impl Resource for TelemetrySettings {
         }
 
         Ok(())
+    }
+}
+
+/// The leader's memory for recent traces, in MiB.
+#[doc(hidden)]
+#[must_use]
+pub const fn trace_memory_mib(settings: &TelemetrySettings) -> u32 {
+    match settings.trace_memory_mib {
+        0 => DEFAULT_TRACE_MEMORY_MIB,
+        mib => mib,
     }
 }
 
@@ -251,6 +275,7 @@ impl State {
         let defaults = || TelemetrySettings {
             period_seconds: 60,
             segment_attributes: DEFAULT_SEGMENTS.map(str::to_owned).to_vec(),
+            trace_memory_mib: 0,
         };
         self.stored(CLUSTER, SETTINGS_ID)
             .map_or_else(defaults, |stored| stored.value)

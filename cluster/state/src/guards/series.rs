@@ -54,10 +54,12 @@ pub const ROUTES: AggregateKind = AggregateKind {
     name: "guard-routes",
     level: crate::guards::rollouts::LEVEL,
     columns: &[Merge::Sum; 5 + 2 * CLUSTERS],
-    max_series: 10_000,
+    max_series: 60_000,
     max_points: 300_000,
     ..SUMS
 };
+/// The `max_series` of [`ROUTES`] and [`ROUTE_LOGS`] before their present one.
+pub(crate) const EARLIER_ROUTE_SERIES: usize = 10_000;
 /// Requests of users who send a twentieth of a variant's, by environment, flag, variant, group and id.
 #[doc(hidden)]
 pub const LARGE_USERS: AggregateKind = AggregateKind {

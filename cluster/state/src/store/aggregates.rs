@@ -60,6 +60,20 @@ impl AggregateKind {
         time_ms.saturating_sub(time_ms.rem_euclid(self.period_ms))
     }
 
+    /// The `max_series` that holds at a feature level.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn max_series_at(&self, level: u32) -> usize {
+        use crate::guards::series::{EARLIER_ROUTE_SERIES, ROUTE_LOGS, ROUTES};
+        if level < levels::TELEMETRY_AT_SCALE && [ROUTES.name, ROUTE_LOGS.name].contains(&self.name)
+        {
+            EARLIER_ROUTE_SERIES
+        } else {
+            self.max_series
+        }
+    }
+
     /// Whether the labels are within their limits and there is one finite value per column.
     #[must_use]
     pub fn accepts(&self, labels: &[String], values: &[f64]) -> bool {
@@ -473,6 +487,10 @@ impl State {
         }
 
         let limit = self.limit_of(kind);
+        let kind = &AggregateKind {
+            max_series: kind.max_series_at(self.feature_level()),
+            ..*kind
+        };
         for point in points {
             self.store
                 .add_point(kind, kind.period_of(point.time_ms), point, limit);

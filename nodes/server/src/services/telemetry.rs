@@ -59,6 +59,12 @@ impl TelemetryService for Telemetries {
         if settings.segment_attributes.is_empty() {
             settings.segment_attributes = current.segment_attributes;
         }
+        if settings.trace_memory_mib == 0 {
+            settings.trace_memory_mib = current.trace_memory_mib;
+        } else {
+            let level = featureops_proto::internal::levels::TELEMETRY_AT_SCALE;
+            self.0.require_level(level, "the memory for traces needs")?;
+        }
         settings.segment_attributes.sort();
         settings.segment_attributes.dedup();
         let command = put_record(CLUSTER, SETTINGS_ID, &settings, "");

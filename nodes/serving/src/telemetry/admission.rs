@@ -70,6 +70,12 @@ impl Admission {
         }
     }
 
+    /// Waits for the decoder however long it takes, for the rest of a batch that the leader has taken.
+    pub(super) async fn resume(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let permit = Arc::clone(&self.decoder).acquire_owned().await;
+        permit.map_err(|_| retry_later("this node is stopping; send it again later"))
+    }
+
     /// Waits for the batches in the queue, and refuses all later ones.
     pub(super) async fn close(&self) {
         let _last = self.decoder.acquire().await;

@@ -48,6 +48,8 @@ pub struct Telemetry {
     /// The writers that send sums to the log. There is one for each kind of sums, such as the sums by route.
     writers: Mutex<Vec<AggregateWriter>>,
     warned_minute: AtomicI64,
+    /// The leader last asked for one trace in this many.
+    one_in: std::sync::atomic::AtomicU32,
 }
 
 impl Telemetry {
@@ -73,6 +75,7 @@ impl Telemetry {
                     .collect(),
             ),
             warned_minute: AtomicI64::new(0),
+            one_in: 1.into(),
         }
     }
 

@@ -17,9 +17,11 @@ use featureops_core::refusal;
 use featureops_proto::ErrorCode;
 use featureops_state::guards::losses::{ANY, Affected, Loss};
 use featureops_state::guards::watches::Watch;
-use featureops_state::telemetry::TOTALS;
-use featureops_telemetry::{Catalog, Compression, Error, Format, Receipt, Scope, Signal};
-use tokio::sync::oneshot;
+use featureops_state::telemetry::{TOTALS, trace_memory_mib};
+use featureops_telemetry::{
+    Catalog, Collector, Compression, Error, Format, Receipt, Scope, Signal,
+};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tonic::codec::{EncodeBody, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 
@@ -241,7 +243,8 @@ impl Sender {
         })
     }
 
-    fn collect(&self, format: Format, body: &[u8]) -> Result<Receipt, Error> {
+    /// Brings the collector up to date, and runs `record` with the scope of this request.
+    pub(super) fn in_scope<T>(&self, record: impl FnOnce(&Collector, &Scope<'_>) -> T) -> T {
         let settings = self
             .host
             .replica
@@ -258,7 +261,17 @@ impl Sender {
         let collector = &self.host.telemetry.collector;
         collector.advance(scope.now_ms, i64::from(settings.period_seconds) * 1_000);
         self.host.guards.refresh(&self.host);
-        let receive = || collector.receive(&scope, format, body);
+        collector.set_limits(
+            (trace_memory_mib(&settings) as usize) << 20,
+            self.host
+                .replica
+                .read(featureops_state::State::feature_level),
+        );
+        record(collector, &scope)
+    }
+
+    fn collect(&self, format: Format, body: &[u8]) -> Result<Receipt, Error> {
+        let receive = || self.in_scope(|collector, scope| collector.receive(scope, format, body));
         let receipt = match format.signal {
             Signal::Metrics | Signal::RemoteWrite => {
                 self.host.telemetry.types.around(&self.host, receive)?
@@ -267,7 +280,7 @@ impl Sender {
         };
 
         // Remote write cannot tell its sender.
-        let minute = scope.now_ms / 60_000;
+        let minute = self.host.log_time_ms() / 60_000;
         if receipt.warning.contains("over_limit")
             && self.host.telemetry.warned_minute.swap(minute, Relaxed) != minute
         {
@@ -283,30 +296,38 @@ impl Sender {
     /// Decodes and records a telemetry request, and returns the body of the response.
     async fn receive(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
         if relay::is_relayed(&self.host, format.signal) {
-            return relay::send(self, format, body.into()).await;
+            return relay::send(self, format, body).await;
         }
         self.receive_here(format, body).await
     }
 
     pub(super) async fn receive_here(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
         let permit = self.host.telemetry.admit().await?;
-        let compute = Arc::clone(&self.host.compute);
+        let work = move |sender: &Self| sender.collect(format, &body);
+        Ok(format.response(&self.decode(permit, work).await?))
+    }
+
+    /// Runs `work` off the runtime's threads, and holds the decoder meanwhile.
+    pub(super) async fn decode<T: Send + 'static>(
+        &self,
+        permit: OwnedSemaphorePermit,
+        work: impl FnOnce(&Self) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Status> {
+        let sender = self.clone();
         let (reply, result) = oneshot::channel();
         let work = move || {
             let _permit = permit;
-            let _ = reply.send(self.collect(format, &body));
+            let _ = reply.send(work(&sender));
         };
 
-        compute.run(Box::new(work)).await;
+        self.host.compute.run(Box::new(work)).await;
         let result = result
             .await
             .map_err(|_| Status::internal("decoding crashed; see the node's log"))?;
-        result
-            .map(|receipt| format.response(&receipt))
-            .map_err(|error| match error {
-                Error::TooLarge => Status::out_of_range(error.to_string()),
-                Error::Malformed(_) => refusal::coded(ErrorCode::InvalidArgument, &error),
-            })
+        result.map_err(|error| match error {
+            Error::TooLarge => Status::out_of_range(error.to_string()),
+            Error::Malformed(_) => refusal::coded(ErrorCode::InvalidArgument, &error),
+        })
     }
 }
 

@@ -1,10 +1,15 @@
 //! Sends telemetry to the leader. One node must see every value of a cumulative series, and every span of a trace.
+//!
+//! Of a batch of spans, the leader gets only those that it must join. The node that received the batch counts the others.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use featureops_cluster::peer::relay::{RelayHandler, RelayReply};
+use featureops_proto::internal::levels;
 use featureops_state::{State, rollouts};
-use featureops_telemetry::{Compression, Format, Signal};
+use featureops_telemetry::{Collector, Compression, ForLeader, Format, Joined, Signal};
 use prost::Message as _;
 use tonic::{Code, Status};
 
@@ -35,6 +40,20 @@ struct Relayed {
     traces: bool,
     #[prost(bool, tag = "10")]
     logs: bool,
+    /// In place of the body. The answer is then a [`Joined`].
+    #[prost(message, optional, tag = "11")]
+    spans: Option<ForLeader>,
+}
+
+impl Relayed {
+    fn from_sender(sender: &Sender) -> Self {
+        Self {
+            environment: sender.environment.clone(),
+            limited: sender.allowed.is_some(),
+            allowed: sender.allowed.clone().unwrap_or_default(),
+            ..Self::default()
+        }
+    }
 }
 
 /// Whether this kind of telemetry must be forwarded to the leader.
@@ -49,28 +68,58 @@ pub(super) fn is_follower(host: &Host) -> bool {
 }
 
 /// Forwards a telemetry request to the leader, and returns the body of its response.
-pub(super) async fn send(sender: Sender, format: Format, body: Vec<u8>) -> Result<Vec<u8>, Status> {
-    let Sender {
-        host,
-        allowed,
-        environment,
-    } = sender;
+pub(super) async fn send(sender: Sender, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
+    let level = sender.host.replica.read(State::feature_level);
+    if format.signal == Signal::Traces && level >= levels::TELEMETRY_AT_SCALE {
+        return send_spans(&sender, format, body).await;
+    }
 
     let message = Relayed {
-        body,
+        body: body.into(),
         remote_write: format.signal == Signal::RemoteWrite,
         json: format.json,
         traces: format.signal == Signal::Traces,
         logs: format.signal == Signal::Logs,
         gzip: format.compression == Compression::Gzip,
         snappy: format.compression == Compression::Snappy,
-        environment,
-        limited: allowed.is_some(),
-        allowed: allowed.unwrap_or_default(),
-    }
-    .encode_to_vec();
+        ..Relayed::from_sender(&sender)
+    };
+    call(&sender.host, message).await
+}
 
-    let reply = host.replica.member().relay(message);
+async fn send_spans(sender: &Sender, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
+    let telemetry = &sender.host.telemetry;
+
+    // The leader turns down a sample that is thinner than its own. It always takes all traces.
+    for one_in in [telemetry.one_in.load(Relaxed), 1] {
+        let body = body.clone();
+        let divide = move |_: &Sender| Collector::divide(format, &body, one_in);
+        let (spans, rest) = sender.decode(telemetry.admit().await?, divide).await?;
+        let message = Relayed {
+            spans: Some(spans),
+            ..Relayed::from_sender(sender)
+        };
+
+        let answer = call(&sender.host, message).await?;
+        let joined = Joined::decode(answer.as_slice())
+            .map_err(|error| Status::internal(error.to_string()))?;
+        telemetry.one_in.store(joined.one_in, Relaxed);
+        if joined.is_taken {
+            let finish = move |sender: &Sender| {
+                sender.in_scope(|collector, scope| collector.finish(scope, &rest, joined))
+            };
+            let permit = telemetry.admission.resume().await?;
+            return Ok(format.response(&sender.decode(permit, finish).await?));
+        }
+    }
+    Err(Status::unavailable(
+        "the leader did not accept the spans; send them again later",
+    ))
+}
+
+async fn call(host: &Host, message: Relayed) -> Result<Vec<u8>, Status> {
+    let reply = host.replica.member().relay(message.encode_to_vec());
+    drop(message);
     let reply = reply
         .ok_or_else(|| Status::unavailable("the cluster has no leader; send it again later"))?;
     reply.await.map_err(|status| match status.code() {
@@ -87,7 +136,7 @@ async fn receive(host: Option<Arc<Host>>, message: Vec<u8>) -> Result<Vec<u8>, S
         return Err(Status::unavailable("the leader has changed"));
     };
     host.accepts_writes()?;
-    let request = Relayed::decode(bytes::Bytes::from(message))
+    let request = Relayed::decode(Bytes::from(message))
         .map_err(|error| Status::internal(error.to_string()))?;
     let format = Format {
         signal: match (request.remote_write, request.traces, request.logs) {
@@ -111,7 +160,13 @@ async fn receive(host: Option<Arc<Host>>, message: Vec<u8>) -> Result<Vec<u8>, S
         environment: request.environment,
     };
 
-    sender.receive_here(format, request.body.into()).await
+    let Some(spans) = request.spans else {
+        return sender.receive_here(format, request.body.into()).await;
+    };
+    let join =
+        move |sender: &Sender| sender.in_scope(|collector, scope| collector.join(scope, &spans));
+    let permit = sender.host.telemetry.admit().await?;
+    Ok(sender.decode(permit, join).await?.encode_to_vec())
 }
 
 pub(super) fn handler(host: &Arc<Host>) -> RelayHandler {

@@ -143,6 +143,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         &v1::TelemetrySettings {
             period_seconds: 10,
             segment_attributes: vec![text("os")],
+            trace_memory_mib: 0,
         },
     );
 

@@ -1,0 +1,1 @@
+//! The budget, the sample and the division of work between nodes.
