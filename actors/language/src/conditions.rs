@@ -288,8 +288,7 @@ pub fn refine(step: &mut Step, tokens: &[Token]) {
             "approved".clone_into(&mut step.value);
         }
         _ if step.is(Action::Search) => {
-            let state = step.intent.state;
-            let note = state.and_then(|state| approximations::state_note(tokens, state));
+            let note = approximations::state_note(tokens, step.intent.state);
             step.intent.notes.extend(note.map(str::to_owned));
         }
         _ if step.is(Action::History) => step.intent.count = number_in(tokens, "ask_count"),

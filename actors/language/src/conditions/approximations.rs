@@ -57,6 +57,10 @@ fn other_changes(tokens: &[Token], step: &Step) -> Vec<Range<usize>> {
     let is_author = |token: &Token| step.intent.author.as_ref() == Some(&token.raw);
 
     for (at, token) in tokens.iter().enumerate() {
+        // In "turned on today", the period has taken the "on".
+        if step.event.is_some() && token.is("ask_switching") {
+            continue;
+        }
         let is_kind = token.is_in_class("PAST") && !token.is("ask_any_change") && !is_author(token);
         let range = at..at + 1;
         if is_kind && !overlaps(&range, &read) {
@@ -89,15 +93,18 @@ pub fn beyond(tokens: &[Token], step: &Step) -> Vec<Range<usize>> {
 }
 
 /// How a search by state differs from its question.
-pub fn state_note(tokens: &[Token], state: FlagState) -> Option<&'static str> {
+pub fn state_note(tokens: &[Token], state: Option<FlagState>) -> Option<&'static str> {
     match state {
-        FlagState::Stale if tokens.has("ask_not_in_use") => Some(
+        Some(FlagState::Stale) if tokens.has("ask_not_in_use") => Some(
             "These are the stale flags, which may still be evaluated. For those that are not, ask \"which flags were not evaluated in the last 30 days?\"",
         ),
-        FlagState::Partial if tokens.has("ask_not_complete") => {
+        Some(FlagState::Partial) if tokens.has("ask_not_complete") => {
             Some("Flags that are off or in an experiment are not listed.")
         }
-        FlagState::Archived => None,
+        Some(FlagState::Archived) => None,
+        None if tokens.has("ask_was_in_state") => {
+            Some("Flags are selected by when they changed, and not by their state at that time.")
+        }
         _ if tokens.has("ask_was_in_state") => {
             Some("Flags are selected by their state now, and not by an earlier one.")
         }

@@ -176,6 +176,10 @@ pub(super) async fn outcomes(
     filter: v1::ExperimentFilter,
 ) -> BTreeMap<String, v1::ExperimentOutcome> {
     let mut all = BTreeMap::new();
+    if session.settings.output != Output::Table {
+        return all;
+    }
+
     let mut request = v1::FindExperimentsRequest {
         parent: session.parent(),
         filter: Some(v1::ExperimentFilter {
@@ -186,7 +190,7 @@ pub(super) async fn outcomes(
         ..Default::default()
     };
 
-    while session.settings.output == Output::Table {
+    loop {
         let found = match session.read(request.clone()).await {
             Ok(found) => found,
             // A node of an older release has no such query, and can still list its experiments.

@@ -352,6 +352,7 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
     let reasons: Vec<_> = reasons
         .iter()
         .filter(|change_request| in_period(intent, change_request.create_time))
+        .filter(|change_request| scope::is_by(caller, step, change_request.author.as_ref()))
         .map(reports::change_text)
         .collect();
 
