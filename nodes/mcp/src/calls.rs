@@ -1,6 +1,8 @@
 //! Runs a tool: its request, the write that some tools add to a plan, and the trimming of its reply.
 
-use featureops_proto::internal::names;
+use featureops_proto::internal::{PRODUCTION, names};
+use featureops_text::internal::consequences::unknown_environment;
+use featureops_text::nearest::nearest;
 use prost_reflect::DynamicMessage;
 use rmcp::model::JsonObject;
 use serde_json::{Value, json};
@@ -8,6 +10,9 @@ use serde_json::{Value, json};
 use crate::rpc::Node;
 use crate::tools::{Delivery, Handler, Tool};
 use crate::{Permissions, alone, catalogue, rpc};
+
+/// A node lists at most this many environments for its caller.
+const MAX_ENVIRONMENTS: usize = 100;
 
 pub fn field(reply: &Value, path: &str) -> Value {
     reply.pointer(path).cloned().unwrap_or_default()
@@ -169,6 +174,19 @@ async fn create_everywhere(
     Ok(json!({"environments": replies}))
 }
 
+/// An environment that does not exist has empty lists, which would read as "nothing found".
+async fn about_environment(server: &Node) -> Option<String> {
+    let id = &server.environment;
+    if id == PRODUCTION {
+        return None;
+    }
+
+    let caller = rpc::call(server, "OverviewService/GetCaller", json!({})).await.ok()?;
+    let known: Vec<String> = serde_json::from_value(field(&caller, "/environments")).ok()?;
+    let near = nearest(id, known.iter().map(String::as_str));
+    (!known.contains(id) && known.len() < MAX_ENVIRONMENTS).then(|| unknown_environment(id, near))
+}
+
 /// Runs a tool with an agent's arguments, in the environment that they name.
 pub async fn run(
     permissions: &Permissions,
@@ -232,6 +250,14 @@ pub async fn run(
         Handler::CheckRemoval => call.read_code(None).await?,
     };
 
+    if !matches!(tool.handler, Handler::DescribeOperations | Handler::CheckRemoval)
+        && let Some(fields) = reply.as_object_mut()
+        && let Some(warning) = about_environment(server).await
+        && let Value::Array(all) = fields.entry("warnings").or_insert(json!([]))
+        && !all.iter().any(|known| *known == warning)
+    {
+        all.push(warning.into());
+    }
     if tool.omits_empty_fields {
         drop_empty(&mut reply);
     }

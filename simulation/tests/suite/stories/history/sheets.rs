@@ -1,9 +1,10 @@
 //! A sheet gives the same past results in each of its usual layouts, and a list shows what it selected by.
 
 use featureops_simulation::story::{Person, Story};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::super::assert_says;
+use super::{find_by_mcp, start_mcp};
 
 const HEADINGS: &str = "Test,Hypothesis,Date,Learnings,Metric,Variant,Visitors,Conversions\n";
 /// What each test says about itself, and then its rows. The seal was tested twice.
@@ -149,5 +150,20 @@ fn every_status_of_a_flag_can_be_listed_and_a_misspelt_label_is_named() {
         }
         let misspelt = admin.attempt("flag list --owner Omar");
         assert_says(&misspelt.stderr, "did you mean 'omar'?");
+    });
+}
+
+#[test]
+fn an_agent_is_told_of_a_misspelt_environment() {
+    Story::play(1, |story| {
+        let admin = company(story);
+        admin.run("environment set staging");
+        let address = start_mcp(story, &admin);
+        let warnings = |id: &str| {
+            find_by_mcp(story, &address, &admin, &json!({"environment": id}))["warnings"].clone()
+        };
+
+        assert_eq!(warnings("staging"), Value::Null);
+        assert_says(&warnings("stagin").to_string(), "did you mean 'staging'?");
     });
 }
