@@ -200,7 +200,8 @@ impl Parser {
                 }
             };
 
-            if is_guess || is_misread || is_negated || tokens.has("ask_ranking") {
+            let is_unsupported = tokens.has("ask_ranking") || tokens.has("ask_single_users");
+            if is_guess || is_misread || is_negated || is_unsupported {
                 return Err(Clarification {
                     question: "I cannot filter flags that way. Ask by topic, state, owner, tag, audience or time of change.".to_owned(),
                     is_wording: true,

@@ -13,6 +13,9 @@ const MAX_LOOSE_WORDS: usize = 4;
 /// Country codes that count although the environment has not used them. Many others are abbreviations too, such as PM and QA.
 const PLAIN_CODES: &str =
     "US GB DE FR JP BR CA AU NZ MX ES NL CN KR CH PL SG ZA DK FI IE RU UA SE AR CZ TW HK AE TR";
+/// Nouns that make a compound with "user", as in "user overrides". They are nobody's id.
+const AFTER_USER: &str = "override exclusion exception allowlist whitelist blocklist blacklist attribute key id group \
+    count account profile setting preference role type cohort";
 
 impl Parser {
     pub(crate) fn tokens(&self, text: &str) -> Result<Vec<Token>, String> {
@@ -357,6 +360,9 @@ impl Parser {
         let is_id = last.is("first_name") || found.has_word("id") || found.has_word("=");
         let may_be_id = is_question
             && !is_ordinary_word
+            && !AFTER_USER
+                .split(' ')
+                .any(|noun| last.word.trim_end_matches('s') == noun)
             && found.has_word("user")
             && !last.word.ends_with("ers");
 

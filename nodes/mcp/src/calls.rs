@@ -181,7 +181,9 @@ async fn about_environment(server: &Node) -> Option<String> {
         return None;
     }
 
-    let caller = rpc::call(server, "OverviewService/GetCaller", json!({})).await.ok()?;
+    let caller = rpc::call(server, "OverviewService/GetCaller", json!({}))
+        .await
+        .ok()?;
     let known: Vec<String> = serde_json::from_value(field(&caller, "/environments")).ok()?;
     let near = nearest(id, known.iter().map(String::as_str));
     (!known.contains(id) && known.len() < MAX_ENVIRONMENTS).then(|| unknown_environment(id, near))
@@ -250,8 +252,10 @@ pub async fn run(
         Handler::CheckRemoval => call.read_code(None).await?,
     };
 
-    if !matches!(tool.handler, Handler::DescribeOperations | Handler::CheckRemoval)
-        && let Some(fields) = reply.as_object_mut()
+    if !matches!(
+        tool.handler,
+        Handler::DescribeOperations | Handler::CheckRemoval
+    ) && let Some(fields) = reply.as_object_mut()
         && let Some(warning) = about_environment(server).await
         && let Value::Array(all) = fields.entry("warnings").or_insert(json!([]))
         && !all.iter().any(|known| *known == warning)

@@ -361,7 +361,7 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
             "Only kills, resumes and change requests record a reason. There was no change request."
                 .to_owned(),
         ],
-        false => counted("change request", "", reasons),
+        false => counted("applied change request", "", reasons),
     });
     lines.extend(kept::requests_note(caller));
 

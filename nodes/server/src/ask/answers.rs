@@ -338,8 +338,13 @@ async fn explain(caller: &Caller, setup: &Setup, context: &Struct) -> Result<Ask
 
 async fn all_flags(caller: &Caller, context: &Struct) -> Result<AskResponse, Status> {
     let flags = caller.flags(false);
+    let user = attribute(context, USER).map(super::catalog::plain_text);
+    let start = user.map_or_else(
+        || "With".to_owned(),
+        |id| format!("For the user \"{id}\", with"),
+    );
     let mut lines = vec![format!(
-        "With only the attributes in the question ({} of {} flags):",
+        "{start} only the attributes in the question ({} of {} flags):",
         flags.len().min(search::MAX_RESULTS),
         flags.len()
     )];

@@ -148,3 +148,18 @@ fn ordinary_conditions_select_the_right_items() {
         check("What changed last year?", "");
     });
 }
+
+#[test]
+fn a_noun_after_user_is_no_id_and_an_answer_names_its_user() {
+    Story::play(1, |story| {
+        let admin = company(story);
+        for noun in ["overrides", "exclusions", "lists", "targeting"] {
+            let said = ask(&admin, &format!("Which flags have user {noun}?"));
+            let is_named = said.contains("I cannot") || said.contains("Words not used");
+            assert!(is_named, "{noun}: {said}");
+        }
+
+        let said = ask(&admin, "Which flags does user james get?");
+        assert!(said.contains("For the user \"james\""), "{said}");
+    });
+}
