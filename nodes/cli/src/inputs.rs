@@ -186,6 +186,17 @@ const UNREAD: &[(&[&str], &[&str], Unread)] = &[
         TABLE_OPTIONS,
         Unread::Without(&["--file"]),
     ),
+    (&["mcp"], &["--code"], Unread::With("--http")),
+    (
+        &["backup list"],
+        &["--passphrase-file"],
+        Unread::Without(&["--verify"]),
+    ),
+    (
+        &["holdout query"],
+        &["--after-stop"],
+        Unread::Because("a holdout does not stop with an experiment"),
+    ),
     (
         &["exposure load"],
         &["--from"],

@@ -17,6 +17,16 @@ pub struct Output {
     pub stderr: String,
 }
 
+impl From<std::process::Output> for Output {
+    fn from(ended: std::process::Output) -> Self {
+        Self {
+            exit_code: ended.status.code().map_or(u8::MAX, |code| code as u8),
+            stdout: String::from_utf8_lossy(&ended.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&ended.stderr).into_owned(),
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct Person<'a> {
     story: &'a Story,

@@ -115,9 +115,7 @@ pub fn sentence(finding: &Finding) -> String {
             "This changes the value of '{variant}' during an experiment, which blocks its recommendation for good. Stop {id} and start a new one."
         ),
         Kind::ExperimentAudienceLost { rule } => lost_audience(flag, id, rule),
-        Kind::ExperimentSwitchedOff => format!(
-            "{flag} is in an experiment. Its users lose their variants while the flag is off, which dilutes the result, and no user can enter; consider stopping {id}."
-        ),
+        Kind::ExperimentSwitchedOff => switched_off(flag, id),
         Kind::ExperimentHistoryLost {
             metrics,
             retention_days,
@@ -251,6 +249,12 @@ fn lost_history(finding: &Finding, metrics: &[String], retention_days: Option<u3
         "The result of experiment {} in {} rests on the event history. {when}, its present phase loses late events and users' past{lost}.",
         key_of(&finding.subject),
         finding.environment()
+    )
+}
+
+fn switched_off(flag: &str, experiment: &str) -> String {
+    format!(
+        "{flag} is in an experiment. Its users lose their variants while the flag is off, which dilutes the result, and no user can enter; consider stopping {experiment}."
     )
 }
 

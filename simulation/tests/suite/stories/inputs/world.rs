@@ -24,7 +24,7 @@ pub struct World<'a> {
     colleague: Person<'a>,
     /// Each placeholder, and what it stands for.
     places: Vec<(String, String)>,
-    last_folder: Cell<u32>,
+    last_number: Cell<u32>,
 }
 
 impl<'a> World<'a> {
@@ -82,7 +82,7 @@ impl<'a> World<'a> {
             colleague: admin.invite("colleague", "--role admin"),
             admin,
             places,
-            last_folder: Cell::new(0),
+            last_number: Cell::new(0),
         };
         world.run_section("cluster", environments[0]);
         for environment in environments {
@@ -200,8 +200,13 @@ impl<'a> World<'a> {
 
     /// Interrupts a command that would not end by itself.
     fn run_filled(&self, line: &str) -> Output {
-        let mut signs = SCRIPT.section("endless").iter();
-        if signs.any(|sign| line.contains(sign.as_str())) {
+        let is_in = |section: &str| {
+            let mut signs = SCRIPT.section(section).iter();
+            signs.any(|sign| line.contains(sign.as_str()))
+        };
+        if is_in("process") {
+            run_binary(line)
+        } else if is_in("endless") {
             self.admin.attempt_for(line, 2 * SECOND)
         } else {
             self.admin.attempt(line)
@@ -215,14 +220,22 @@ impl<'a> World<'a> {
         })
     }
 
-    /// Runs a line, in which `<out>` stands for a new folder. The output ends with the files that were written there.
+    /// Runs a line, in which `<out>` stands for a new folder and `<new>` for a new name. The output ends with the files that were written there.
     pub fn attempt(&self, line: &str) -> Output {
+        if line.contains("<new>") {
+            self.last_number.set(self.last_number.get() + 1);
+            let name = format!("new-{:04}", self.last_number.get());
+            let mut output = self.attempt(&line.replace("<new>", &name));
+            output.stdout = output.stdout.replace(&name, "<new>");
+            output.stderr = output.stderr.replace(&name, "<new>");
+            return output;
+        }
         if !line.contains("<out>") {
             return self.run_filled(&self.filled(line));
         }
 
-        self.last_folder.set(self.last_folder.get() + 1);
-        let folder = self.filled(&format!("<folder>/out-{}", self.last_folder.get()));
+        self.last_number.set(self.last_number.get() + 1);
+        let folder = self.filled(&format!("<folder>/out-{}", self.last_number.get()));
         std::fs::create_dir(&folder).unwrap();
         let mut output = self.run_filled(&self.filled(line).replace("<out>", &folder));
         output.stdout = output.stdout.replace(&folder, "<out>");
@@ -244,6 +257,18 @@ impl<'a> World<'a> {
         let places = self.places.iter();
         places.fold(text, |text, (name, value)| text.replace(value, name))
     }
+}
+
+/// For a command that needs no node, and sets up logging for its whole process.
+fn run_binary(line: &str) -> Output {
+    let beside_tests = || {
+        let tests = std::env::current_exe().unwrap();
+        tests.ancestors().nth(2).unwrap().join("featureops")
+    };
+    let binary = std::env::var_os("FEATUREOPS_BIN").map_or_else(beside_tests, Into::into);
+    let mut command = std::process::Command::new(binary);
+    command.env_clear().args(shlex::split(line).unwrap());
+    command.output().unwrap().into()
 }
 
 /// Answers every request, for the calls that need an address.

@@ -172,7 +172,8 @@ pub fn visible(record: &Record) -> Vec<Finding> {
 
 /// Whether a flag's only new versions are those of a guardrail that has paused it meanwhile. They are told in the guard's name.
 fn is_guards_work(record: &Record, history: &str) -> bool {
-    let has_paused = !record.before.is_held() && record.after.is_held();
+    let has_decided = record.after.decisions.len() > record.before.decisions.len();
+    let has_paused = has_decided && record.after.is_held();
     let by_guard = history.matches(r#""kind":"SYSTEM","id":"guard""#).count();
     has_paused && by_guard == history.matches("flagVersion").count()
 }
