@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use featureops_state::guards::losses::{Affected, Loss};
 use featureops_state::services::{
     self, BUCKETS, EXCEPTIONS, FAILED_TRACES, FLAG_READERS, MERGED_ROUTES, SERVICE_HISTORY,
     SERVICE_ROUTES, SERVICES, SUMS,
@@ -114,6 +115,12 @@ impl Buffer {
         let has_route = self.add(&SERVICE_ROUTES, &labels, time_ms, route_sums);
 
         if !(has_room && has_route) {
+            self.lose(
+                environment,
+                Loss::Series,
+                Affected::ROUTES.of_service(service),
+                1,
+            );
             self.count(environment, "details_over_limit", 1);
         }
     }

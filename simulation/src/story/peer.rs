@@ -59,6 +59,8 @@ impl Story {
         Self::play_on(config, seed, |story| {
             let peers = [2, 3].map(|number| Peer::join(story, seed, number));
             story.wait(Duration::from_secs(10));
+            story.operator().run("cluster promote 2");
+            story.operator().run("cluster promote 3");
             let result = steps(story, &peers);
             peers.iter().for_each(Peer::stop);
             result

@@ -54,8 +54,7 @@ impl AggregateWriter {
     #[doc(hidden)]
     #[must_use]
     pub fn is_guarded(&self) -> bool {
-        self.kind.name.starts_with("guard-")
-            || self.kind.name == featureops_state::services::SERVICES.name
+        self.kind.name.starts_with("guard-") || self.kind.name.starts_with("telemetry-service")
     }
 
     /// Whether the log has acknowledged every point.

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::http::{Request, Response};
 use featureops_proto::v1;
@@ -203,7 +204,7 @@ fn an_overloaded_node_refuses_and_counts_and_lasting_refusals_hold() {
                 refused += 1;
             }
         }
-        cluster.peer(2).slow_down(0 * SECOND);
+        cluster.peer(2).slow_down(Duration::ZERO);
 
         let counted = cluster.report().points;
         let accepted = cluster.acknowledged_spans.get() + (40 - refused) * REQUESTS_PER_SECOND;
