@@ -489,7 +489,7 @@ impl State {
         let limit = self.limit_of(kind);
         let kind = &AggregateKind {
             max_series: kind.max_series_at(self.feature_level()),
-            ..*kind
+            ..**kind
         };
         for point in points {
             self.store
