@@ -343,6 +343,9 @@ impl Client {
         let response = answer.map_err(|status| self.failure(Intent::Read, &status, false))?;
         self.has_answered.store(true, Ordering::Relaxed);
         self.warn_if_stale(response.metadata());
+        if let Some(found) = consequences::of(response.metadata()) {
+            self.warnings.print_all(&found);
+        }
         Ok(response.into_inner())
     }
 
