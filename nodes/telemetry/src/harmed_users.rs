@@ -250,16 +250,12 @@ impl Counter {
 
         let both_basis_points = variant.basis_points + self.test.arms.first()?.basis_points;
         let share = f64::from(variant.basis_points) / f64::from(both_basis_points);
-        let is_prompt = self.test.is_prompt && !self.reads_latency();
-        let test = if is_prompt {
-            harmed::evidence_of_failures
-        } else {
-            harmed::evidence
-        };
-        let evidence = |(_, control, variant): &(i64, Sums, Sums)| {
+        let passes = |test: fn(&Tally, &Tally, f64, Tolerance) -> Option<f64>,
+                      (_, control, variant): &(i64, Sums, Sums)| {
             test(&control.tally(), &variant.tally(), share, self.tolerance())
                 .filter(|_| u64::from(variant.requests) >= self.test.rule.minimum_events)
         };
+        let evidence = |span: &(i64, Sums, Sums)| passes(harmed::evidence, span);
 
         let spans = self.windows.since_each_slot(arm);
         let (newest_slot, ..) = spans.first()?;
@@ -279,7 +275,19 @@ impl Counter {
         }
 
         // The shortest span with enough evidence lies within the harm, so its reading is not diluted.
-        let (slot, control, treated) = spans.iter().find(|span| evidence(span).is_some())?;
+        let of_any_harm = spans.iter().find(|span| evidence(span).is_some());
+
+        // Failures need less evidence. But harm of the last seconds gets the rest in a moment, and a truer reading with it.
+        let [shortest_window, ..] = WINDOW_SLOTS;
+        let of_failures = || {
+            let span = spans
+                .iter()
+                .find(|span| passes(harmed::evidence_of_failures, span).is_some());
+            span.filter(|(slot, ..)| *slot <= newest_slot - shortest_window)
+        };
+        let seeks_failures = self.test.is_prompt && !self.reads_latency();
+        let (slot, control, treated) =
+            of_any_harm.or_else(|| seeks_failures.then(of_failures).flatten())?;
         Some(HarmedUsers {
             rule: Some(self.test.rule.clone()),
             variant: variant.variant.clone(),

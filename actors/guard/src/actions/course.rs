@@ -7,8 +7,7 @@ use featureops_proto::v1::{
     GuardTurn, RolloutCourse, TotalsCheck,
 };
 
-use crate::actions::doubt::LASTING_DOUBT_PERIODS;
-use crate::data::periods::HORIZON;
+use crate::data::periods::{HORIZON, LASTING_DOUBT_PERIODS};
 use crate::versions::Policy;
 
 /// From this many breaches on, a rollout is a suspect.

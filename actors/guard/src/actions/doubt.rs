@@ -6,11 +6,8 @@ use featureops_proto::v1::{GuardInputs, GuardReading, RolloutBaseline};
 use crate::ALL_TRAFFIC;
 use crate::actions::course;
 use crate::actions::protect::{Assessment, of_gate};
-use crate::data::periods::BLIP_PERIODS;
+use crate::data::periods::{BLIP_PERIODS, LASTING_DOUBT_PERIODS};
 use crate::versions::Policy;
-
-/// Probable harm that has lasted this long needs a person.
-pub(crate) const LASTING_DOUBT_PERIODS: i64 = 10;
 
 /// The present probable harm. A metric per user looks worse by chance too often to count, and a guardrail that only holds
 /// has a longer wait of its own.

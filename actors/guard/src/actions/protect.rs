@@ -20,13 +20,12 @@ use featureops_proto::{timestamp, unix_ms};
 use prost::Message as _;
 
 use crate::ALL_TRAFFIC;
-use crate::actions::doubt::LASTING_DOUBT_PERIODS;
 use crate::actions::record::{ENGINE, MAX_FINDINGS, render};
 use crate::actions::{course, record};
 use crate::checks::harm::{Harm, Verdict};
 use crate::checks::judge::judge;
 use crate::checks::{seasonal, shift};
-use crate::data::periods::{GRACE_PERIODS, HORIZON};
+use crate::data::periods::{GRACE_PERIODS, HORIZON, LASTING_DOUBT_PERIODS};
 use crate::data::readings::{reading, with_all_traffic};
 use crate::report::{reasons, rollout_notice};
 use crate::versions::Policy;

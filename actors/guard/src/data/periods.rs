@@ -8,3 +8,5 @@ pub const GRACE_PERIODS: i64 = 5;
 pub const PAST_PERIODS: i64 = 30;
 /// A metric that is worse for at most this many periods may only be warming up.
 pub const BLIP_PERIODS: usize = 3;
+/// Probable harm that has lasted this long needs a person.
+pub const LASTING_DOUBT_PERIODS: i64 = 10;

@@ -8,8 +8,7 @@ use featureops_proto::v1::{
 };
 
 use crate::actions::course;
-use crate::actions::doubt::LASTING_DOUBT_PERIODS;
-use crate::data::periods::HORIZON;
+use crate::data::periods::{HORIZON, LASTING_DOUBT_PERIODS};
 use crate::gate::GATHERING_BASIS_POINTS;
 use crate::report::{plain_readings, reasons};
 use crate::versions::Policy;

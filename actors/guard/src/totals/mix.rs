@@ -48,6 +48,8 @@ pub fn explains(series: &GuardSeries, usual: &Tally, stage: i64) -> bool {
     let recent = rows
         .get(rows.len().saturating_sub(RECENT_PERIODS)..)
         .unwrap_or(&[]);
+    // A bot explains so much of a failure rate that half of the rise could hide serious harm.
+    let part = if super::is_mean(rule) { 0.5 } else { 1.0 / 3.0 };
     [(rows, Z), (recent, 0.0)].into_iter().all(|(rows, z)| {
         let [[compared, of_control], [events, of_variant]] = sums(rows);
         let control = of_control / compared;
@@ -58,7 +60,7 @@ pub fn explains(series: &GuardSeries, usual: &Tally, stage: i64) -> bool {
         let rise_if_slower = sign(rule) * (total - control);
         let error = (usual.variance() / all + usual.variance() / usual.events).sqrt();
         !is_gross(rule, !super::is_mean(rule), series.margin, variant, control)
-            && rise.abs() < rise_if_slower / 2.0
+            && rise.abs() < part * rise_if_slower
             && rise_if_slower - rise > z * error
     })
 }
