@@ -82,3 +82,84 @@ pub fn follow(
 
     before != [record.doubt_ms, record.doubt_absent_ms]
 }
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::{
+        GateCheck, GuardAction, GuardArm, GuardRule, GuardStage, RolloutCourse,
+    };
+
+    use super::*;
+    use crate::actions::protect::{assess, decide};
+
+    const MINUTE_MS: i64 = 60_000;
+
+    /// The first minute in which a rollout at 1% is rolled back, if its gate shows a harmful p99 in some minutes.
+    fn minute_of_rollback(policy: Policy, is_harmful: fn(i64) -> bool) -> Option<i64> {
+        let arm = |variant: &str, basis_points| GuardArm {
+            variant: variant.to_owned(),
+            basis_points,
+            adjustable: true,
+            ..GuardArm::default()
+        };
+        let check = GateCheck {
+            rule: Some(GuardRule {
+                metric: "checkout.duration".to_owned(),
+                statistic: "p99".to_owned(),
+                ..GuardRule::default()
+            }),
+            variant: "on".to_owned(),
+            value: 2_400.0,
+            expected: 310.0,
+            events: 900.0,
+            harmful: true,
+            ..GateCheck::default()
+        };
+        let mut record = RolloutBaseline::default();
+
+        (1..60).find(|&minute| {
+            let mut inputs = GuardInputs {
+                version: policy.version,
+                log_time_ms: minute * MINUTE_MS,
+                period_ms: MINUTE_MS,
+                automatic: true,
+                arms: vec![arm("off", 9_900), arm("on", 100)],
+                gate: Vec::from_iter(is_harmful(minute).then(|| check.clone())),
+                stage: Some(GuardStage {
+                    variant: "on".to_owned(),
+                    basis_points: 100,
+                    next_basis_points: 500,
+                    due_ms: 120 * MINUTE_MS,
+                    course: Some(RolloutCourse::default()),
+                    ..GuardStage::default()
+                }),
+                ..GuardInputs::default()
+            };
+            let assessment = assess(&inputs);
+            follow(&mut inputs, &assessment, &mut record);
+
+            let decisions = decide(&inputs, &assessment);
+            let mut guards = decisions.iter().flat_map(|decision| &decision.guard);
+            guards.any(|guard| guard.action() == GuardAction::Rollback)
+        })
+    }
+
+    #[test]
+    fn serious_harm_at_the_smallest_share_rolls_back_once_it_has_lasted() {
+        assert_eq!(
+            minute_of_rollback(Policy::LIVE, |minute| minute >= 20),
+            Some(30)
+        );
+        assert_eq!(
+            minute_of_rollback(Policy::LIVE, |minute| minute % 3 != 0),
+            Some(11),
+            "short gaps"
+        );
+        assert_eq!(
+            minute_of_rollback(Policy::LIVE, |minute| minute % 14 < 7),
+            None,
+            "long gaps"
+        );
+        assert_eq!(minute_of_rollback(Policy::GUARD_6, |_| true), None);
+    }
+}

@@ -269,3 +269,48 @@ pub fn check(
         .max_by(|a, b| share(a).total_cmp(&share(b)))
         .filter(|_| is_hidden)
 }
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::GuardPeriod;
+
+    use super::*;
+
+    /// One group of users with 200 requests, and 31 with 10 each.
+    fn side(large_user_ms: f64, others_ms: f64) -> Side {
+        let mut clusters = vec![[10.0, 10.0 * others_ms]; 31];
+        clusters.push([200.0, 200.0 * large_user_ms]);
+        let cell = Cell {
+            events: 510.0,
+            clusters,
+            ..Cell::default()
+        };
+
+        let mut side = Side::default();
+        side.cells.insert(1, cell);
+        side.without_heavy_users()
+    }
+
+    #[test]
+    fn a_large_user_is_the_cause_only_while_the_others_are_well() {
+        let series = GuardSeries {
+            periods: vec![GuardPeriod {
+                period: 1,
+                ..GuardPeriod::default()
+            }],
+            margin: 0.2,
+            ..GuardSeries::default()
+        };
+        let control = side(100.0, 100.0);
+        let is_general = |treated: Side| {
+            is_harm_general(&series, &GuardRule::default(), [&control, &treated], 0)
+        };
+
+        assert!(is_general(side(400.0, 300.0)));
+        assert!(!is_general(side(400.0, 100.0)));
+        assert!(
+            !is_general(side(2_000.0, 130.0)),
+            "the others have little of the harm"
+        );
+    }
+}
