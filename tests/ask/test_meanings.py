@@ -18,6 +18,7 @@ COMPANY = [
     "rollout start new-cart --by-time",
     "flag on promo-banner",
     "trip promo-banner --reason errors",
+    """segment set locals --clause 'country = "FR"'""",
     "metric set signup --kind proportion",
     "experiment run pricing-page --metric signup",
 ]
