@@ -181,6 +181,54 @@ fn otlp(excess: &mut Excess, dice: &mut Dice) {
     }
 }
 
+/// The collector's own count of its traces' memory, checked against what the allocator gets back when they expire.
+fn kept_traces() {
+    const BUDGET: usize = 2 << 20;
+    let collector = Collector::default();
+    collector.set_limits(BUDGET, 10);
+    let format = Format {
+        signal: Signal::Traces,
+        json: false,
+        compression: Compression::None,
+    };
+
+    let flags = many(5, |flag| {
+        let key = field(1, &[format!("feature_flag.f{flag}").as_bytes()]);
+        field(9, &[&key, &field(2, &[&field(1, &[b"on"])])])
+    });
+    for second in 0..100 {
+        let now_ms = NOW_MS + 1_000 * second as i64;
+        let time = (now_ms as u64 * 1_000_000).to_le_bytes();
+        let spans = many(300, |number| {
+            let trace = ((1_000 * second + number / 3 + 1) as u128).to_le_bytes();
+            let ids = [field(1, &[&trace]), field(2, &[&[number as u8; 8]])].concat();
+            let rest: [&[u8]; 5] = [
+                &[6 << 3, 2, 7 << 3 | 1],
+                &time,
+                &[8 << 3 | 1],
+                &time,
+                &flags,
+            ];
+            field(2, &[&ids, &field(5, &[b"GET /"]), &rest.concat()])
+        });
+        let scope = Scope {
+            now_ms,
+            environment: "production",
+            is_environment_fixed: true,
+            segment_attributes: &[],
+            catalog: &AnyFlag,
+        };
+        collector.advance(now_ms, 60_000);
+        let body = field(1, &[&field(2, &[&spans])]);
+        collector.receive(&scope, format, &body).unwrap();
+    }
+
+    let before = counting::held();
+    collector.advance(NOW_MS + 300_000, 60_000);
+    let freed = before - counting::held();
+    assert!((BUDGET / 2..=BUDGET).contains(&freed), "{freed} bytes");
+}
+
 fn remote_write(excess: &mut Excess, dice: &mut Dice) {
     let label = |name: &str, value: &str| {
         field(
@@ -465,4 +513,5 @@ fn every_reader_stays_within_a_multiple_of_its_input() {
         }
     }
     excess.assert_none();
+    kept_traces();
 }

@@ -399,7 +399,7 @@ impl<'a> Batch<'a> {
         } in self.0
         {
             for mut span in spans {
-                let joining = span.is_joined(&resource).then(|| Joining {
+                let joining = span.is_joined(&resource).then_some(Joining {
                     trace: span.trace,
                     start_ns: span.start_ns,
                 });

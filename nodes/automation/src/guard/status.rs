@@ -12,7 +12,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, Name, id_of, timestamp};
 use featureops_state::State;
-use featureops_state::guards::series::{BY_USER, SUMS};
+use featureops_state::guards::series::{self, BY_USER, SUMS};
 use featureops_state::guards::{EVIDENCE_LEVEL, GuardPlan};
 use featureops_state::store::{ABSENT, record_name};
 
@@ -21,6 +21,8 @@ use super::read::Window;
 use super::{baselines, health, inputs, like_for_like};
 
 const MAX_CHECKS: usize = 16;
+/// The periods over which the share of sampled traces is stated.
+const SAMPLE_PERIODS: i64 = 5;
 
 fn note(coverage: &GuardCoverage) -> String {
     format!("{}.", text::problem(coverage))
@@ -383,6 +385,7 @@ pub(super) fn measure_evidence(
         status.warnings.push(warning);
     }
 
+    status.sampled_share = sampled_share(window, plan);
     status.coverage.clone_from(&inputs.coverage);
     Assessed {
         inputs,
@@ -390,6 +393,27 @@ pub(super) fn measure_evidence(
         gate: None,
         baseline: None,
     }
+}
+
+/// The smallest share of a guardrail's recent events that sampling has kept. `None` if none was sampled.
+fn sampled_share(window: &Window<'_>, plan: &GuardPlan) -> Option<f64> {
+    let recent = Window::last(window.core, window.environment, SAMPLE_PERIODS);
+    window.core.replica.read(|state| {
+        let total = |name: &str, column: usize| -> f64 {
+            let labels = [window.environment, plan.flag.as_str(), name];
+            let points = state.aggregates(&SUMS, &labels, recent.since_ms());
+            let values = points.iter().filter_map(|point| point.values.get(column));
+            values.sum()
+        };
+        let share = |rule: &GuardRule| {
+            let name = series::name(rule, &rule.metric);
+            let sampled = series::sampled(&name);
+            let left_out = total(&sampled, 2) - total(&sampled, 1);
+            let all = total(&name, 0);
+            (left_out > 0.0 && all > left_out).then(|| 1.0 - left_out / all)
+        };
+        plan.rules.iter().filter_map(share).reduce(f64::min)
+    })
 }
 
 /// Adds the current readings.

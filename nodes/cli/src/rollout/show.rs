@@ -211,12 +211,19 @@ pub fn describe(page: &mut Page, rollout: &Rollout, details: bool) {
         &status.advice_text
     };
 
+    let share = status.guard.as_ref().and_then(|guard| guard.sampled_share);
+    let sample = share.map(|share| {
+        let percent = featureops_text::format::digits(100.0 * share, 2);
+        format!("guardrails judge {percent}% of the traces, and totals are scaled up")
+    });
+
     page.facts([
         ("why", status.reason.clone()),
         ("next", next.clone()),
         ("command", command(rollout, &status)),
         ("judgement", ending.to_owned()),
         ("stage ends", expected.unwrap_or_default()),
+        ("sample", sample.unwrap_or_default()),
         ("release", rollout.release.clone()),
     ]);
 

@@ -79,6 +79,12 @@ impl Telemetry {
         }
     }
 
+    /// The traces in this node's memory. It waits for the request that is being decoded.
+    #[doc(hidden)]
+    pub fn traces_kept(&self) -> featureops_telemetry::TracesKept {
+        self.collector.traces_kept()
+    }
+
     /// Adds a measurement to the total over all traffic and to each of its variants.
     pub fn record(&self, environment: &str, measurement: &Measurement<'_>) {
         self.collector.record(environment, measurement);

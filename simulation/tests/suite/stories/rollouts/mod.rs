@@ -3,6 +3,7 @@
 mod application;
 mod approval;
 mod causes;
+mod company;
 mod completion;
 mod doubts;
 mod endpoints;
