@@ -176,7 +176,14 @@ impl Parser {
     /// What a question asks for, before its words are accounted for.
     pub(crate) fn steps_of(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
         let tokens = self.tokens(text).unwrap_or_default();
-        if let Some(step) = crate::conditions::by_cue(&tokens, self.catalog.now) {
+        if let Some(mut step) = crate::conditions::by_cue(&tokens, self.catalog.now) {
+            if step.asks_for_past_rollouts() {
+                self.period(&mut tokens.clone(), &mut step.intent)
+                    .map_err(|question| Clarification {
+                        question,
+                        is_wording: false,
+                    })?;
+            }
             return Ok(step.into());
         }
 

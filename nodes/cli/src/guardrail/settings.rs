@@ -80,12 +80,18 @@ async fn set(
     if settings == GuardSettings::default() {
         return get(session).await;
     }
+    let has_secrets = settings.prometheus.is_some();
     let request = v1::SetGuardSettingsRequest {
         parent: session.parent(),
         settings: Some(settings),
         ..Default::default()
     };
-    session.writer(write)?.write(request).await
+    // The readers of a change request would see a server's headers.
+    if has_secrets {
+        session.writer(write)?.write(request).await
+    } else {
+        session.writer(write)?.change(request).await
+    }
 }
 
 fn parsed_stages(text: &str) -> Result<Stages, Failure> {

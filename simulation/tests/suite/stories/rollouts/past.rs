@@ -118,7 +118,7 @@ fn stages(person: &Person<'_>, flag: &str) -> Vec<(u32, u32, bool)> {
 fn every_way_to_start_a_rollout_uses_the_default_stages() {
     Story::play(1, |story| {
         let operator = story.operator();
-        for flag in ["typed", "called", "asked", "requested", "hurried"] {
+        for flag in ["typed", "called", "basket", "requested", "hurried"] {
             operator.run(&format!("flag create {flag}"));
         }
         for wrong in ["50,20,100", "5,50", "100", "5:approve,100"] {
@@ -128,7 +128,7 @@ fn every_way_to_start_a_rollout_uses_the_default_stages() {
         operator.run("guardrail defaults --stages 2:10m,30:2h,100:1d:approve");
 
         operator.run("rollout start typed --by-time");
-        operator.run("ask 'roll out asked gradually' --yes");
+        operator.run("ask 'roll out basket gradually' --yes");
         operator.run("change submit --reason test -- rollout start requested --by-time");
         let rollout = v1::Rollout {
             name: "environments/production/rollouts/called".to_owned(),
@@ -140,7 +140,7 @@ fn every_way_to_start_a_rollout_uses_the_default_stages() {
             ..Default::default()
         };
         operator.call(request).unwrap();
-        for flag in ["typed", "called", "asked", "requested"] {
+        for flag in ["typed", "called", "basket", "requested"] {
             let expected = [
                 (200, 600, false),
                 (3_000, 7_200, false),
