@@ -242,7 +242,10 @@ fn a_new_leader_knows_which_metrics_have_an_error_rate() {
             cluster.export(1, "/v1/metrics", JSON, &calls(story.now_ms(), &attributes));
         };
 
-        send(json!([{"key": "error.type", "value": {"stringValue": "timeout"}}]));
+        // The first failure only shows that the metric reports them, so the rate begins after it.
+        let failure = json!([{"key": "error.type", "value": {"stringValue": "timeout"}}]);
+        send(failure.clone());
+        send(failure);
         send(json!([]));
         cluster.make_leader(3);
         (0..3).for_each(|_| send(json!([])));
