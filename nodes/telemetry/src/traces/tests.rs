@@ -140,8 +140,8 @@ fn totals(nodes: &[&Collector]) -> BTreeMap<String, [f64; 2]> {
 fn surge(mut send: impl FnMut(i64, &[u8])) -> f64 {
     let traces = |second: i64| {
         let count = match second {
-            20..40 => 400,
-            0..200 => 40,
+            20..110 => 200,
+            0..200 => 20,
             _ => 0,
         };
         (0..count).map(move |number| 1_000 * second.unsigned_abs() + number)
@@ -167,14 +167,14 @@ fn surge(mut send: impl FnMut(i64, &[u8])) -> f64 {
 #[test]
 fn a_changing_sample_keeps_whole_traces_and_followers_count_as_the_leader_would() {
     let [alone, leader, follower] = [(); 3].map(|()| Collector::default());
-    alone.set_limits(2 << 20, 10);
-    leader.set_limits(2 << 20, 10);
+    alone.set_limits(1 << 20, 10);
+    leader.set_limits(1 << 20, 10);
     let mut one_in = 1;
     let mut samples = Vec::new();
     let requests = surge(|second, body| {
         send(&alone, second, body);
         forward([&follower, &leader], &mut one_in, second, body);
-        assert!(alone.traces_kept().bytes <= 2 << 20);
+        assert!(alone.traces_kept().bytes <= 1 << 20);
         samples.push(one_in);
     });
     assert!(samples.iter().max() > Some(&2), "{samples:?}");

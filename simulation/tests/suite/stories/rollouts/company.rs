@@ -50,7 +50,7 @@ const SMALL: Size = Size {
     flags_per_request: 4,
     memory_mib: 20,
     period_seconds: 5,
-    faulty_seconds: 60,
+    faulty_seconds: 40,
 };
 
 fn field(number: u32, body: &[u8]) -> Vec<u8> {
@@ -352,7 +352,7 @@ impl<'a> Company<'a> {
         for (flag, state) in expected {
             while self.state_of(flag) != state {
                 let status = || self.shop.run(&format!("rollout status {flag}"));
-                assert!(self.second < start + 120, "{}", status());
+                assert!(self.second < self.size.faulty_seconds + 90, "{}", status());
                 self.serve(EXPORT_SECONDS);
             }
         }
@@ -380,9 +380,12 @@ fn size() -> Size {
     std::env::var_os("FEATUREOPS_LONG").map_or(SMALL, |_| REFERENCE)
 }
 
-const fn with_a_tenth_of_the_memory(size: Size) -> Size {
+/// A smaller company's sample has fewer failures. It takes 200 seconds until their rate has a standard error of 4%.
+fn with_a_tenth_of_the_memory(size: Size) -> Size {
+    let enough_seconds = 200 * SMALL.requests_per_second / size.requests_per_second;
     Size {
         memory_mib: size.memory_mib / 10,
+        faulty_seconds: size.faulty_seconds.max(enough_seconds),
         ..size
     }
 }
