@@ -1,7 +1,8 @@
 """Compares the processor time of a span with FEATUREOPS_OLDER_BIN and with FEATUREOPS_BIN, in one run.
 
-Both clusters get the same gzipped batches, and take turns in short rounds, so that a busy machine slows both alike. A trace has
-ten spans in three services, each with 15 attributes, and its root span reads the flags. The run fails if a case misses its target.
+Both clusters get the same gzipped batches, and take turns in short rounds, so that a busy machine slows both alike.
+A trace has ten spans in three services, each with 15 attributes, and its root span reads the flags.
+The run fails if a case misses its target.
 """
 
 import argparse
@@ -190,7 +191,8 @@ def main() -> int:
     for case in CASES:
         older, newer = measure([str(Path(older_binary).resolve()), BINARY], case, options.rounds)
         ratio = newer / older
-        print(f"{case.name:<26} older {older:6.2f} µs  newer {newer:6.2f} µs  {ratio:.2f}x, target {case.max_ratio:.2f}x")
+        times = f"older {older:6.2f} µs  newer {newer:6.2f} µs"
+        print(f"{case.name:<26} {times}  {ratio:.2f}x, target {case.max_ratio:.2f}x")
         is_on_target &= ratio <= case.max_ratio
     return 0 if is_on_target else 1
 
