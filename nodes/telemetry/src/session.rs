@@ -307,6 +307,15 @@ impl<'a> Session<'a> {
         })
     }
 
+    /// Whether a guardrail reads the spans of this name.
+    fn is_span_guarded(&mut self, environment: &str, name: &str) -> bool {
+        [".duration", ".error"].iter().any(|suffix| {
+            !self
+                .watches(environment, &format!("{name}{suffix}"))
+                .is_empty()
+        })
+    }
+
     fn note(&mut self, environment: &str, problem: &'static str, count: u64) {
         *self.problems.entry(problem).or_default() += count;
         self.buffer.lock().count(environment, problem, count);
@@ -319,6 +328,11 @@ impl<'a> Session<'a> {
             return self.reject_environment();
         };
         let is_span = matches!(data, Data::Span { .. });
+        let bears_on_requests = matches!(
+            data,
+            Data::Span { is_request, events, .. }
+                if is_request || !events.is_empty() || attributes.names_flags()
+        );
         let clipped = clip(name, MAX_NAME_BYTES);
         let result = self.record(&environment, clipped, attributes, time_ns, data);
 
@@ -326,7 +340,9 @@ impl<'a> Session<'a> {
             && let Some(loss) = reason.loss()
         {
             self.reject(reason);
-            self.report_loss(named, name, attributes, loss, is_span);
+            if !is_span || bears_on_requests || self.is_span_guarded(named, clipped) {
+                self.report_loss(named, name, attributes, loss, is_span);
+            }
         }
         self.count_result(
             environment,

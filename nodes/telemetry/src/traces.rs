@@ -26,7 +26,11 @@ const MAX_KEPT_MS: i64 = 120_000;
 /// A trace that is dropped from memory sooner than this is reported as possibly incomplete. Exporters send spans only
 /// every five seconds, so more of them could still arrive.
 const MIN_KEPT_MS: i64 = 15_000;
-const MAX_POINTS_PER_TRACE: usize = 64;
+/// A trace with more server spans is a batch job or a session, whose further requests count one by one.
+const MAX_JOINED_REQUESTS: u8 = 64;
+/// The spans and log lines that a trace keeps for flags which arrive later. Log lines may take only the first places.
+const MAX_POINTS_PER_TRACE: usize = 2_048;
+const MAX_POINTS_WITH_LOGS: usize = 512;
 /// A trace's entries in the table and in the queue, with the spare capacity of both.
 const INDEX_BYTES: usize = 112;
 /// Between this many ids and twice as many are remembered, of spans and of whole batches.
@@ -118,7 +122,10 @@ pub struct Trace {
     /// The spans and log lines that count for flags which arrive later.
     points: Vec<Point>,
     /// Whether there were more of them than are kept.
-    is_cut: bool,
+    lacks_spans: bool,
+    lacks_logs: bool,
+    /// Its server and consumer spans, as far as this counts.
+    requests: u8,
     /// The time at which the trace was counted as unfinished, because the span of its whole request had not arrived.
     /// `None` once that span has arrived.
     unfinished_ms: Option<i64>,
@@ -275,7 +282,9 @@ impl Trace {
             tags: Vec::new(),
             user: None,
             points: Vec::new(),
-            is_cut: false,
+            lacks_spans: false,
+            lacks_logs: false,
+            requests: 0,
             unfinished_ms: None,
             is_finished: false,
             request: None,
@@ -306,6 +315,33 @@ impl Trace {
         }
     }
 
+    /// Reports the points that were not kept, and so do not count for a flag that has arrived after them.
+    fn report_cut(&self, buffer: &mut Buffer, tag: &Served) {
+        let environment = &self.environment;
+        if self.lacks_spans {
+            buffer.count(&environment.name, "traces_over_limit", 1);
+            buffer.lose_for(environment, tag, Loss::LongTraces);
+        }
+        if self.lacks_logs {
+            let affected = Affected::LOGS.of_flag(&tag.flag);
+            buffer.count(&environment.name, "details_over_limit", 1);
+            buffer.lose(&environment.name, Loss::LongTraces, affected, 1);
+        }
+    }
+
+    /// Keeps a point for the flags that arrive later, if there is room.
+    fn keep(&mut self, point: Point) {
+        if !point.shape.is_span && self.points.len() >= MAX_POINTS_WITH_LOGS {
+            self.lacks_logs = true;
+        } else if self.points.len() >= MAX_POINTS_PER_TRACE {
+            self.lacks_spans = true;
+        } else {
+            self.other_bytes += point.heap_bytes();
+            self.points.reserve_exact(1);
+            self.points.push(point);
+        }
+    }
+
     /// Adds the flags that the trace did not have.
     fn add_tags(&mut self, buffer: &mut Buffer, tags: &[Tag]) {
         let known = self.tags.len();
@@ -318,9 +354,7 @@ impl Trace {
                 buffer.lose_for(&self.environment, tag, Loss::FlagsPerRequest);
                 continue;
             }
-            if self.is_cut {
-                buffer.lose_for(&self.environment, tag, Loss::LongTraces);
-            }
+            self.report_cut(buffer, tag);
             if self.tags.len() == known {
                 self.tags.reserve_exact(tags.len());
             }
@@ -344,6 +378,14 @@ impl Trace {
             ..
         } = traced;
 
+        self.requests = self.requests.saturating_add(traced.is_request.into());
+        if traced.is_request
+            && self.requests > MAX_JOINED_REQUESTS
+            && let Some(earlier) = self.request.take()
+        {
+            self.keep(earlier.point);
+        }
+
         let known = self.tags.len();
         self.add_tags(buffer, &tags);
         let (old, new) = self.tags.split_at(known);
@@ -357,11 +399,6 @@ impl Trace {
             buffer.count_unfinished(environment, old, time_ms, -1.0);
         }
 
-        // A trace with so many server spans is a batch job or a session, whose requests count one by one.
-        let has_room = self.points.len() < MAX_POINTS_PER_TRACE;
-        if !has_room && traced.is_request {
-            self.request = None;
-        }
         let joined = match &self.request {
             _ if !traced.is_request => None,
             Some(request) => request.joined(&point, is_server),
@@ -407,13 +444,8 @@ impl Trace {
         };
         result = result.and(buffer.write_traced(&point, counted, user.or(self.user), Write::New));
 
-        if inherits && has_room {
-            self.other_bytes += point.heap_bytes();
-            self.points.reserve_exact(1);
-            self.points.push(point);
-        } else if inherits {
-            self.is_cut = true;
-            buffer.count(environment, "traces_over_limit", 1);
+        if inherits {
+            self.keep(point);
         }
         result
     }

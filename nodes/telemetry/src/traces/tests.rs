@@ -276,3 +276,54 @@ fn a_cut_or_altered_batch_is_taken_whenever_prost_takes_it_and_else_records_noth
         }
     }
 }
+
+/// The kinds of loss that were reported, each with its feed.
+fn losses(collector: &Collector) -> Vec<String> {
+    let counts = collector.take_losses().into_counts();
+    counts
+        .map(|([_, loss, feed, ..], _)| format!("{loss} {feed}"))
+        .collect()
+}
+
+#[test]
+fn a_flag_that_arrives_after_many_calls_counts_for_all_of_them_or_reports_the_loss() {
+    for (calls, lost) in [(200, None), (2_000, Some("long_traces spans"))] {
+        let collector = Collector::default();
+        let call = |number: u64| Span {
+            span_id: number.to_be_bytes().into(),
+            ..child(1, 0, "GET /item", 2, number == 3)
+        };
+        send(&collector, 0, &encoded((0..calls).map(call)));
+        send(&collector, 1, &encoded([server(1, 0, "GET /", &["a"])]));
+
+        let counted = totals(&[&collector]);
+        let [requests, failures] = counted["a|server_spans.error|on"];
+        assert_eq!(failures, 1.0);
+        assert_eq!(
+            requests < counted["|server_spans.error|"][0],
+            lost.is_some()
+        );
+        assert_eq!(counted.contains_key("traces_over_limit"), lost.is_some());
+        assert_eq!(losses(&collector), Vec::from_iter(lost));
+    }
+}
+
+#[test]
+fn a_late_span_is_a_loss_only_if_a_guardrail_would_have_read_it() {
+    for (span, lost) in [
+        (child(1, 0, "tap", 1, false), None),
+        (child(1, 0, "pay", 2, false), Some("wrong_time spans")),
+        (
+            Span {
+                kind: 1,
+                ..server(1, 0, "screen", &["a"])
+            },
+            Some("wrong_time spans"),
+        ),
+    ] {
+        let collector = Collector::default();
+        let receipt = collector.receive(&scope(&collector, 3_600), FORMAT, &encoded([span]));
+        assert_eq!(receipt.unwrap().rejected, 1);
+        assert_eq!(losses(&collector), Vec::from_iter(lost));
+    }
+}
