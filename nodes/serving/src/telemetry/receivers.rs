@@ -22,6 +22,7 @@ use featureops_telemetry::{
     Catalog, Collector, Compression, Error, Format, Receipt, Scope, Signal,
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio_stream::StreamExt as _;
 use tonic::codec::{EncodeBody, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 
@@ -232,15 +233,31 @@ impl Sender {
 
     async fn read(&self, body: Body) -> Result<Bytes, Status> {
         let limit = self.host.limits.request_bytes;
-        axum::body::to_bytes(body, limit).await.map_err(|error| {
-            match Status::try_from_error(error.into_inner()) {
-                // The node's memory budget is used up, or the connection broke. Senders retry on this code.
-                Ok(status) => admission::retry_later(status.message()),
-                Err(_) => Status::out_of_range(format!(
-                    "the body is incomplete or exceeds {limit} bytes; send smaller batches"
-                )),
+        let mut chunks = body.into_data_stream();
+        let mut all = Vec::new();
+        while let Some(chunk) = chunks.next().await {
+            // The node's memory budget is used up, or the connection broke. Senders retry on this code.
+            let chunk =
+                chunk.map_err(|error| match Status::try_from_error(error.into_inner()) {
+                    Ok(status) => admission::retry_later(status.message()),
+                    Err(_) => admission::retry_later("the body is incomplete; send it again"),
+                })?;
+            if all.len() + chunk.len() > limit {
+                return Err(Status::out_of_range(format!(
+                    "the body exceeds {limit} bytes; send smaller batches"
+                )));
             }
-        })
+            all.extend_from_slice(&chunk);
+        }
+        all.shrink_to_fit();
+        Ok(all.into())
+    }
+
+    /// Counts a batch in a compression that is not supported. Its sender does not send it again.
+    fn refuse_compression(host: Arc<Host>, signal: Signal, request: &Request, fix: &str) {
+        if let Ok(sender) = Self::of(host, request) {
+            sender.refuse(signal, Status::invalid_argument(fix));
+        }
     }
 
     /// Brings the collector up to date, and runs `record` with the scope of this request.
@@ -401,6 +418,9 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
     let format = match http_format(signal, request.headers()) {
         Ok(format) => format,
         Err(fix) => {
+            if compression(text(request.headers(), "content-encoding")).is_err() {
+                Sender::refuse_compression(host, signal, &request, fix);
+            }
             return refused(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 "INVALID_ARGUMENT".to_owned(),
@@ -444,8 +464,13 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
 
 /// Receives telemetry over gRPC. The message is kept compressed while it waits for the decoder, which saves memory.
 async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<Vec<u8>, Status> {
-    let declared =
-        compression(text(request.headers(), "grpc-encoding")).map_err(Status::unimplemented)?;
+    let declared = match compression(text(request.headers(), "grpc-encoding")) {
+        Ok(declared) => declared,
+        Err(fix) => {
+            Sender::refuse_compression(host, signal, &request, fix);
+            return Err(Status::unimplemented(fix));
+        }
+    };
     let sender = Sender::of(host, &request)?;
     let taken = take_frame(&sender, signal, declared, request.into_body()).await;
     taken.map_err(|status| sender.refuse(signal, status))
