@@ -57,6 +57,13 @@ pub fn waits_out_outage(course: &RolloutCourse) -> bool {
         .is_some_and(|breach| breach.is_outage)
 }
 
+/// Whether a breach has left the rollout at a lower share than it had. Otherwise a breach only pauses it.
+#[doc(hidden)]
+#[must_use]
+pub fn has_lost_share(course: &RolloutCourse) -> bool {
+    course.breach.is_some() && !course.has_outside_cause && !waits_out_outage(course)
+}
+
 /// The first totals that keep a rollout at its stage. With many routes some always look doubtful, so they delay only the end.
 #[must_use]
 pub fn doubt(inputs: &GuardInputs) -> Option<&TotalsCheck> {
@@ -333,6 +340,15 @@ pub(crate) fn turn(inputs: &GuardInputs, harm: Option<&GuardReading>) -> Option<
             .coverage
             .iter()
             .any(|coverage| coverage.problem() == Problem::WarmingUp);
+
+        // What was lost may hold the rest of the breach, or the variant's part in it.
+        let has_lost = inputs
+            .coverage
+            .iter()
+            .any(|coverage| coverage.problem() == Problem::LostTelemetry);
+        if has_lost {
+            return lasting_breach(inputs, stage, course, harm);
+        }
 
         let is_normal = doubt(inputs).is_none()
             && harm.is_none()

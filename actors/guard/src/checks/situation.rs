@@ -53,6 +53,9 @@ pub struct Situation {
     /// What the flag splits by, such as an account. Empty if it splits users.
     #[doc(hidden)]
     pub unit_attribute: String,
+    /// For how many periods the sums by route are kept at their present size. `None` if the flag has none.
+    #[doc(hidden)]
+    pub route_periods: Option<usize>,
     /// The first period after a rollout's last breach.
     pub(crate) totals_from: i64,
     /// The periods of a rollout's last breach, until its retry.

@@ -33,6 +33,20 @@ const USER_WAIT_PERIODS: i64 = 30;
 /// Periods are stored once they are this old, when late events are unlikely.
 const SETTLED_PERIODS: i64 = 15;
 const PERIODS_PER_WRITE: i64 = 10;
+/// Of the periods that are kept, the newest two may be incomplete, and the oldest may go at any time.
+const UNSURE_PERIODS: i64 = 3;
+
+/// How old a period must be to be stored, and how many are stored at once.
+///
+/// With many flags and routes, the sums by route last only a few periods. They must be in the record before they go.
+fn storing_pace(situation: &Situation) -> (i64, i64) {
+    let usual = SETTLED_PERIODS + PERIODS_PER_WRITE;
+    let available = situation
+        .route_periods
+        .map_or(usual, |kept| (kept as i64 - UNSURE_PERIODS).clamp(2, usual));
+    let per_write = (2 * available / 3).min(PERIODS_PER_WRITE);
+    (available - per_write, per_write)
+}
 
 /// Sums the guardrails of one flag. Periods that are about to leave the window are kept in a record.
 pub struct Gate {
@@ -63,9 +77,10 @@ impl Gate {
             .filter(|sums| (sums.since_ms, sums.period_ms) == (since_ms, period_ms))
             .unwrap_or(new);
         let first = (all.until + 1).max(situation.first - PAST_PERIODS);
-        let until = situation.last - SETTLED_PERIODS;
+        let (settled_periods, per_write) = storing_pace(situation);
+        let until = situation.last - settled_periods;
         let periods = |last: i64| all.periods + (last + 1 - first).max(0) as u32;
-        let stored = (until + 1 - first >= PERIODS_PER_WRITE).then(|| GateSums {
+        let stored = (until + 1 - first >= per_write).then(|| GateSums {
             until,
             periods: periods(until),
             ..all.clone()
@@ -429,4 +444,71 @@ pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
     }
 
     inputs.coverage.splice(..0, gated);
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::GuardArm;
+
+    use super::*;
+    use crate::Cell;
+
+    /// The variant's requests that the gate knows after an hour, on a route with two in each period.
+    fn known_requests(kept: usize, route_periods: Option<usize>) -> f64 {
+        let variants = ["off", "on"].map(str::to_owned);
+        let arm = |variant: String| GuardArm {
+            variant,
+            basis_points: 5_000,
+            ..GuardArm::default()
+        };
+        let rule = GuardRule {
+            metric: "server_spans.error".to_owned(),
+            route: "POST /export".to_owned(),
+            ..GuardRule::default()
+        };
+        let cell = Cell {
+            events: 2.0,
+            clusters: vec![[2.0, 0.0]],
+            ..Cell::default()
+        };
+
+        let mut record = None;
+        let mut known = 0.0;
+        for last in 1..=60 {
+            let situation = Situation {
+                arms: variants.clone().map(arm).into(),
+                served: variants.to_vec(),
+                randomized: variants.to_vec(),
+                last,
+                period_ms: 60_000,
+                route_periods,
+                ..Situation::default()
+            };
+            let mut observed = Observed::new(&rule);
+            for variant in &variants {
+                let periods = (last + 3 - kept as i64).max(1)..=last;
+                let cells = periods.map(|period| (period, cell.clone())).collect();
+                observed
+                    .split
+                    .measured
+                    .values
+                    .insert(variant.clone(), cells);
+            }
+
+            let mut gate = Gate::new(record.clone(), 0, &situation);
+            gate.add(&observed, &situation);
+            let sides = gate.all.series.values().flat_map(|pair| &pair.treated);
+            known = sides.map(|side| side.events).sum();
+            record = gate.stored.or(record);
+        }
+        known
+    }
+
+    #[test]
+    fn a_rare_route_adds_up_however_briefly_its_sums_are_kept() {
+        for kept in [5, 7, 12, 20, 28, 500] {
+            assert_eq!(known_requests(kept, Some(kept)), 120.0, "{kept}");
+        }
+        assert_eq!(known_requests(7, None), 10.0);
+    }
 }

@@ -48,6 +48,8 @@ const STORED_PERIODS: i64 = 10;
 /// Bound the record.
 const MAX_SERIES: usize = 800;
 const MAX_SERVICES: usize = 32;
+/// Services that read the flag may go beyond that, up to this number.
+const MAX_SERVICES_WITH_READERS: usize = 96;
 /// Up to this share, totals may still complete a thin baseline.
 const SMALL_BASIS_POINTS: u32 = 2_500;
 /// The events that show whether an outage explains a crossed limit.
@@ -673,6 +675,27 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    /// Adds the services that read the flag, and found their places taken by services that its requests only pass through.
+    fn add_readers(&mut self, source: &impl Source) {
+        let seen: BTreeSet<&String> = self
+            .series
+            .iter()
+            .map(|series| &series.rule.service)
+            .collect();
+        let services = &mut self.record.services;
+        for service in seen {
+            if !service.is_empty()
+                && services.len() < MAX_SERVICES_WITH_READERS
+                && !services.contains(service)
+                && source.reads_flag(service)
+            {
+                services.push(service.clone());
+                services.sort();
+                self.has_news = true;
+            }
+        }
+    }
+
     /// Adds the series over all traffic of each service.
     fn add_services(&mut self, rules: &[GuardRule], source: &impl Source) {
         // Scanners are refused on paths that never read the flag, so only the audience's refusals count.
@@ -721,6 +744,10 @@ impl<'a> Comparison<'a> {
         rules: &[GuardRule],
         source: &impl Source,
     ) -> Option<RolloutBaseline> {
+        let judges_all_routes = self.frame.policy.judges_all_routes;
+        if judges_all_routes {
+            self.add_readers(source);
+        }
         self.add_services(rules, source);
 
         // The services' routes have their own room in the record.
@@ -732,7 +759,7 @@ impl<'a> Comparison<'a> {
             .count();
         let max_series = MAX_SERIES + service_routes;
         let mut room = max_series.saturating_sub(self.record.series.len());
-        if self.frame.policy.judges_all_routes {
+        if judges_all_routes {
             self.add_service_routes(rules, source, service_routes);
         }
 
@@ -742,7 +769,7 @@ impl<'a> Comparison<'a> {
         for series in &self.series {
             let key = series.key.clone();
             let is_new = !self.record.series.contains_key(&key);
-            let needs_room = is_new && !series.is_service_route();
+            let needs_room = is_new && (series.of_audience || !judges_all_routes);
             if room > 0 || !needs_room {
                 room -= usize::from(needs_room);
                 series.settle(

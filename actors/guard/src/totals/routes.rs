@@ -107,10 +107,14 @@ impl Comparison<'_> {
         let first = (start - HOUR).clamp(last - 3 * HOUR, last - HOUR - PAST_PERIODS);
         let recent = (start + 1).max(last - HOUR + 1);
         let mut room = MAX_SERIES.saturating_sub(stored);
+
+        // The audience's series of a route is judged only if it has room in the record.
+        let is_full = self.record.series.len() - stored >= super::MAX_SERIES;
         let mut covered: BTreeMap<String, f64> = self
             .series
             .iter()
             .filter(|series| series.of_audience && !series.rule.route.is_empty())
+            .filter(|series| !is_full || self.record.series.contains_key(&series.key))
             .map(|series| (key(&series.rule, false), series.events_since(recent)))
             .collect();
 

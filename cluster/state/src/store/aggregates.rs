@@ -398,6 +398,15 @@ impl State {
             .collect()
     }
 
+    /// How many periods as large as the recent ones fit into a kind's `max_points`. `None` without any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn periods_with_room(&self, kind: &AggregateKind) -> Option<usize> {
+        let recent = self.store.aggregates.get(kind.name)?.values().rev().take(5);
+        let largest = recent.map(|period| period.series.len()).max()?;
+        kind.max_points.checked_div(largest)
+    }
+
     fn limit_of(&self, kind: &AggregateKind) -> Limit {
         if kind.is_per_environment() && self.feature_level() >= levels::LIMITS_PER_ENVIRONMENT {
             Limit::PerEnvironment

@@ -22,7 +22,7 @@ use featureops_proto::v1::{
     AutonomyLevel, Decision, GateSums, GuardAction, GuardArm, GuardBaseline, GuardHealth,
     GuardInputs, GuardReading, GuardRule, HarmedUsers, RolloutBaseline,
 };
-use featureops_state::guards::series::FROM_SPANS;
+use featureops_state::guards::series::{FROM_SPANS, ROUTES};
 use featureops_state::guards::settings::REQUEST_DURATION;
 use featureops_state::guards::{GuardPlan, GuardShape, USERS};
 use featureops_state::store::Resource;
@@ -209,6 +209,9 @@ fn situation(
         .is_some();
     situation.grown = shape.grown_ms / period_ms;
     situation.is_legacy = state.feature_level() < rollouts::LEVEL;
+    situation.route_periods = state
+        .periods_with_room(&ROUTES)
+        .filter(|_| plan.rules.iter().any(|rule| rule.by_route));
     situation.staged =
         state.rollout_share_history(plan, window.first - PAST_PERIODS..=situation.last);
     let has_moved = is_growing || shape.grown_ms > 0 || progress.last_decision != 0;

@@ -247,6 +247,13 @@ fn for_breach(inputs: &GuardInputs) -> Option<Waiting> {
         format!("It has stepped back, and tries again once this has passed: {breach}")
     };
 
+    let mut problems = inputs.coverage.iter();
+    if let Some(lost) = problems.find(|coverage| coverage.problem() == Problem::LostTelemetry) {
+        let reason = format!("{reason}. It is held, because {}", text::problem(lost));
+        let waiting = Waiting::new(Wait::Guardrail, reason);
+        return Some(waiting.advising(Advice::CheckData, health::AFTER_LOSS));
+    }
+
     let advice = match course::doubt(inputs) {
         Some(_) => LOOK_FOR_OUTAGE,
         None => "Nothing to do. Service-wide metrics show no harm now",

@@ -299,8 +299,8 @@ fn state(rollout: &Rollout) -> String {
             "undone".to_owned()
         }
         Some(course) if course::is_suspect(course) => "a suspect".to_owned(),
-        Some(course) if course.has_outside_cause => "waiting".to_owned(),
-        Some(course) if course.breach.is_some() => "stepped back".to_owned(),
+        Some(course) if course::has_lost_share(course) => "stepped back".to_owned(),
+        Some(course) if course.breach.is_some() => "waiting".to_owned(),
         Some(course) if course.is_overdue => "overdue".to_owned(),
         Some(course)
             if course.has_asked

@@ -192,6 +192,7 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
                 @if !status.last_decision.is_empty() { (fact("Last decision", html! { a href=(cx.url_of("decisions", &status.last_decision)) { "See why" } })) }
             }
             (ui::bullets(&status.notes))
+            (sample(status))
             (reading_table(cx, &status.readings, calm))
         },
     )
@@ -257,6 +258,13 @@ pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -
 
     let charts: Vec<Markup> = all.map(chart).collect();
     html! { @if !charts.is_empty() { div.columns { @for chart in &charts { (chart) } } } }
+}
+
+/// Nothing unless the guardrails judge only some of the traces.
+pub fn sample(status: &v1::GuardStatus) -> Markup {
+    html! { @if let Some(share) = status.sampled_share {
+        p { "Guardrails judge " (featureops_text::format::digits(100.0 * share, 2)) "% of the traces, and totals are scaled up." }
+    } }
 }
 
 const NO_HARM: &str = "No harm found";

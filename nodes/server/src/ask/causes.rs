@@ -146,7 +146,7 @@ pub fn coverage(causes: &RecentCauses) -> String {
     lines.extend(deploy_lines(
         causes,
         false,
-        "A deploy showed no clear harm in its first requests",
+        "A deploy was not clearly worse than the versions before it",
     ));
     lines.join("\n")
 }

@@ -1,5 +1,6 @@
 //! Counts the rollouts of all environments for `/metrics`, under fixed labels.
 
+use featureops_guard::course::has_lost_share;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::Rollout;
@@ -30,7 +31,7 @@ fn state_label(rollout: &Rollout) -> &'static str {
         (Phase::Paused, _) => "paused",
         (_, Some(course)) if course.is_overdue => "overdue",
         (_, Some(course)) if course.has_asked => "waiting_for_person",
-        (_, Some(course)) if course.breach.is_some() && !course.has_outside_cause => "stepped_back",
+        (_, Some(course)) if has_lost_share(course) => "stepped_back",
         _ => "running",
     }
 }

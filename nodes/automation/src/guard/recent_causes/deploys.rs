@@ -18,6 +18,9 @@ use crate::guard::read::Window;
 const JUDGED_PERIODS: i64 = 10;
 /// The periods before a deploy that it is compared with.
 const EARLIER_PERIODS: i64 = 30;
+/// Earlier versions show from this many periods before a deploy on whether the harm was there without it.
+const WITNESS_PERIODS: i64 = 3;
+const MIN_WITNESS_REQUESTS: f64 = 20.0;
 /// The exceptions are searched for so many of the newest harmful deploys.
 const MAX_EXPLAINED: usize = 5;
 
@@ -47,6 +50,8 @@ pub struct Deploy {
     pub requests: Requests,
     /// Those of the service's earlier versions, shortly before and meanwhile.
     pub earlier: Requests,
+    /// The last of those.
+    witnesses: Requests,
     /// These two are set only beyond chance, and beyond the default guardrails' limits.
     pub fails_more: bool,
     pub is_slower: bool,
@@ -98,14 +103,19 @@ fn pooled<'a>(
     all
 }
 
-fn is_worse(metric: &str, new: Sums, earlier: Sums, candidates: usize) -> bool {
-    let is_beyond = |rule: &GuardRule| {
-        let tolerated = f64::from(rule.limit_basis_points) / 1e4 * earlier.mean();
-        new.mean() - earlier.mean() > tolerated.max(rule.minimum_change)
+/// A version is not blamed for an outage that earlier versions had too, just before it or beside it.
+fn is_worse(metric: &str, [new, earlier, witnesses]: [Sums; 3], candidates: usize) -> bool {
+    let is_beyond = |rule: &GuardRule, old: Sums| {
+        let tolerated = f64::from(rule.limit_basis_points) / 1e4 * old.mean();
+        new.mean() - old.mean() > tolerated.max(rule.minimum_change)
+    };
+    let is_new_harm = |rule: &GuardRule| {
+        is_beyond(rule, earlier)
+            && (witnesses.n < MIN_WITNESS_REQUESTS || is_beyond(rule, witnesses))
     };
     let rules = suggest::requests();
     let rule = rules.iter().find(|rule| rule.metric == metric);
-    rule.is_some_and(is_beyond) && beats_chance(new.z_above(earlier), candidates)
+    rule.is_some_and(is_new_harm) && beats_chance(new.z_above(earlier), candidates)
 }
 
 /// For how long deploys can be found.
@@ -139,7 +149,8 @@ pub fn find(core: &Core, environment: &str, since_ms: i64) -> Vec<Deploy> {
                 version: version.clone(),
                 time_ms: first * window.period_ms,
                 requests: pooled(std::iter::once(history), &(first..=last)),
-                earlier: pooled(older, &(first - EARLIER_PERIODS..=last)),
+                earlier: pooled(older.clone(), &(first - EARLIER_PERIODS..=last)),
+                witnesses: pooled(older, &(first - WITNESS_PERIODS..=last)),
                 ..Deploy::default()
             });
         }
@@ -148,15 +159,11 @@ pub fn find(core: &Core, environment: &str, since_ms: i64) -> Vec<Deploy> {
 
     let candidates = 2 * deploys.len();
     for deploy in &mut deploys {
-        let new = deploy.requests;
-        let old = deploy.earlier;
-        deploy.fails_more = is_worse(REQUEST_ERRORS, new.failures, old.failures, candidates);
-        deploy.is_slower = is_worse(
-            REQUEST_DURATION,
-            new.milliseconds,
-            old.milliseconds,
-            candidates,
-        );
+        let sides = [deploy.requests, deploy.earlier, deploy.witnesses];
+        let failures = sides.map(|requests| requests.failures);
+        let milliseconds = sides.map(|requests| requests.milliseconds);
+        deploy.fails_more = is_worse(REQUEST_ERRORS, failures, candidates);
+        deploy.is_slower = is_worse(REQUEST_DURATION, milliseconds, candidates);
     }
 
     let failing = deploys.iter_mut().filter(|deploy| deploy.fails_more);

@@ -1,5 +1,6 @@
 //! A flag's rollout: starting it, its stages and evidence, and the buttons that steer it.
 
+use featureops_guard::course::has_lost_share;
 use featureops_proto::internal::levels;
 use featureops_proto::internal::stages::{effective_stages, stages_option};
 use featureops_text::internal::review::parse_stages;
@@ -214,6 +215,7 @@ pub fn progress(cx: &Context, rollout: &v1::Rollout) -> Markup {
         (stages(rollout))
         p { (next_step(rollout)) }
         @for warning in rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.warnings) { p { (warning) } }
+        @for guard in rollout.status.iter().flat_map(|status| &status.guard) { (guardrails::sample(guard)) }
         (table(&["Guardrail", &control, &variant, "#Sample", "Evidence"], checks, ""))
         @if gate.clone().count() > CHECKS_MAX { small { "Checks that still need data come first. " (text::plural((gate.count() - CHECKS_MAX) as u64, "more check")) " not shown." } }
     }
@@ -225,11 +227,10 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         return Ok(html! {});
     }
     let rollout = of_flag(cx, cx.key()).await?;
-    let has_returned = rollout.course.iter().any(|course| course.has_outside_cause);
-    let breach_label = if has_returned {
-        "Increases paused"
-    } else {
+    let breach_label = if rollout.course.iter().any(has_lost_share) {
         "Earlier share restored"
+    } else {
+        "Increases paused"
     };
     Ok(html! { section.card {
         div.heading {

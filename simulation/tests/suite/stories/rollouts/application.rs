@@ -47,6 +47,8 @@ pub struct Application {
     pub accounts: Option<u64>,
     /// The flag is read in an inner span, which also arrives if the request hangs.
     pub has_inner_spans: bool,
+    /// The services that each request calls if it reads the flags.
+    pub callees: Vec<&'static str>,
     pub version: u32,
     /// The services that have another version.
     pub service_versions: BTreeMap<&'static str, u32>,
@@ -95,6 +97,7 @@ impl Application {
             sends_reason: true,
             accounts: None,
             has_inner_spans: false,
+            callees: Vec::new(),
             version: 1,
             service_versions: BTreeMap::new(),
             evaluations: None,
@@ -169,6 +172,15 @@ impl Application {
             }
 
             let mut span = self.span(&request);
+            for callee in self.callees.iter().copied().filter(|_| request.names_flags) {
+                self.spans_by_service.entry(callee).or_default().push(Span {
+                    span_id: self.rng.bits().to_be_bytes().into(),
+                    parent_span_id: span.span_id.clone(),
+                    events: Vec::new(),
+                    ..span.clone()
+                });
+            }
+
             let spans = self.spans_by_service.entry(request.service).or_default();
             if self.has_inner_spans {
                 spans.push(Span {

@@ -223,3 +223,19 @@ fn questions_name_a_failing_deploy_without_a_guardrail() {
         }
     });
 }
+
+#[test]
+fn a_deploy_is_not_blamed_for_an_outage_that_began_before_it() {
+    Shop::play(1, |shop| {
+        shop.traffic(calm);
+        shop.story.wait(30 * SECOND);
+        shop.traffic(|app| app.serve(60, |app, request| request.failed = app.happens(0.3)));
+        shop.story.wait(6 * SECOND);
+        shop.application().version = 2;
+        shop.story.wait(8 * SECOND);
+
+        let answer = shop.run("ask 'why did errors rise?'");
+        assert_says(&answer, "web started to report version 2");
+        assert!(!answer.contains("likely cause"), "{answer}");
+    });
+}

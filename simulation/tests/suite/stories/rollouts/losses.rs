@@ -113,3 +113,75 @@ fn requests_whose_routes_are_merged_hold_the_rollout() {
         assert_says(&shop.run("rollout status f"), "there are too many routes");
     });
 }
+
+#[test]
+fn a_rollout_that_has_stepped_back_does_not_try_again_while_it_is_blind() {
+    Shop::play(1, |shop| {
+        shop.traffic(|app| {
+            let rate = if app.share() > 0.3 { 0.3 } else { 0.01 };
+            app.serve(60, |app, request| request.failed = app.happens(rate));
+        });
+        shop.start_rollout("--stages 25:15s,50:1h,100");
+        shop.wait_until(|| !shop.reductions().is_empty());
+        let has_breach = || shop.rollout().course.unwrap().breach.is_some();
+
+        shop.traffic(|app| {
+            calm(app);
+            serve_late(app, "worker");
+        });
+        shop.story.wait(30 * SECOND);
+        assert!(has_breach());
+        let status = shop.run("rollout status f");
+        assert_says(&status, "(service worker). Check the sender");
+        assert!(!status.contains("no harm"), "{status}");
+
+        shop.traffic(calm);
+        shop.wait_until(|| !has_breach());
+        shop.assert_decisions_replay();
+    });
+}
+
+#[test]
+fn batches_in_an_unsupported_compression_hold_the_rollout() {
+    for (content_type, header) in [
+        ("application/x-protobuf", "content-encoding"),
+        ("application/grpc", "grpc-encoding"),
+    ] {
+        Shop::play(1, |shop| {
+            shop.traffic(calm);
+            shop.start_rollout("--stages 25:15s,50:15s,100:15s");
+            let path = match header {
+                "grpc-encoding" => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
+                _ => "/v1/traces",
+            };
+            for _ in 0..6 {
+                let request = Request::post(path)
+                    .header("content-type", content_type)
+                    .header("featureops-environment", "shop")
+                    .header(header, "zstd");
+                let connection = shop.operator.connection();
+                shop.story
+                    .block_on(connection.http(request.body(vec![1; 5]).unwrap()));
+                shop.story.wait(SECOND);
+            }
+            assert_says(&shop.run("rollout status f"), "protocol and compression");
+        });
+    }
+}
+
+#[test]
+fn the_console_states_the_sample() {
+    Shop::play(1, |shop| {
+        shop.traffic(|app| {
+            app.serve(60, |_, request| {
+                request.attributes = vec![("SampleRate", "4")];
+            });
+        });
+        shop.start_rollout("--stages 25:1h,100");
+        shop.story.wait(12 * SECOND);
+        for tab in ["", "/guardrails"] {
+            let console = page(shop, &format!("/console/flags/f{tab}?env=shop"));
+            assert_says(&console, "Guardrails judge 25% of the traces");
+        }
+    });
+}

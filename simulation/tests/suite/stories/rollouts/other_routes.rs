@@ -51,6 +51,26 @@ fn harm_to_a_small_route_that_reads_no_flag_steps_back_and_names_it() {
 }
 
 #[test]
+fn the_service_that_reads_the_flag_is_judged_beside_many_that_it_calls() {
+    Shop::play(1, |shop| {
+        shop.application().callees = (0..33)
+            .map(|number| &*format!("backend-{number}").leak())
+            .collect();
+        shop.traffic(|app| {
+            app.serve(12, |_, _| {});
+            serve_route(app, "POST /invoice", 12, |app, request| {
+                request.failed = app.happens(if request.is_on { 0.6 } else { 0.01 });
+            });
+        });
+        shop.warm_up();
+        shop.start_rollout("--stages 50:10s,100:20s");
+        shop.story
+            .wait_until(40 * SECOND, || !shop.reductions().is_empty());
+        assert_says(&shop.reductions()[0].reason, "Step the rollout back");
+    });
+}
+
+#[test]
 fn many_healthy_routes_raise_no_alarm() {
     Shop::play(1, |shop| {
         let routes = numbered_routes(60);

@@ -103,6 +103,9 @@ fn an_outage_in_both_variants_pauses_without_a_step_back_and_is_reported_only_wh
             begin_outage(shop, "5:1h,100");
             shop.story.wait(seconds * SECOND);
             assert_says(&shop.run("rollout status f"), "both variants got worse");
+            assert_says(&shop.run("rollout list"), "waiting");
+            let metrics = featureops_server::observe::exposition::exposition(&shop.story.host());
+            assert_says(&metrics, "featureops_rollouts{state=\"stepped_back\"} 0");
 
             shop.traffic(|app| app.serve(60, |app, request| request.failed = app.happens(0.01)));
             shop.wait_until(|| {
