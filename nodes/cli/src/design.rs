@@ -1,9 +1,11 @@
-//! `design`: how many units an experiment takes, how much power it has, how long it runs. Only `goal` asks a server.
+//! `design`: how many units an experiment takes, how much power it has, how long it runs. Only `goal` and `sample-size --metric` ask a server.
+
+mod duration;
+mod source;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use featureops_decision::analysis::arrivals;
 use featureops_decision::analysis::distribution::normal_quantile;
 use featureops_decision::analysis::power::{
     Formula, Goal, assurance, power_at, power_for_means, units_for_means, units_for_proportions,
@@ -14,11 +16,13 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, progress};
 use featureops_terminal::settings::Output;
-use featureops_text::format::{count_text, number_text, parse_fraction, part_text};
-use featureops_text::span::{parse_span, span_text};
+use featureops_text::format::{count_text, parse_fraction, part_text};
+use featureops_text::span::parse_span;
 use featureops_tools::analyze::print_value;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use self::duration::Forecast;
+use self::source::{Source, SourceArgs};
 use super::memory;
 
 /// Days of traffic that are looked at.
@@ -27,7 +31,9 @@ const DAYS_MAX: usize = 3_660;
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   featureops design goal 'improve checkout conversion'
-  featureops design sample-size --baseline .05 --lift .1
+  featureops design sample-size --baseline .05 --lift .1 --daily 4000
+  featureops design sample-size --metric purchase --lift 10% --for 'country = \"DE\"' --share 20%
+  featureops design sample-size --file orders.csv --value total --visitors 250000 --lift 5%
   featureops design sample-size --mean 20 --sd 45 --lift .03 --covariate-correlation .6
   featureops design power --baseline .05 --lift .1 --units 40000
   featureops design duration --units 62000 --daily 4100,3900,4400,4000
@@ -35,8 +41,8 @@ const DAYS_MAX: usize = 3_660;
 pub enum DesignCommand {
     /// Propose experiments for a goal, from the server's segments, funnels and past results.
     Goal(Box<memory::design::GoalArgs>),
-    /// Calculate the sample size needed to detect an effect.
-    SampleSize(SizeArgs),
+    /// Calculate the users and the days needed to detect an effect, from given figures, live traffic or a file.
+    SampleSize(Box<SizeArgs>),
     /// Calculate the power of a given sample size.
     Power(PowerArgs),
     /// Estimate the days needed to reach a sample size, and to get a result from it.
@@ -54,7 +60,7 @@ pub enum DesignCommand {
 #[derive(Debug, Args)]
 pub struct EffectArgs {
     /// Baseline conversion rate, such as 0.05 or 5%.
-    #[arg(long, value_name = "SHARE", conflicts_with_all = ["mean", "sd"], required_unless_present = "mean")]
+    #[arg(long, value_name = "SHARE", conflicts_with_all = ["mean", "sd"])]
     #[arg(value_parser = parse_fraction)]
     baseline: Option<f64>,
     /// Baseline mean.
@@ -87,6 +93,8 @@ pub struct SizeArgs {
     /// Probability of detecting the effect.
     #[arg(long, default_value_t = 0.8, value_parser = parse_fraction)]
     power: f64,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 #[derive(Debug, Args)]
@@ -221,13 +229,58 @@ fn sizes(effect: &EffectArgs, goal: Goal) -> Result<Sizes, Failure> {
             units_for_means(effect.standardised(mean, sd)?, goal).map_err(fault)?,
         )]),
         _ => Err(Failure::usage(
-            "give --baseline for a proportion, or --mean and --sd",
+            "give --baseline for a proportion, or --mean and --sd; 'design sample-size' can also measure them, with --metric or --file",
         )),
     }
 }
 
-fn sample_size(output: Option<Output>, args: &SizeArgs) -> Result<(), Failure> {
+async fn plan(
+    output: Option<Output>,
+    session: &dyn Fn() -> Result<Session, Failure>,
+    mut args: SizeArgs,
+) -> Result<(), Failure> {
     let goal = args.effect.goal(args.power)?;
+    let source = args.source.read(session).await?;
+    match &source.baseline {
+        Some(measured) if measured.is_rate => args.effect.baseline = Some(measured.mean),
+        Some(measured) => {
+            args.effect.mean = Some(measured.mean);
+            args.effect.sd = Some(measured.variance.sqrt());
+        }
+        None => {}
+    }
+    sample_size(output, &args, goal, &source)
+}
+
+/// The days that the users take, and what the plan rests on.
+fn describe_plan(page: &mut Page, args: &SizeArgs, source: &Source, forecast: Option<&Forecast>) {
+    match forecast {
+        Some(forecast) => forecast.describe(page),
+        None if source.daily.iter().all(|users| *users == 0.0) => page.line(
+            Tone::Plain,
+            "For its duration, add the new users of a day with --daily.",
+        ),
+        None => {}
+    }
+    if forecast.is_some() && args.effect.comparisons > 1 {
+        page.line(
+            Tone::Plain,
+            "These are the users and days of control and one variant. Each further variant adds its users.",
+        );
+    }
+    if let Some(baseline) = &source.baseline {
+        page.line(Tone::Plain, baseline.sentence());
+    }
+    page.lines(Tone::Plain, &source.notes);
+    page.blank();
+}
+
+fn sample_size(
+    output: Option<Output>,
+    args: &SizeArgs,
+    goal: Goal,
+    source: &Source,
+) -> Result<(), Failure> {
     let sizes = sizes(&args.effect, goal)?;
     let first = sizes.first().map_or(0.0, |(_, units)| *units);
 
@@ -257,8 +310,20 @@ fn sample_size(output: Option<Output>, args: &SizeArgs) -> Result<(), Failure> {
     }
 
     let users = args.effect.users_to_plan(goal);
+    let forecast = match users {
+        Some(users) => Forecast::of_new_test(source, users)?,
+        None => None,
+    };
+
     let mut value = json!({ "alpha": goal.alpha, "power": args.power, "ratio": goal.ratio, "n1_sequential": high, "users": users });
     if let Some(object) = value.as_object_mut() {
+        if let Some(forecast) = &forecast {
+            object.insert("duration".to_owned(), forecast.json());
+        }
+        if let Some(baseline) = &source.baseline {
+            let measured = json!({ "mean": baseline.mean, "sd": baseline.variance.sqrt(), "notes": source.notes });
+            object.insert("measured".to_owned(), measured);
+        }
         object.extend(
             sizes
                 .iter()
@@ -297,6 +362,7 @@ fn sample_size(output: Option<Output>, args: &SizeArgs) -> Result<(), Failure> {
             None => "No experiment of a realistic size detects this lift.".to_owned(),
         };
         page.line(Tone::Strong, answer);
+        describe_plan(page, args, source, forecast.as_ref());
         page.line(Tone::Plain, "You may read its sequential test at any time. A test that is read only once, at its end, needs fewer:");
         page.blank();
         page.table(
@@ -371,18 +437,17 @@ fn power(output: Option<Output>, args: &PowerArgs) -> Result<(), Failure> {
     })
 }
 
-fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
-    if args.daily.len() > DAYS_MAX
-        || args
-            .daily
-            .iter()
-            .any(|units| !units.is_finite() || *units < 0.0)
-    {
+fn check_daily(daily: &[f64]) -> Result<(), Failure> {
+    if daily.len() > DAYS_MAX || daily.iter().any(|users| !users.is_finite() || *users < 0.0) {
         return Err(Failure::usage(format!(
             "--daily takes 1 to {DAYS_MAX} numbers of at least 0"
         )));
     }
+    Ok(())
+}
 
+fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
+    check_daily(&args.daily)?;
     if !(args.alpha > 0.0 && args.alpha < 1.0) {
         return Err(Failure::usage(format!(
             "--alpha is {}; it must be between 0 and 1",
@@ -390,77 +455,8 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
         )));
     }
 
-    let wait = arrivals::wait(args.units as f64, &args.daily, args.alpha).ok_or_else(|| {
-        Failure::usage(
-            "cannot estimate a duration: --units and the newest --daily values must be above 0",
-        )
-    })?;
-    let expected = wait.days;
-    let low = wait.lower;
-    let high = wait.upper;
-
-    let end = |value: f64| {
-        if value.is_finite() {
-            json!(value)
-        } else {
-            Value::String("inf".to_owned())
-        }
-    };
-
-    let to_verdict = expected + args.window.as_secs_f64() / 86_400.0;
-    let value = json!({
-        "units": args.units,
-        "days": end(expected),
-        "interval": [end(low), end(high)],
-        "alpha": args.alpha,
-        "days_to_verdict": end(to_verdict),
-        "users_to_come": wait.users_to_come,
-    });
-
-    print_value(output, &value, |page: &mut Page| {
-        if let Some(users) = wait.users_to_come {
-            let users = count_text(users as u64);
-            if expected.is_infinite() {
-                page.line(Tone::Strong, format!("The sample is never reached: fewer new users arrive each day, and only about {users} are still to come."));
-                return page.line(
-                    Tone::Plain,
-                    "Choose a larger audience, or look for a larger lift.",
-                );
-            }
-
-            page.line(Tone::Warn, format!("Fewer new users arrive each day, and about {users} are still to come. The duration allows for that."));
-        }
-
-        let level = number_text((1.0 - args.alpha) * 100.0);
-        let upper = if high.is_finite() {
-            number_text(high.ceil())
-        } else {
-            "unbounded".to_owned()
-        };
-
-        page.line(
-            Tone::Strong,
-            format!(
-                "{} days ({level}% confidence interval {} to {upper}) to enroll the users",
-                number_text(expected.ceil()),
-                number_text(low.floor())
-            ),
-        );
-
-        let window = span_text(i64::try_from(args.window.as_secs()).unwrap_or(i64::MAX));
-        let total = number_text(to_verdict.ceil());
-        page.line(
-            Tone::Strong,
-            format!("{total} days to a recommendation, with the wait for a window of {window}"),
-        );
-
-        if args.daily.len() < 7 {
-            page.line(
-                Tone::Warn,
-                "Traffic varies by weekday; give at least seven days for a reliable estimate.",
-            );
-        }
-    })
+    let forecast = Forecast::after(&args.daily, args.units, args.alpha, Some(args.window))?;
+    print_value(output, &forecast.json(), |page| forecast.describe(page))
 }
 
 pub async fn run(
@@ -470,7 +466,7 @@ pub async fn run(
 ) -> Result<(), Failure> {
     match command {
         DesignCommand::Goal(args) => memory::design::run(&session()?, *args).await,
-        DesignCommand::SampleSize(args) => sample_size(output, &args),
+        DesignCommand::SampleSize(args) => Box::pin(plan(output, session, *args)).await,
         DesignCommand::Power(args) => power(output, &args),
         DesignCommand::Duration(args) => days(output, &args),
         DesignCommand::Hypothesis { text, metric } => {

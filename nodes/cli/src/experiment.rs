@@ -36,6 +36,8 @@ use featureops_text::span::{moment_text, span_text};
 use featureops_tools::uplift::live;
 
 pub use self::definition::guardrail;
+pub use self::find::{ended, print_csv};
+pub use self::run::share::parse as parse_enrolled_share;
 use super::autonomy::Level;
 use super::layer::{self, parse_share};
 use super::listing::{MAX_LISTED, read_pages};
@@ -135,9 +137,9 @@ pub enum ExperimentCommand {
     Series(series::SeriesArgs),
     /// Break a sample of users down by the experiment's dimensions.
     Sample(series::SampleArgs),
-    /// Change an experiment's share of its layer
+    /// Change the share of users that an experiment enrolls: its share of a layer, or that of 'run --share'
     ///
-    /// An increase keeps all enrolled units; a decrease starts a new phase. On a running or paused
+    /// An increase keeps every enrolled user's variant and the result; a decrease starts a new phase. On a running or paused
     /// experiment, this starts a cool-down.
     LayerShare {
         key: String,
@@ -329,8 +331,19 @@ pub fn state(experiment: &v1::Experiment) -> (String, Tone) {
     (word_of(experiment.state().as_str_name(), "STATE_"), tone)
 }
 
-/// `off 75 %, on 25 %`, or the arms while nothing is allocated.
+/// `off 50%, on 50%, within 20% of its audience`.
 fn allocation_text(experiment: &v1::Experiment) -> String {
+    let split = split_text(experiment);
+    match experiment.layer_share_basis_points {
+        share @ 1..10_000 if experiment.allocation.is_some() => {
+            format!("{split}, within {} of its audience", share_text(share))
+        }
+        _ => split,
+    }
+}
+
+/// `off 75 %, on 25 %`, or the arms while nothing is allocated.
+fn split_text(experiment: &v1::Experiment) -> String {
     let arms = experiment.arms.iter().map(|arm| arm.variant.as_str());
     match &experiment.allocation {
         Some(allocation) => arms
@@ -365,7 +378,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
                 .join(", "),
         ),
         ("policy", policy::text(experiment)),
-        ("allocation", allocation_text(experiment)),
+        ("allocation", split_text(experiment)),
         ("layer", layer::layer_text(experiment)),
         ("held out by", layer::holdouts_text(experiment)),
         (

@@ -186,6 +186,21 @@ const UNREAD: &[(&[&str], &[&str], Unread)] = &[
         TABLE_OPTIONS,
         Unread::Without(&["--file"]),
     ),
+    (
+        &["design sample-size"],
+        TABLE_OPTIONS,
+        Unread::Without(&["--file"]),
+    ),
+    (
+        &["design sample-size"],
+        &["--user-column", "--time-column", "--value", "--visitors"],
+        Unread::Without(&["--file"]),
+    ),
+    (
+        &["design sample-size"],
+        &["--conversion"],
+        Unread::Without(&["--value"]),
+    ),
     (&["mcp"], &["--code"], Unread::With("--http")),
     (
         &["backup list"],
@@ -307,6 +322,9 @@ impl Given {
     }
 
     fn scope(&self) -> Scope {
+        if self.path == "design sample-size" && self.has("--metric") {
+            return Scope::One;
+        }
         let listed = SCOPES.iter().find(|(_, commands)| self.is_among(commands));
         listed.map_or(Scope::One, |(scope, _)| *scope)
     }

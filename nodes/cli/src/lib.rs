@@ -83,7 +83,7 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::session::Session;
 use featureops_terminal::settings::{GlobalArgs, Settings};
 use featureops_terminal::{secrets, settings, surroundings};
-use featureops_tools::{analyze, bandit, bench, detection, facts, replay, uplift};
+use featureops_tools::{bandit, bench, counts, detection, facts, replay, uplift};
 
 /// Feature flags and experiments that optimize themselves, within limits you set.
 #[derive(Debug, Parser)]
@@ -244,10 +244,10 @@ enum Command {
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
     /// Analyze an experiment's data file or summary statistics. Needs no server.
-    Analyze(Box<analyze::AnalyzeArgs>),
+    Analyze(Box<counts::AnalyzeOrCountsArgs>),
     /// Estimate from a data file which users a variant helps. Needs no server.
     Uplift(Box<uplift::UpliftArgs>),
-    /// Plan hypotheses, sample size, power and duration. Only `goal` needs a server.
+    /// Plan hypotheses, sample size, power and duration. Only `goal` and `sample-size --metric` need a server.
     #[command(subcommand)]
     Design(design::DesignCommand),
     /// Test for a sample ratio mismatch. Needs no server.
@@ -482,7 +482,7 @@ async fn run_command(
         Command::Bench(args) => bench::run(global.output, args).await,
         Command::Serve(args) => serve::run(global.config.as_deref(), *args).await,
         Command::Relay(args) => Box::pin(relay::run(global, *args)).await,
-        Command::Analyze(args) => analyze::run(global.output, &args),
+        Command::Analyze(args) => counts::run(global.output, &args),
         Command::Detect(args) => detection::detect::run(global.output, &args),
         Command::Rca(args) => detection::rca::run(global.output, &args),
         Command::Localize(args) => detection::localize::run(global.output, &args),

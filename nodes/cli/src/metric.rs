@@ -15,9 +15,10 @@ use featureops_terminal::{render, session};
 use featureops_text::format;
 use featureops_text::format::{key_of, word_of};
 use featureops_text::internal::cap::Cap;
+use featureops_text::internal::ratio;
 use featureops_text::rule::describe_clause;
 use featureops_text::span::{parse_span, span_text};
-use featureops_text::window::{window_seconds, window_text};
+use featureops_text::window::window_seconds;
 
 use super::listing::{MAX_LISTED, read_pages};
 
@@ -192,7 +193,7 @@ pub struct SetArgs {
     #[arg(long, value_name = "PLACES", value_parser = clap::value_parser!(u32).range(0..=9))]
     scale: Option<u32>,
     /// Attribution window: how long after their first exposure a user's events count, 60s to 180d, or `experiment` to count them
-    /// until the experiment ends. An experiment's recommendation waits for it [default: 7d].
+    /// until the experiment ends. An experiment's recommendation waits for it. A ratio uses the windows of its parts [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_window)]
     window: Option<Window>,
     /// How late an event may arrive, 60s to 72h [default: 72h].
@@ -328,7 +329,8 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
     match command {
         MetricCommand::Get { key } => {
             let metric = fetch(session, &key).await?;
-            session.show(&metric, |page| describe(page, &metric))
+            let parts = parts_of(session, &metric).await?;
+            session.show(&metric, |page| describe(page, &metric, &parts))
         }
         MetricCommand::List => list(session).await,
         MetricCommand::Set(args) => set(session, *args).await,
@@ -351,7 +353,10 @@ async fn list(session: &Session) -> Result<(), Failure> {
                     "DIRECTION",
                     Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_")),
                 ),
-                ("WINDOW", Cell::new(window_text(metric))),
+                (
+                    "WINDOW",
+                    Cell::new(ratio::window_text(metric, &all.metrics)),
+                ),
                 ("UNIT", Cell::new(&metric.unit)),
                 ("DESCRIPTION", Cell::new(&metric.description)),
             ]
@@ -359,10 +364,40 @@ async fn list(session: &Session) -> Result<(), Failure> {
     })
 }
 
-fn describe(page: &mut Page, metric: &v1::Metric) {
+/// A ratio's numerator and denominator. Other metrics have none.
+pub async fn parts_of(session: &Session, metric: &v1::Metric) -> Result<Vec<v1::Metric>, Failure> {
+    let mut parts = Vec::new();
+    for key in [&metric.numerator, &metric.denominator] {
+        if !key.is_empty() {
+            parts.extend(present(fetch(session, key).await)?);
+        }
+    }
+    Ok(parts)
+}
+
+/// A warning if a ratio was given another window than its parts have.
+async fn unused_window(session: &Session, ratio: &v1::Metric) -> Result<Option<String>, Failure> {
+    let parts = parts_of(session, ratio).await?;
+    let is_met = |part: &v1::Metric| window_seconds(part) == window_seconds(ratio);
+    let windows = ratio::windows_of_parts(ratio, &parts).filter(|_| !parts.iter().all(is_met));
+
+    Ok(windows.map(|windows| {
+        format!(
+            "warning: the window has no effect, because a ratio uses the windows of its parts ({windows}); change each with: featureops metric set PART --window {}",
+            featureops_text::window::window_text(ratio)
+        )
+    }))
+}
+
+fn describe(page: &mut Page, metric: &v1::Metric, parts: &[v1::Metric]) {
     page.line(Tone::Strong, key_of(&metric.name));
     let mut all = vec![("name", metric.name.clone())];
-    all.extend(facts(metric));
+    all.extend(facts(metric).into_iter().map(|(label, value)| {
+        match ratio::windows_of_parts(metric, parts).filter(|_| label == "window") {
+            Some(windows) => (label, format!("those of its parts: {windows}")),
+            None => (label, value),
+        }
+    }));
     all.push(("etag", metric.etag.clone()));
     page.listed_facts(all);
 }
@@ -467,6 +502,15 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         }
     };
 
+    let is_window_given = args.window.is_some()
+        || args.file.is_some()
+            && (metric.attribution_window_seconds != 0 || metric.whole_experiment_window);
+    let unused = if is_window_given {
+        unused_window(session, &metric).await?
+    } else {
+        None
+    };
+
     metric.name = name;
     let etag = etag.unwrap_or_default();
     let request = v1::SetMetricRequest {
@@ -478,6 +522,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let metric = session.writer(&args.write)?.change(request).await?;
     warning
         .iter()
+        .chain(&unused)
         .for_each(|warning| session::progress(warning));
     session.show(&metric, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");

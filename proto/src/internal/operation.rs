@@ -10,6 +10,9 @@ use crate::v1::ask_step::Request as Operation;
 pub const RESUME_CAMPAIGN: &str = "CampaignService/ResumeCampaign";
 pub const STOP_CAMPAIGN: &str = "CampaignService/StopCampaign";
 
+/// No stored layer has this etag, so a write with it never replaces one.
+pub const NEW_LAYER_ETAG: &str = "l0";
+
 /// Calls a macro with each operation whose request type names its method: its variant, its request, the node's handler and its
 /// resource's name.
 #[doc(hidden)]
@@ -34,6 +37,7 @@ macro_rules! for_each_operation {
             StopExperiment StopExperimentRequest, Experiments.stop_experiment, |request| &request.name;
             SetAllocation SetAllocationRequest, Experiments.set_allocation, |request| &request.name;
             SetLayerShare SetLayerShareRequest, Experiments.set_layer_share, |request| &request.name;
+            SetLayer SetLayerRequest, Layers.set_layer, |request| request.layer.as_ref().map_or("", |layer| &layer.name);
             SetHoldout SetHoldoutRequest, Layers.set_holdout, |request| request.holdout.as_ref().map_or("", |holdout| &holdout.name);
             SetEnvironment SetEnvironmentRequest, Environments.set_environment, |request| request.environment.as_ref().map_or("", |environment| &environment.name);
             ImportFlags ImportFlagsRequest, Environments.import_flags, |request| &request.parent;

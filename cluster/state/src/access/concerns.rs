@@ -237,6 +237,12 @@ impl State {
             .collect()
     }
 
+    /// Nobody uses a layer that does not exist yet, so creating it concerns no team.
+    fn is_new_layer(&self, name: &str) -> bool {
+        self.feature_level() >= featureops_proto::internal::levels::REQUESTED_LAYERS
+            && !self.layers.contains_key(&key(part(name, 1), part(name, 3)))
+    }
+
     /// The flags whose experiments, campaigns or guardrails read a metric that a command changes.
     fn of_metric(&self, set: &SetMetric) -> Concerns {
         let name = set.metric.as_ref().map_or("", |metric| &metric.name);
@@ -336,6 +342,7 @@ impl State {
         let resource = described(command).1;
         let named: Vec<String> = match command {
             C::SetMetric(set) => return self.of_metric(set),
+            C::SetLayer(_) if self.is_new_layer(&resource) => return Concerns::default(),
             C::AssignTeam(assign) => {
                 return Concerns {
                     flags: self.assigned_keys(assign),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use featureops_proto::Collection;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::levels;
+use featureops_proto::internal::operation::NEW_LAYER_ETAG;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{
     DeleteHoldout, DeleteLayer, ExperimentRecord, HoldoutRecord, LayerRecord, Refusal, SetHoldout,
@@ -37,7 +38,12 @@ impl State {
         };
         let id = parse(&given.name, Collection::Layers)?;
         let held = self.layers.get(&id).map(AsRef::as_ref);
-        check_present(&c.etag, held.map(layer_etag), "layer", &given.name)?;
+        let is_new_as_required = held.is_none()
+            && c.etag == NEW_LAYER_ETAG
+            && self.feature_level() >= levels::REQUESTED_LAYERS;
+        if !is_new_as_required {
+            check_present(&c.etag, held.map(layer_etag), "layer", &given.name)?;
+        }
         if held.is_none() && self.layers.len() >= MAX_LAYERS {
             let message =
                 format!("{MAX_LAYERS} layers are kept; delete one that no experiment names");

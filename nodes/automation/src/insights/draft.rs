@@ -106,7 +106,10 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
     };
 
     if let Some(metric) = state.metric(environment, &experiment.primary_metric) {
-        featureops_text::window::add_wait(&mut check, &experiment, &metric);
+        let parts = [&metric.numerator, &metric.denominator].into_iter();
+        let parts = Vec::from_iter(parts.filter_map(|key| state.metric(environment, key)));
+        let counted = featureops_text::internal::ratio::window_owner(&metric, &parts);
+        featureops_text::window::add_wait(&mut check, &experiment, counted);
     }
     Some(check)
 }

@@ -182,12 +182,12 @@ pub fn days_text(left: &featureops_proto::v1::DaysLeft) -> String {
     if left.days < 0.05 {
         return "about an hour or less".to_owned();
     }
-    let upper = if left.upper.is_finite() {
-        day(left.upper)
-    } else {
-        "unbounded".to_owned()
-    };
-    format!("{} days ({} to {upper})", day(left.days), day(left.lower))
+    let days = day(left.days);
+    match (left.lower > 0.0, left.upper.is_finite()) {
+        (_, true) => format!("{days} days ({} to {})", day(left.lower), day(left.upper)),
+        (true, false) => format!("{days} days (at least {})", day(left.lower)),
+        (false, false) => format!("about {days} days"),
+    }
 }
 
 /// What the results are about, for [`report_of`] to refer to.

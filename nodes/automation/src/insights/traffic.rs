@@ -118,6 +118,12 @@ impl Traffic {
         self.days_for(units, |span| span.iter().sum::<u64>() as f64)
     }
 
+    /// The new users of each day. Empty unless there are two whole days.
+    pub(crate) fn daily(&self) -> Vec<f64> {
+        let days = self.spans.iter().filter(|_| self.days >= 1.0);
+        days.map(|day| day.iter().sum::<u64>() as f64).collect()
+    }
+
     /// Days until a new test with the same audience has so many users. Infinite if that audience runs out first.
     pub(crate) fn days_of_new_test(&self, users: f64) -> Option<DaysLeft> {
         // Within a day, traffic falls every evening.
@@ -125,12 +131,7 @@ impl Traffic {
             return self.days_of_all(users);
         }
 
-        let daily: Vec<f64> = self
-            .spans
-            .iter()
-            .map(|day| day.iter().sum::<u64>() as f64)
-            .collect();
-        let wait = arrivals::wait_from_start(users, &daily, ALPHA)?;
+        let wait = arrivals::wait_from_start(users, &self.daily(), ALPHA)?;
 
         Some(DaysLeft {
             days: wait.days,

@@ -18,6 +18,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, environment_of, id_of, unix_ms};
 use featureops_state::State;
+use featureops_text::internal::ratio::window_owner;
 use featureops_text::window::{WAITING_RULES, window_seconds, window_text, with_wait};
 use tonic::Status;
 
@@ -95,7 +96,8 @@ pub(super) async fn with_ideas(
             let metric = metrics
                 .iter()
                 .find(|metric| id_of(&metric.name, Collection::Metrics) == design.metric);
-            add_wait(&mut design, &metric.cloned().unwrap_or_default());
+            let counted = metric.map(|metric| window_owner(metric, &metrics));
+            add_wait(&mut design, &counted.cloned().unwrap_or_default());
         }
 
         Ok(design)
@@ -201,13 +203,13 @@ async fn ideas(
 
 /// What the data say about a goal. The baseline, the segments and the funnel are of the same users.
 #[derive(Default)]
-struct Findings {
-    observed: Option<Observed>,
+pub(super) struct Findings {
+    pub observed: Option<Observed>,
     funnel: Vec<(String, f64)>,
-    notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
-fn findings(
+pub(super) fn findings(
     automation: &Automation,
     state: &State,
     environment: &str,
@@ -274,6 +276,10 @@ fn findings(
             }
         }
 
+        if request.measure_only {
+            failure = None;
+            break;
+        }
         failure = population
             .funnel(&goal, &sample, &request.funnel)
             .map(|funnel| found.funnel = funnel)

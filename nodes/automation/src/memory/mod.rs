@@ -1,5 +1,6 @@
 //! Connects `featureops_memory` to the cluster's summaries and imports, and to the configured models.
 
+mod baseline;
 pub mod design;
 pub mod embeddings;
 #[doc(hidden)]

@@ -197,6 +197,10 @@ pub async fn design(
     reader: &Principal,
     request: DesignExperimentRequest,
 ) -> Result<GoalDesign, Status> {
+    if request.measure_only {
+        return Box::pin(super::baseline::measure(automation, request)).await;
+    }
+
     let kept = &automation.memory.proposals.ideas;
     let question = Question::new(reader, &request.parent, &request.goal);
     if (request.reuse || !request.proposal.is_empty())

@@ -127,6 +127,7 @@ pub async fn search(
 
     let (results, wins) = found.record;
     Ok(MemoryMatches {
+        won_experiments: found.response.won,
         matches: found
             .response
             .experiments
@@ -338,6 +339,9 @@ pub async fn similar(
             &mut response,
         );
         (response.results, response.wins) = forecast::record(&response.matches);
+        let entries = response.matches.iter().flat_map(|found| &found.entry);
+        let winners = entries.filter(|entry| forecast::record_of(std::iter::once(*entry)).1 > 0);
+        response.won_experiments = winners.count() as u32;
         Ok(response)
     };
 

@@ -193,13 +193,22 @@ pub fn matches(found: &MemoryMatches) -> String {
 
     if found.results > 1 {
         let which = if found.omitted > 0 { "all" } else { "these" };
-        lines.extend([
-            String::new(),
-            format!(
-                "{} of {which} {} results were significant wins.",
+        let experiments = found.matches.len() as u64 + u64::from(found.omitted);
+        lines.push(String::new());
+
+        // A node of an older release counts only variants.
+        if experiments > 1 && (found.won_experiments > 0 || found.wins == 0) {
+            let won = found.won_experiments;
+            lines.push(format!(
+                "{won} of {which} {experiments} experiments had a winner."
+            ));
+        }
+        if u64::from(found.results) != experiments || found.wins != found.won_experiments {
+            lines.push(format!(
+                "Counted by variant, {} of {which} {} results were significant wins.",
                 found.wins, found.results
-            ),
-        ]);
+            ));
+        }
     }
 
     finish(lines, &found.notes)

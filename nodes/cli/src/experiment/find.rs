@@ -1,5 +1,7 @@
 //! `experiment find`: the query over experiments and imported results.
 
+mod sheet;
+
 use std::collections::BTreeMap;
 
 use clap::{Args, ValueEnum};
@@ -11,7 +13,7 @@ use featureops_proto::v1::find_experiments_request::Order;
 use featureops_proto::v1::metric_condition::Direction;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
-use featureops_terminal::session::{Session, progress};
+use featureops_terminal::session::{Session, print, progress};
 use featureops_terminal::settings::Output;
 use featureops_text::internal::outcome::{
     conditions_text, listed_effect_text, order_text, result_text, total_text,
@@ -108,9 +110,49 @@ pub struct FindArgs {
     /// The order. Best, worst and largest go by the lift [default: those under way, then the newest].
     #[arg(long, value_enum)]
     sort: Option<Sort>,
-    /// Experiments to show. All matches are counted.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    limit: u32,
+    /// Experiments to show. All matches are counted [default: 20, or all with --csv].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    limit: Option<u32>,
+    /// Print the list as CSV, with one row for each experiment.
+    #[arg(long)]
+    csv: bool,
+}
+
+/// The experiments that were started and have ended, and the imported ones.
+pub fn ended() -> v1::ExperimentFilter {
+    v1::ExperimentFilter {
+        states: vec![State::Stopped.into()],
+        started: true,
+        ..Default::default()
+    }
+}
+
+/// Prints a query's matches as CSV: all of them, unless there is a limit.
+pub async fn print_csv(
+    session: &Session,
+    mut request: v1::FindExperimentsRequest,
+    limit: Option<u32>,
+) -> Result<(), Failure> {
+    request.parent = session.parent();
+    request.limit = limit.unwrap_or(PAGE_SIZE);
+
+    let mut experiments = Vec::new();
+    loop {
+        let found = session.read(request.clone()).await?;
+        experiments.extend(found.experiments);
+        if found.omitted > 0 && limit.is_none() {
+            request.offset += PAGE_SIZE;
+            continue;
+        }
+
+        for note in &found.notes {
+            progress(&format!("note: {note}"));
+        }
+        if found.omitted > 0 {
+            progress(&format!("note: --limit leaves out {} more", found.omitted));
+        }
+        return print(&sheet::of_experiments(&experiments));
+    }
 }
 
 fn filter(args: FindArgs) -> v1::ExperimentFilter {
@@ -257,6 +299,7 @@ pub async fn run(session: &Session, args: FindArgs) -> Result<(), Failure> {
     };
 
     let limit = args.limit;
+    let is_csv = args.csv;
     let filter = filter(args);
     let mut conditions = conditions_text(&filter);
     if order != Order::Unspecified {
@@ -267,9 +310,12 @@ pub async fn run(session: &Session, args: FindArgs) -> Result<(), Failure> {
         parent: session.parent(),
         filter: Some(filter),
         order: order.into(),
-        limit,
+        limit: limit.unwrap_or(20),
         ..Default::default()
     };
+    if is_csv {
+        return print_csv(session, request, limit).await;
+    }
 
     let found = session.read(request).await?;
     session.show(&found, |page| {

@@ -25,13 +25,27 @@ pub enum SummaryCommand {
         /// Only experiments on this flag.
         #[arg(long, value_name = "KEY")]
         flag: Option<String>,
+        /// Print the list as CSV, with one row for each experiment.
+        #[arg(long)]
+        csv: bool,
     },
 }
 
 pub async fn run(session: &Session, command: SummaryCommand) -> Result<(), Failure> {
     match command {
         SummaryCommand::Get { key } => get(session, key).await,
-        SummaryCommand::List { flag } => list(session, flag.unwrap_or_default()).await,
+        SummaryCommand::List { flag, csv: true } => {
+            let request = v1::FindExperimentsRequest {
+                filter: Some(v1::ExperimentFilter {
+                    flag: flag.unwrap_or_default(),
+                    origin: v1::experiment_filter::Origin::RanHere.into(),
+                    ..find::ended()
+                }),
+                ..Default::default()
+            };
+            find::print_csv(session, request, None).await
+        }
+        SummaryCommand::List { flag, csv: false } => list(session, flag.unwrap_or_default()).await,
     }
 }
 

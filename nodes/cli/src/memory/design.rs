@@ -51,6 +51,7 @@ pub struct GoalArgs {
 pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
     let request = v1::DesignExperimentRequest {
         no_model: false,
+        measure_only: false,
         parent: session.parent(),
         goal: args.goal.join(" "),
         metric: args.metric.unwrap_or_default(),

@@ -12,7 +12,13 @@ use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, verb};
+use featureops_terminal::settings::Output;
 use featureops_text::format::key_of;
+use featureops_text::internal::outcome::win_rate_text;
+
+use crate::experiment;
+
+const DEFAULT_LIMIT: u32 = 10;
 
 #[derive(Debug, Subcommand)]
 pub enum MemoryCommand {
@@ -22,6 +28,9 @@ pub enum MemoryCommand {
         /// Only this kind of change, such as social-proof.
         #[arg(long)]
         pattern: Option<String>,
+        /// Print the matches as CSV, with one row for each experiment.
+        #[arg(long)]
+        csv: bool,
         #[command(flatten)]
         options: MatchArgs,
     },
@@ -65,9 +74,9 @@ pub struct MatchArgs {
     /// The metric of interest.
     #[arg(long)]
     metric: Option<String>,
-    /// Experiments to show.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
-    limit: u32,
+    /// Experiments to show [default: 10, or all in CSV].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
+    limit: Option<u32>,
 }
 
 fn import_name(session: &Session, source: &str) -> String {
@@ -80,6 +89,13 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
         MemoryCommand::Search {
             words,
             pattern,
+            csv: true,
+            options,
+        } => return search_as_csv(session, &words, pattern, options).await,
+        MemoryCommand::Search {
+            words,
+            pattern,
+            csv: false,
             options: MatchArgs { metric, limit },
         } => {
             let metric = metric.unwrap_or_default();
@@ -87,7 +103,7 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
             let request = v1::SearchMemoryRequest {
                 parent,
                 query: words.join(" "),
-                limit,
+                limit: limit.unwrap_or(DEFAULT_LIMIT),
                 metric,
                 pattern,
             };
@@ -102,7 +118,7 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
             let request = v1::FindSimilarExperimentsRequest {
                 parent,
                 query: subject.join(" "),
-                limit,
+                limit: limit.unwrap_or(DEFAULT_LIMIT),
                 metric: metric.unwrap_or_default(),
                 headline,
             };
@@ -113,14 +129,16 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
         MemoryCommand::Stats { metric, dot } => {
             let request = v1::GetMemoryStatsRequest {
                 parent,
-                metric: metric.unwrap_or_default(),
+                metric: metric.clone().unwrap_or_default(),
             };
 
             let stats = session.read(request).await?;
+            let win_rate = win_rate(session, metric).await;
             return session.show(&stats, |page| {
                 if dot {
                     graph(page, &stats)
                 } else {
+                    page.lines(Tone::Strong, win_rate);
                     describe(page, &stats)
                 }
             });
@@ -133,6 +151,54 @@ pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failur
     session.show(&found, |page| {
         page.lines(Tone::Plain, text::matches(&found).lines())
     })
+}
+
+/// The ended and imported experiments, or those of them that measure a metric.
+fn remembered(metric: Option<String>) -> v1::ExperimentFilter {
+    let condition = metric.map(|metric| v1::MetricCondition {
+        metric,
+        ..Default::default()
+    });
+    v1::ExperimentFilter {
+        metrics: Vec::from_iter(condition),
+        ..experiment::ended()
+    }
+}
+
+async fn search_as_csv(
+    session: &Session,
+    words: &[String],
+    pattern: Option<String>,
+    options: MatchArgs,
+) -> Result<(), Failure> {
+    let request = v1::FindExperimentsRequest {
+        filter: Some(v1::ExperimentFilter {
+            pattern: pattern.unwrap_or_default(),
+            ..remembered(options.metric)
+        }),
+        search: words.join(" "),
+        ..Default::default()
+    };
+    experiment::print_csv(session, request, options.limit).await
+}
+
+/// The share of experiments that won, as `ask` gives it. Only the table shows it, so other formats ask for nothing.
+async fn win_rate(session: &Session, metric: Option<String>) -> Option<String> {
+    if session.settings.output != Output::Table {
+        return None;
+    }
+    let request = v1::FindExperimentsRequest {
+        parent: session.parent(),
+        filter: Some(remembered(metric)),
+        limit: 1,
+        ..Default::default()
+    };
+
+    match session.read(request).await {
+        Ok(ended) => win_rate_text(&ended),
+        // A node of an older release has no such query.
+        Err(failure) => Some(format!("The win rate is unknown: {}", failure.message)),
+    }
 }
 
 async fn forget(session: &Session, source: &str, write: &WriteArgs) -> Result<(), Failure> {
@@ -204,14 +270,14 @@ fn describe(page: &mut Page, stats: &v1::MemoryStats) {
         ]
     };
 
-    page.heading("By pattern");
+    page.heading("Variants by pattern");
     page.list(
         stats.overall.iter().chain(&stats.patterns),
         "no results",
         row,
     );
 
-    page.heading("By pattern and metric");
+    page.heading("Variants by pattern and metric");
     page.list(
         stats.graph.iter().filter(|edge| !edge.metric.is_empty()),
         "no results",

@@ -219,7 +219,10 @@ fn setup(caller: &Caller, experiment: &Experiment) -> Vec<String> {
     lines.push(match experiment.layer.as_str() {
         "" => "Layer: none, so its users may be in other experiments too, assigned independently"
             .to_owned(),
-        layer => format!("Layer: {layer}, so its users are in no other experiment of that layer"),
+        layer => format!(
+            "Layer: {layer}, so its users are in no other experiment of that layer. It enrolls {} of its audience",
+            featureops_text::format::share_text(experiment.layer_share_basis_points)
+        ),
     });
 
     lines

@@ -359,19 +359,10 @@ pub async fn win_rate(caller: &Caller) -> Result<Vec<String>, Status> {
         ..ExperimentFilter::default()
     };
     let found = find(caller, ended, Order::Unspecified, 1).await?;
-    if found.total == 0 {
-        return Ok(vec![
-            "No experiment has ended yet, so there is no win rate. `featureops memory import` adds earlier ones.".to_owned(),
-        ]);
-    }
-
-    let percent = f64::from(found.won) / f64::from(found.total) * 100.0;
-    Ok(vec![format!(
-        "Of {}, {} won ({percent:.0}%) and {} lost. `featureops memory stats` counts by variant.",
-        plural(found.total.into(), "ended experiment"),
-        found.won,
-        found.lost
-    )])
+    Ok(vec![match featureops_text::internal::outcome::win_rate_text(&found) {
+        Some(rate) => format!("{rate} `featureops memory stats` also counts by variant."),
+        None => "No experiment has ended yet, so there is no win rate. `featureops memory import` adds earlier ones.".to_owned(),
+    }])
 }
 
 pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {

@@ -244,6 +244,10 @@ fn experiment_action(environment: &str, state: &State, command: &Command) -> Opt
             key(&set.name),
             words::basis_points(set.basis_points)
         ),
+        Command::SetLayer(set) => format!(
+            "save the layer {}",
+            set.layer.as_ref().map_or("", |layer| key_of(&layer.name))
+        ),
         Command::SetHoldout(set) => set
             .holdout
             .iter()

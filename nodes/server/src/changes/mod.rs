@@ -109,7 +109,7 @@ pub fn resources(change: &ChangeRequest) -> Vec<String> {
     names
 }
 
-/// The flag of the experiment that a request drafts, if an operation is about that draft, or creates a metric or a segment for it.
+/// The flag of the experiment that a request drafts, if an operation is about that draft, or creates a metric, a segment or a layer for it.
 fn flag_of_draft(state: &State, name: &str, all: &[AskStep]) -> Option<String> {
     let mut drafts = all.iter().filter_map(|step| match &step.request {
         Some(Operation::CreateExperiment(create)) => create.experiment.as_ref(),
@@ -124,6 +124,7 @@ fn flag_of_draft(state: &State, name: &str, all: &[AskStep]) -> Option<String> {
             key_of(&draft.name) == id && state.experiment(environment, id).is_none()
         }
         "segments" => draft.audience == id && state.segment(environment, id).is_none(),
+        "layers" => draft.layer == id && state.layer(environment, id).is_none(),
         "metrics" => {
             let guarded = draft.guardrails.iter().map(|guardrail| &guardrail.metric);
             let mut metrics = draft
@@ -140,10 +141,12 @@ fn flag_of_draft(state: &State, name: &str, all: &[AskStep]) -> Option<String> {
     draft.map(|draft| draft.flag.clone())
 }
 
-/// A metric or a segment has a flag only if it is new and made for that flag's experiment. It then takes the right to draft one.
+/// A metric, a segment or a layer has a flag only if it is new and made for that flag's experiment. It then takes the right to draft one.
 fn check_right(caller: &Caller, operation: &Operation, flag: &str) -> Result<(), Status> {
     match operation {
-        Operation::SetMetric(_) | Operation::SetSegment(_) if !flag.is_empty() => {
+        Operation::SetMetric(_) | Operation::SetSegment(_) | Operation::SetLayer(_)
+            if !flag.is_empty() =>
+        {
             caller.may_call("ExperimentService/CreateExperiment")
         }
         _ => caller.may_call(

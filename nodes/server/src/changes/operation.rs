@@ -50,6 +50,16 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
         return Err(Status::invalid_argument(message));
     }
 
+    let feature_level = caller.host.replica.read(|state| state.feature_level());
+    if matches!(operation, Operation::SetLayer(_)) && feature_level < levels::REQUESTED_LAYERS {
+        let message = format!(
+            "a change request can create a layer, as 'experiment run --share' does, from feature level {}; \
+             use 'layer set' and 'experiment create --layer', or see 'featureops upgrade plan'",
+            levels::REQUESTED_LAYERS
+        );
+        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+    }
+
     let is_new = matches!(
         operation,
         Operation::ResumeCampaign(_)
@@ -58,12 +68,7 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
             | Operation::SetGuardSettings(_)
     );
     let level = levels::APPROVAL_BY_EFFECT;
-    if is_new
-        && caller
-            .host
-            .replica
-            .read(|state| state.feature_level() < level)
-    {
+    if is_new && feature_level < level {
         let message = format!(
             "a change request can resume or stop a campaign, save a conclusion or change guardrail defaults, from feature level {level}; \
              run that command by itself, or see 'featureops upgrade plan'"

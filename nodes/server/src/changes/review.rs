@@ -201,6 +201,10 @@ fn summary(environment: &str, before: &State, after: &State, commands: &[Command
     // The review shows a started experiment's plan and metrics, so its title leaves out how they were made.
     let is_preparation = |command: &&Command| match command {
         Command::CreateExperiment(_) => true,
+        Command::SetLayer(set) => set
+            .layer
+            .iter()
+            .all(|layer| before.layer(environment, key_of(&layer.name)).is_none()),
         Command::SetMetric(set) => set
             .metric
             .iter()

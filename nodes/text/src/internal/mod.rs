@@ -11,6 +11,7 @@ pub mod overlap;
 pub mod pages;
 pub mod pause;
 pub mod proposal;
+pub mod ratio;
 pub mod result;
 pub mod review;
 pub mod rule_text;

@@ -57,6 +57,20 @@ pub fn total_text(found: &FindExperimentsResponse) -> String {
     }
 }
 
+/// The win rate, from a query for ended experiments. One with several better variants counts once.
+#[must_use]
+pub fn win_rate_text(ended: &FindExperimentsResponse) -> Option<String> {
+    let percent = f64::from(ended.won) / f64::from(ended.total) * 100.0;
+    (ended.total > 0).then(|| {
+        format!(
+            "Of {}, {} won ({percent:.0}%) and {} lost.",
+            plural(ended.total.into(), "ended experiment"),
+            ended.won,
+            ended.lost
+        )
+    })
+}
+
 /// Such as `best first`.
 #[must_use]
 pub const fn order_text(order: Order) -> &'static str {

@@ -132,7 +132,8 @@ pub fn rows(metric: &MetricResult) -> impl Iterator<Item = (&MetricCell, Row)> {
             _ if !cell.total.is_finite() => users,
             Form::Proportion => format!("{} of {users}", amount(cell.total)),
             Form::Mean => format!("{} from {users}", amount(cell.total)),
-            Form::Ratio | Form::Quantile | Form::Unspecified => users,
+            Form::Ratio => super::ratio::counts_text(cell, amount),
+            Form::Quantile | Form::Unspecified => users,
         };
 
         let mut row = if index == 0 {

@@ -167,6 +167,15 @@ pub fn plan(review: &ExperimentReview) -> Vec<(&'static str, String)> {
                 .then(|| ("Enrolls for", span_text(experiment.duration_seconds))),
         );
 
+        facts.extend((!experiment.layer.is_empty()).then(|| {
+            let share = basis_points(experiment.layer_share_basis_points);
+            let text = format!(
+                "{share} of its audience, by the layer {}. The shares below are of those users",
+                experiment.layer
+            );
+            ("Enrolls", text)
+        }));
+
         facts.extend([
             ("Can reach by itself", list(highest.collect())),
             (

@@ -10,7 +10,9 @@ use featureops_decision::analysis::frequentist::{Side, Test, welch};
 use featureops_decision::analysis::multiplicity::{Correction, correct};
 use featureops_decision::analysis::sequential::confidence_sequence;
 use featureops_decision::sample_ratio::{Shares, ln_p_value};
+use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
+use featureops_terminal::settings::Output;
 use featureops_text::format::{count_text as count, part_text as part, percent_text as lift};
 
 /// p below which unequal arms are worth a word: nobody has said what was planned.
@@ -46,6 +48,13 @@ fn units(question: &Question) -> (f64, f64) {
         .fold((0.0, 0.0), |(a, b), (control, other)| {
             (a + control.units(), b + other.units())
         })
+}
+
+impl super::AnalyzeArgs {
+    /// Prints what `--stats` prints for this question.
+    pub(crate) fn print_answer(output: Option<Output>, question: &Question) -> Result<(), Failure> {
+        super::print_value(output, &question.answer(), |page| one(page, question))
+    }
 }
 
 /// One question: sentences and a table.

@@ -15,6 +15,7 @@ mod operations;
 mod rollouts;
 mod serving;
 mod tables;
+mod test_shares;
 mod timed_changes;
 mod undoing;
 

@@ -196,10 +196,11 @@ impl Catalog {
 
         let key = chosen.key();
         let seconds = self.window.map(|window| window.as_secs() as i64);
-        if role == Role::Primary && seconds.is_some() && window_seconds(&chosen.metric) != seconds {
+        let counted = featureops_text::internal::ratio::window_owner(&chosen.metric, &self.metrics);
+        if role == Role::Primary && seconds.is_some() && window_seconds(counted) != seconds {
             let message = format!(
                 "metric {key} exists, with a window of {}",
-                window_text(&chosen.metric)
+                window_text(counted)
             );
 
             return Err(Failure::usage(message)

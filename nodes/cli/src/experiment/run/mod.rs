@@ -5,6 +5,7 @@
 mod audience;
 mod flag;
 mod metrics;
+pub(super) mod share;
 mod telemetry;
 
 use std::time::Duration;
@@ -21,10 +22,10 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::recording::Recording;
 use featureops_terminal::session::{Session, WriteArgs, progress, rehearsed, verb};
 use featureops_text::format::{key_of, plural, share_text};
-use featureops_text::internal::automation;
 use featureops_text::internal::result::goal;
+use featureops_text::internal::{automation, ratio};
 use featureops_text::span::{parse_span, span_text};
-use featureops_text::window::{days_to_verdict, window_text};
+use featureops_text::window::days_to_verdict;
 use featureops_text::words;
 
 use self::metrics::{Catalog, Role};
@@ -35,6 +36,7 @@ use crate::{change, event, metric};
 #[command(after_help = "Examples:
   featureops experiment run checkout --metric purchase
   featureops experiment run checkout --metric purchase --secondary purchase:revenue --guardrail refund
+  featureops experiment run checkout --metric purchase --for 'country = \"DE\"' --share 20%
   featureops experiment run banner --metric 'Order Completed:revenue=total' --window 3d --autopilot
 
 EVENT is a metric's key, or the name of an event. For an event, a metric is defined: a conversion rate, unless options
@@ -78,6 +80,9 @@ pub struct RunArgs {
     /// Only for users who meet these conditions, as 'country = "DE"'. Others keep the default, also after a ship.
     #[arg(long = "for", value_name = "CONDITIONS")]
     audience: Option<String>,
+    /// Enroll only this share of those users, such as 20%, and split it evenly. Raise it later with 'experiment layer-share' [default: all, or the share of --confirm].
+    #[arg(long, value_parser = share::parse)]
+    share: Option<u32>,
     /// Compare only this variant with control. Repeatable [default: all variants].
     #[arg(long)]
     variant: Vec<String>,
@@ -157,6 +162,7 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
     if let Some((segment, _)) = &segment {
         key_of(&segment.name).clone_into(&mut experiment.audience);
     }
+    let new_layer = Box::pin(share::place(session, &mut experiment, args.share, earlier)).await?;
     let new_segment = segment.and_then(|(segment, is_new)| is_new.then_some(segment));
     let replaced = earlier
         .filter(|experiment| experiment.state() != State::Stopped)
@@ -173,6 +179,7 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
         experiment,
         telemetry,
         new_segment,
+        new_layer,
         replaced,
         oversight,
     };
@@ -321,6 +328,8 @@ struct Plan<'a> {
     telemetry: Vec<v1::GuardRule>,
     /// The audience, if it must be created.
     new_segment: Option<v1::Segment>,
+    /// Creates the layer, for a test on a share.
+    new_layer: Option<Operation>,
     /// The name of the experiment that must be stopped first.
     replaced: Option<String>,
     /// The environment's limits. They are read only for the autopilot.
@@ -362,6 +371,7 @@ impl Plan<'_> {
         };
 
         design(other) == design(&self.experiment)
+            && other.layer_share_basis_points == self.experiment.layer_share_basis_points
             && (self.args.name.is_none() || other.name == self.experiment.name)
     }
 
@@ -422,7 +432,8 @@ impl Plan<'_> {
         let before = stop
             .map(Operation::StopExperiment)
             .into_iter()
-            .chain(segment.map(Operation::SetSegment));
+            .chain(segment.map(Operation::SetSegment))
+            .chain(self.new_layer.clone());
 
         recording.warn(self.catalog.warnings());
         before
@@ -443,11 +454,13 @@ impl Plan<'_> {
                 state(holder).0
             );
 
-            return Err(Failure::refused(message)
-                .note(format!("see it with: featureops experiment status {key}"))
-                .note(format!(
-                    "to run another, end it with: featureops experiment stop {key}"
-                )));
+            return Err(
+                share::with_hint(Failure::refused(message), &self.experiment, holder)
+                    .note(format!("see it with: featureops experiment status {key}"))
+                    .note(format!(
+                        "to run another, end it with: featureops experiment stop {key}"
+                    )),
+            );
         }
 
         let hypothesis = self.args.hypothesis.as_ref();
@@ -667,6 +680,7 @@ impl Plan<'_> {
             page.line(Tone::Plain, format!("Only users with {conditions} take part (the segment {segment}). Others keep {control}, also after a ship."));
         }
 
+        share::describe(page, &self.experiment, control);
         if !self.flag.rules.is_empty() {
             let rules = plural(self.flag.rules.len() as u64, "rule");
             page.line(
@@ -694,7 +708,7 @@ impl Plan<'_> {
                 chosen_metric.key(),
                 origin,
                 &role,
-                &window_text(&chosen_metric.metric),
+                &ratio::window_text(&chosen_metric.metric, &self.catalog.metrics),
                 &chosen_metric.meaning(),
             ]
             .map(Cell::new)
@@ -724,7 +738,7 @@ impl Plan<'_> {
         let days = self.catalog.chosen.first().map(|chosen_metric| {
             days_to_verdict(
                 0.0,
-                &chosen_metric.metric,
+                ratio::window_owner(&chosen_metric.metric, &self.catalog.metrics),
                 self.experiment.min_duration_seconds,
             )
         });

@@ -67,7 +67,7 @@ pub async fn show(
             @if let Some(users) = planned_users(experiment) { (fact("Planned users", text::count(users))) }
             @else if tuned_users > 0 { (fact("Intervals tuned for", text::plural(tuned_users, "user"))) }
             (fact("Segment attributes", experiment.dimensions.join(", ")))
-            (fact("Layer", &experiment.layer))
+            @if !experiment.layer.is_empty() { (fact("Layer", format!("{} of {}", text::share(experiment.layer_share_basis_points), experiment.layer))) }
             (fact("Created", cx.time(experiment.create_time)))
             (fact("Ended", cx.time(experiment.end_time)))
         } }))

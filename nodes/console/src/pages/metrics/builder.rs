@@ -176,7 +176,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                     (cx.field("type", "Type").initial(type_of(&metric).id).select(TYPES.iter().map(|metric_type| (metric_type.id, metric_type.label))))
                     (cx.field("direction", "Goal").initial(goal).required().select(DIRECTIONS.into_iter().chain(metric.direction_assumed.then_some((ASSUMED, ASSUMED_LABEL)))))
                 }
-                (cx.field("window", "Window").initial(window_of(&metric)).hint("How long after a user first sees a variant their events count. The result waits for it.").select(WINDOWS))
+                (cx.field("window", "Window").initial(window_of(&metric)).hint("How long after a user first sees a variant their events count. The result waits for it. A ratio uses the windows of its parts instead.").select(WINDOWS))
             }))
             (card("What it counts", definition(cx, &metric, &known)))
             div.actions {

@@ -21,7 +21,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .read(cx.current_page::<v1::ListMetricsRequest>(PAGE_SIZE))
         .await?;
     let rows = page.metrics.iter().map(|metric| {
-        let source = html! { (metric.event) @if !metric.filter.is_empty() { " where " (words::conditions(&metric.filter)) } (metric.steps.join(" → ")) };
+        let source = html! { (metric.event) @if !metric.filter.is_empty() { " where " (words::conditions(&metric.filter)) } (metric.steps.join(" → ")) @if !metric.numerator.is_empty() { (metric.numerator) " / " (metric.denominator) } };
         row![
             ui::titled(html! { (cx.link("metrics", &metric.name)) @if !metric.display_name.is_empty() { " " (ui::chip(key_of(&metric.name))) } }, &metric.description),
             ui::titled(html! { (builder::type_of(metric).label) @if !metric.unit.is_empty() { ", in " (metric.unit) } }, source),
@@ -44,6 +44,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
 fn window_label(metric: &v1::Metric) -> String {
     match window_seconds(metric) {
+        _ if !metric.numerator.is_empty() => "Those of its parts".to_owned(),
         None => "As long as the experiment".to_owned(),
         Some(seconds) if seconds % 86_400 == 0 || seconds == 3_600 => {
             text::duration(seconds.unsigned_abs())

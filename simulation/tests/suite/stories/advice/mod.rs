@@ -4,6 +4,7 @@ mod cleanup;
 mod conditions;
 mod designs;
 mod memory;
+mod plans;
 mod proposals;
 mod sentences;
 mod traffic;

@@ -241,6 +241,11 @@ pub static SITUATIONS: &[Situation] = &[
         ],
     ),
     under_way(
+        "experiment-on-a-share",
+        TEXT,
+        &[r#"experiment run cart --metric buy --for 'country = "DE"' --share 60%"#],
+    ),
+    under_way(
         "experiment-in-layer",
         TEXT,
         &[

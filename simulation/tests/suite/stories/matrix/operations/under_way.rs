@@ -112,6 +112,10 @@ pub static ALL: &[Operation] = &[
         .users(GERMANS)
         .fields(&["flags/cart/rules/*not in-segment", "segments/country-de", "flags/cart/disabled"])
         .undo_if(is_untested, "experiment stop cart-test"),
+    operation("experiment-on-a-share", r#"experiment run cart --metric buy --for 'country = "DE"' --share 40%"#)
+        .users(GERMANS)
+        .fields(&["flags/cart/rules/*not in-segment", "segments/country-de", "layers/cart-test", "flags/cart/disabled"])
+        .undo_if(is_untested, "experiment stop cart-test"),
     operation("draft", "experiment create later --flag cart --arm off --arm on --primary-metric buy").reach(Home),
     operation("edit-draft", "experiment edit {draft} --hypothesis Shorter").home("draft"),
     operation("discard-draft", "experiment discard {draft}")
