@@ -106,6 +106,8 @@ pub struct Comparison<'a> {
     judged_routes: BTreeSet<String>,
     /// The services that read the flag, and have routes for which there was no room.
     services_over_limit: BTreeSet<String>,
+    /// Those of them whose routes without room still get requests.
+    services_over_limit_now: BTreeSet<String>,
     /// The metric whose values over all routes cannot be compared with their past, because the variant has other routes.
     mixed_metric: Option<String>,
     /// The first guardrail that reads all requests, with those of the variant and of control.
@@ -220,6 +222,7 @@ impl<'a> Comparison<'a> {
             splits: Vec::new(),
             judged_routes: BTreeSet::new(),
             services_over_limit: BTreeSet::new(),
+            services_over_limit_now: BTreeSet::new(),
             mixed_metric: None,
             requests: None,
             is_last_stage: stage.next_basis_points == 0,

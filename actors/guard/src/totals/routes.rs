@@ -17,6 +17,8 @@ use crate::data::measure::{ALL_TRAFFIC, quantile_of};
 use crate::data::periods::{GRACE_PERIODS, PAST_PERIODS};
 use crate::report::suggest::is_kept_by_service;
 
+/// Requests to routes without room hold a rollout for this many periods.
+const HELD_PERIODS: i64 = 5;
 /// Bounds the record. Errors and latency each take one series for a route.
 const MAX_SERIES: usize = 1_200;
 /// The name of the routes that had no room of their own.
@@ -160,6 +162,9 @@ impl Comparison<'_> {
 
                     if is_judged && events > 0.0 && (is_merged || !has_room) {
                         self.services_over_limit.insert(service.clone());
+                        if series.events_since(last - HELD_PERIODS + 1) > 0.0 {
+                            self.services_over_limit_now.insert(service.clone());
+                        }
                     }
                     if !has_room {
                         continue;

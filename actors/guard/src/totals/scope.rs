@@ -24,6 +24,7 @@ impl Comparison<'_> {
         let mut scope = GuardScope {
             services: self.record.services.clone(),
             services_over_limit: self.services_over_limit.iter().cloned().collect(),
+            services_over_limit_now: self.services_over_limit_now.iter().cloned().collect(),
             ..GuardScope::default()
         };
 

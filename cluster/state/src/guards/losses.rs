@@ -438,6 +438,17 @@ pub struct Lost<'a> {
     pub count: f64,
 }
 
+impl<'a> Lost<'a> {
+    #[must_use]
+    pub const fn once(loss: Loss, affected: Affected<'a>) -> Self {
+        Self {
+            loss,
+            affected,
+            count: 1.0,
+        }
+    }
+}
+
 impl State {
     /// The times at which processes went silent with sums in their memory.
     fn gaps(&self, environment: &str, now_ms: i64) -> Vec<(Feed, i64)> {
@@ -446,14 +457,24 @@ impl State {
             SUMMING.merge(processes.entry(point.labels).or_default(), point.values);
         }
 
-        let silence_ms = self.telemetry_period_ms() / 2 + SILENCE_MS;
+        let period_ms = self.telemetry_period_ms();
         let gap = |(labels, [summing_ms, stopped_ms]): (&[String], [f64; 2])| {
             let [_, feed, node, _] = labels else {
                 return None;
             };
             let liveness = self.liveness_of(node.parse().ok()?);
             let is_down = liveness.is_some_and(|record| record.mark() == Mark::Down);
-            let overdue_ms = summing_ms as i64 + silence_ms;
+            let is_same_life = liveness.is_some_and(|record| {
+                record.mark() == Mark::Up && record.marked_ms <= summing_ms as i64
+            });
+
+            // A node that has stayed in contact still has its sums. It may be late, as after an election.
+            let allowed_ms = if is_same_life {
+                2 * period_ms
+            } else {
+                period_ms / 2
+            };
+            let overdue_ms = summing_ms as i64 + allowed_ms + SILENCE_MS;
 
             (summing_ms > stopped_ms && (is_down || overdue_ms <= now_ms))
                 .then(|| (Feed::named(feed), overdue_ms.min(now_ms)))

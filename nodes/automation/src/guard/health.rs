@@ -10,7 +10,7 @@ use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
 use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardHealth, GuardInputs, GuardRule};
 use featureops_state::State;
-use featureops_state::guards::losses::{ANY, Lost};
+use featureops_state::guards::losses::{ANY, Affected, Loss, Lost};
 use featureops_state::guards::series::LARGE_USERS;
 use featureops_state::guards::{GuardPlan, rules};
 use featureops_state::store::{ABSENT, Stored, delete_record, put_record};
@@ -131,7 +131,18 @@ pub fn loss_text(lost: &Lost<'_>) -> String {
 /// Adds a problem for each kind of loss that leaves one of the flag's guardrails blind.
 pub(super) fn add_losses(state: &State, plan: &GuardPlan, inputs: &mut GuardInputs) {
     let flag = (plan.environment.as_str(), plan.flag.as_str());
-    let losses = state.blinding_losses(flag, &plan.rules, inputs.log_time_ms);
+    let mut losses = state.blinding_losses(flag, &plan.rules, inputs.log_time_ms);
+
+    let scope = inputs.scope.as_ref();
+    let crowded = scope.and_then(|scope| scope.services_over_limit_now.first().cloned());
+    if let Some(service) = &crowded
+        && let Some(rule) = plan.rules.iter().find(|rule| rule.by_route)
+        && losses.iter().all(|(lost, _)| lost.loss != Loss::Routes)
+    {
+        let affected = Affected::ROUTES.of_service(service);
+        losses.push((Lost::once(Loss::Routes, affected), rule));
+    }
+
     let problems = losses.into_iter().map(|(lost, rule)| GuardCoverage {
         // The option for missing data is about senders that have nothing to say. These had something.
         rule: Some(GuardRule {

@@ -161,6 +161,47 @@ fn a_node_that_goes_silent_leaves_a_gap_unless_it_said_that_it_stopped() {
 }
 
 #[test]
+fn a_node_that_stays_in_contact_may_be_late_but_a_restart_leaves_a_gap() {
+    let start = |driver: &mut Driver, boot| {
+        let mark = log::LivenessMark {
+            node: 1,
+            incarnation: 1,
+            mark: v1::member::Mark::Up.into(),
+            boot,
+            ..Default::default()
+        };
+        let note = log::NoteLiveness { marks: vec![mark] };
+        done(driver.command_as(system(), Command::NoteLiveness(note)));
+    };
+
+    let mut driver = upgraded();
+    let member = log::ClusterMember {
+        node: 1,
+        address: "a:1".into(),
+        incarnation: 1,
+        voter: true,
+    };
+    driver.done(Command::NoteMembers(log::NoteMembers {
+        index: driver.state.position(),
+        members: vec![member],
+        asked: String::new(),
+    }));
+    start(&mut driver, 1);
+    let report = log::AggregatePoint {
+        labels: ["production", "events", "1", "a1"].map(String::from).into(),
+        time_ms: driver.now_ms,
+        values: vec![driver.now_ms as f64, 0.0],
+    };
+    store(&mut driver, &SUMMING, vec![report]);
+    assert_eq!(blinding(&driver, "orders", 1), []);
+    assert_eq!(blinding(&driver, "orders", 3), [Loss::Crash]);
+
+    driver.now_ms += 1_000;
+    start(&mut driver, 2);
+    assert_eq!(blinding(&driver, "orders", 1), [Loss::Crash]);
+}
+
+#[test]
 fn a_tally_without_room_for_names_keeps_the_loss() {
     let mut tally = Tally::default();
     for flag in 0..5_000 {

@@ -108,6 +108,32 @@ fn routes_without_room_are_reported() {
     });
 }
 
+#[test]
+fn routes_without_room_hold_the_rollout_while_they_get_requests() {
+    Shop::play(1, |shop| {
+        shop.traffic(calm);
+        shop.start_rollout("--stages 50:6s,100:6s");
+        shop.story.wait(3 * SECOND);
+
+        let routes = numbered_routes(520);
+        shop.traffic(move |app| {
+            calm(app);
+            for route in &routes {
+                serve_route(app, route, 1, |_, _| {});
+            }
+        });
+        shop.story.wait(15 * SECOND);
+        assert_says(
+            &shop.run("rollout status f"),
+            "It is held, because there are too many routes",
+        );
+        assert_eq!(shop.rollout().basis_points, 5_000);
+
+        shop.traffic(calm);
+        shop.assert_completes_quietly(45);
+    });
+}
+
 /// Pings are most of the requests until the rollout starts. The pages take `page_ms` from then on.
 fn start_with_the_morning(shop: &Shop<'_>, page_ms: f64) {
     let traffic = |pages: usize, page_ms: f64| {
