@@ -1,6 +1,5 @@
 //! What a write does to the result of an experiment that goes on.
 
-use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::{Collection, Name};
 
@@ -10,7 +9,7 @@ use super::reach::Named;
 use super::{Finding, Kind, Mover};
 use crate::State;
 use crate::apply::audience::rule_id;
-use crate::experiments::optimizer::{has_phases, phase_start_ms};
+use crate::experiments::optimizer::has_phases;
 
 fn finding(record: &ExperimentRecord, kind: Kind) -> Finding {
     let definition = record.definition.as_ref();
@@ -93,18 +92,12 @@ fn movers(before: &ExperimentPicture, after: &ExperimentPicture, named: Named) -
     movers
 }
 
-/// The experiments whose present phase is judged from events that the history will no longer have.
+/// The experiments whose present phase is judged from the history, if that was turned off.
 pub(super) fn lost_history(state: &State, before: &Picture, after: &Picture) -> Vec<Finding> {
-    if after.history_days >= before.history_days {
+    if after.records_history || !before.records_history {
         return Vec::new();
     }
 
-    let outlasts = |record: &ExperimentRecord, days: u32| {
-        let definition = record.definition.as_ref();
-        let planned_seconds = definition.map_or(0, |definition| definition.duration_seconds);
-        let age_ms = state.log_time_ms() - phase_start_ms(record);
-        age_ms.max(planned_seconds.saturating_mul(1_000)) >= i64::from(days) * DAY_MS
-    };
     let loss = |record: &ExperimentRecord| {
         let inputs = state
             .result_inputs(record.number, record.generations.len() as u32)
@@ -116,17 +109,12 @@ pub(super) fn lost_history(state: &State, before: &Picture, after: &Picture) -> 
             .map(|metric| metric.metric)
             .collect();
 
-        let kind = Kind::ExperimentHistoryLost {
-            metrics,
-            retention_days: after.history_days,
-        };
-        Some(finding(record, kind))
+        Some(finding(record, Kind::ExperimentHistoryLost { metrics }))
     };
 
     state
         .unarchived_experiments()
         .filter(|record| !record.generations.is_empty() && record.end_ms == 0)
-        .filter(|record| after.history_days.is_none_or(|days| outlasts(record, days)))
         .filter_map(loss)
         .collect()
 }

@@ -98,10 +98,9 @@ pub enum Kind {
     ExperimentAudienceLost {
         rule: String,
     },
-    /// The event history stops, or keeps events for fewer days than the phase needs.
+    /// The event history stops.
     ExperimentHistoryLost {
         metrics: Vec<String>,
-        retention_days: Option<u32>,
     },
     EnrolledUsersMoved {
         by: Mover,

@@ -18,15 +18,11 @@ use crate::guards::{rollouts, shares};
 use crate::standing::{Standing, Subject};
 use crate::state::{Key, key};
 
-/// What the history's settings mean by a retention of 0.
-const DEFAULT_RETENTION_DAYS: u32 = 90;
-
 #[derive(Debug)]
 pub(super) struct Picture {
     pub flags: BTreeMap<Key, FlagPicture>,
     pub standings: BTreeMap<(Subject, String), Standing>,
-    /// For how many days the event history keeps events. `None` if it is off, or out of reach.
-    pub history_days: Option<u32>,
+    pub records_history: bool,
     pub now_ms: i64,
 }
 
@@ -73,12 +69,21 @@ impl Picture {
             .iter()
             .filter(|environment| is_partial(environment))
             .flat_map(|environment| state.request_standings(environment));
+        let of_loaded = reach
+            .loaded_experiments
+            .iter()
+            .filter(|environment| is_partial(environment))
+            .flat_map(|environment| state.loaded_experiment_standings(environment));
 
         let mut standings: BTreeMap<_, _> = of_environments
             .chain(of_flags)
             .chain(of_requests)
+            .chain(of_loaded)
             .map(|standing| ((standing.subject, standing.name.clone()), standing))
             .collect();
+        if reach.history {
+            state.add_size_reasons(standings.values_mut());
+        }
         let cancelled: Vec<String> = standings
             .values()
             .filter_map(|standing| state.cancelled_round(standing))
@@ -92,17 +97,11 @@ impl Picture {
             .keys()
             .filter_map(|id| Some((id.clone(), state.flag_picture(id, state.flags.get(id)?))))
             .collect();
-        let history_days = (reach.history && state.records_history()).then(|| {
-            match state.history_settings().retention_days {
-                0 => DEFAULT_RETENTION_DAYS,
-                days => days,
-            }
-        });
 
         Self {
             flags,
             standings,
-            history_days,
+            records_history: state.records_history(),
             now_ms: state.log_time_ms(),
         }
     }

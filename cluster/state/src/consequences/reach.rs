@@ -48,6 +48,8 @@ pub(super) struct Reach {
     pub environments: BTreeSet<String>,
     /// The environments whose pending requests are compared.
     pub requests: BTreeSet<String>,
+    /// The environments whose experiments without a flag are compared.
+    pub loaded_experiments: BTreeSet<String>,
     /// It also changes what no flag owns, such as a segment. A request for any flag may rest on that.
     pub is_shared: bool,
     pub history: bool,
@@ -81,6 +83,16 @@ impl Reach {
     /// The match is exhaustive, so that a new command must say what it reaches.
     fn add(&mut self, state: &State, command: &Command) {
         use Command as C;
+        if let C::CreateExperiment(_)
+        | C::UpdateExperiment(_)
+        | C::ChangeAddedMetrics(_)
+        | C::SetMetric(_) = command
+        {
+            let resource = described(command).1;
+            self.loaded_experiments
+                .insert(part(&resource, 1).to_owned());
+        }
+
         match command {
             C::SetFlag(_) => self.add_flags(state, command, |named| named.definition = true),
             C::ChangeRollout(_) => self.add_flags(state, command, |named| named.rollout = true),
@@ -216,7 +228,10 @@ impl Reach {
             }
             GuardSettings::COLLECTION | ChangePolicy::COLLECTION => self.add_environment(command),
             Team::COLLECTION => self.environments.extend(state.environments()),
-            HistorySettings::COLLECTION => self.history = true,
+            HistorySettings::COLLECTION => {
+                self.history = true;
+                self.environments.extend(state.environments());
+            }
             _ => {}
         }
     }

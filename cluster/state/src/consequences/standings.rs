@@ -4,7 +4,7 @@ use super::picture::Picture;
 use super::reach::{Named, Reach};
 use super::{Finding, Kind};
 use crate::access::changes::part;
-use crate::standing::{Barrier, Progress, Reason, Standing, Subject};
+use crate::standing::{Barrier, Progress, Reason, Shortfall, Standing, Subject};
 use crate::state::key;
 
 pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<Finding> {
@@ -29,6 +29,14 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
         Some(finding(new, Kind::Worse(new.clone(), reason.clone())))
     });
 
+    let losing_history = after.standings.iter().flat_map(|(id, new)| {
+        let old = before.standings.get(id);
+        new.reasons
+            .iter()
+            .filter(move |reason| loses_history_sooner(old, reason))
+            .map(move |reason| finding(new, Kind::Worse(new.clone(), reason.clone())))
+    });
+
     let released = after.standings.iter().filter_map(|(id, new)| {
         let kind = Kind::ScheduleReleased {
             time_ms: new.time_ms,
@@ -36,7 +44,29 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
         is_released(before.standings.get(id)?, new, after.now_ms).then(|| finding(new, kind))
     });
 
-    ended.chain(worse).chain(released).collect()
+    ended
+        .chain(worse)
+        .chain(losing_history)
+        .chain(released)
+        .collect()
+}
+
+/// Whether the write has brought about a reason about the history, or has made it worse.
+fn loses_history_sooner(old: Option<&Standing>, reason: &Reason) -> bool {
+    use Reason::{HistoryExpires, HistoryFull, OutlastsHistory};
+    let is_as_bad = |earlier: &Reason| match (earlier, reason) {
+        (OutlastsHistory(was), OutlastsHistory(is)) => {
+            let lacking_days = |of: &Shortfall| of.needed_days.saturating_sub(of.kept_days);
+            was.kept_days <= is.kept_days && lacking_days(was) >= lacking_days(is)
+        }
+        (OutlastsHistory(was) | HistoryExpires(was), HistoryExpires(is)) => {
+            was.kept_days <= is.kept_days
+        }
+        (HistoryFull { max_bytes: was, .. }, HistoryFull { max_bytes: is, .. }) => was <= is,
+        _ => false,
+    };
+
+    reason.is_about_history() && !old.is_some_and(|old| old.reasons.iter().any(is_as_bad))
 }
 
 /// Whether a schedule that a freeze or a guardrail has held past its time now runs at once.
@@ -80,7 +110,7 @@ fn first_reason(new: &Standing) -> Option<&Reason> {
         return None;
     }
     new.reasons.iter().find(|reason| {
-        reason.progress() == Progress::CannotFinish
+        (reason.progress() == Progress::CannotFinish && !reason.is_about_history())
             || matches!(reason, Reason::Frozen { .. } | Reason::Overdue { .. })
     })
 }
@@ -129,9 +159,10 @@ fn lasts_longer(old: &Standing, reason: &Reason) -> bool {
         .is_some_and(|(earlier_ms, later_ms)| later_ms > earlier_ms)
 }
 
-/// Whether a reason says more than the command's name, and than the findings about experiments.
+/// Whether a reason says more than the command's name, and than the findings about experiments and their history.
 fn is_news(subject: Subject, reason: &Reason, named: Named) -> bool {
     match (subject, reason) {
+        _ if reason.is_about_history() => false,
         (Subject::Experiment, Reason::VariantsEdited | Reason::NoUsers(Barrier::Off)) => false,
         (Subject::Campaign, Reason::NeedsApproval) => !named.campaign && !named.decision,
         (Subject::Campaign, Reason::Paused) => !named.campaign,

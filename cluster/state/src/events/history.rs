@@ -29,6 +29,10 @@ pub const WRITER: &str = "writer";
 /// The id of the [`HistoryProgress`] that asks for a flush.
 pub const FLUSH: &str = "flush";
 pub const MAX_PARTS: usize = 60_000;
+#[doc(hidden)]
+pub const MAX_RETENTION_DAYS: u32 = 400;
+const DEFAULT_RETENTION_DAYS: u32 = 90;
+const DEFAULT_MAX_BYTES: u64 = 10 << 30;
 const BUFFER_BYTES: u64 = 64 << 20;
 const MAX_ERASURES: usize = 65_536;
 const MAX_KEPT: usize = 128;
@@ -60,7 +64,7 @@ impl Resource for HistorySettings {
         let Some(new) = change.new else {
             return invalid("settings", "", "cannot be deleted; turn the history off");
         };
-        if new.retention_days > 400 {
+        if new.retention_days > MAX_RETENTION_DAYS {
             return invalid("retention_days", new.retention_days, "must be 1 to 400");
         }
         if (1..1 << 20).contains(&new.max_bytes) {
@@ -170,6 +174,20 @@ impl State {
         self.stored(CLUSTER, HISTORY)
             .map(|stored| stored.value)
             .unwrap_or_default()
+    }
+
+    /// The settings, with the default limits filled in.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_limits(&self) -> HistorySettings {
+        let mut settings = self.history_settings();
+        if settings.retention_days == 0 {
+            settings.retention_days = DEFAULT_RETENTION_DAYS;
+        }
+        if settings.max_bytes == 0 {
+            settings.max_bytes = DEFAULT_MAX_BYTES;
+        }
+        settings
     }
 
     #[must_use]

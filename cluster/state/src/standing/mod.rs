@@ -7,6 +7,7 @@ mod barriers;
 mod endings;
 mod releases;
 mod requests;
+mod retention;
 mod schedules;
 
 use featureops_proto::internal::names;
@@ -16,6 +17,7 @@ use featureops_proto::v1::campaign::State as CampaignState;
 use featureops_proto::{Collection, Name, unix_ms};
 use prost::Message as _;
 
+pub use self::retention::Shortfall;
 use crate::State;
 use crate::store::Resource as _;
 
@@ -78,6 +80,15 @@ pub enum Reason {
     },
     /// A variant of an experiment got another value, which blocks the result.
     VariantsEdited,
+    /// The event history deletes an experiment's first rows before its last window ends.
+    OutlastsHistory(Shortfall),
+    /// The event history is about to delete the first rows of an experiment that nobody has stopped.
+    HistoryExpires(Shortfall),
+    /// The files since an experiment's start take nearly all of the history's size limit, or more.
+    HistoryFull {
+        used_bytes: u64,
+        max_bytes: u64,
+    },
     /// The later schedule with this id has run, and this one would undo it.
     Overtaken {
         by: String,
@@ -167,6 +178,13 @@ impl Reason {
             Self::NoUsers(_) => ("no_users", CannotFinish),
             Self::OneVariant { .. } => ("one_variant", CannotFinish),
             Self::VariantsEdited => ("variants_edited", CannotFinish),
+            Self::OutlastsHistory(_) => ("outlasts_history", CannotFinish),
+            Self::HistoryExpires(_) => ("history_expires", Waits),
+            Self::HistoryFull {
+                used_bytes,
+                max_bytes,
+            } if *used_bytes > *max_bytes => ("history_full", CannotFinish),
+            Self::HistoryFull { .. } => ("history_full", Waits),
             Self::Overtaken { .. } => ("overtaken", CannotFinish),
             Self::MissedInFreeze { .. } => ("missed_in_freeze", CannotFinish),
             Self::CutShort { .. } => ("cut_short", CannotFinish),
@@ -208,6 +226,15 @@ impl Reason {
     #[must_use]
     pub const fn progress(&self) -> Progress {
         self.entry().1
+    }
+
+    /// Whether it says that an experiment will lose its history. No other reason may hide that, because it has a deadline.
+    #[must_use]
+    pub const fn is_about_history(&self) -> bool {
+        matches!(
+            self,
+            Self::OutlastsHistory(_) | Self::HistoryExpires(_) | Self::HistoryFull { .. }
+        )
     }
 }
 

@@ -24,7 +24,7 @@ use crate::state::key;
 /// A campaign starts no round with less traffic on new variants than this, in basis points.
 const LEAST_CAMPAIGN_BUDGET: u32 = 100;
 
-fn experiment_name(record: &ExperimentRecord) -> String {
+pub(super) fn experiment_name(record: &ExperimentRecord) -> String {
     Name::format(
         &record.environment,
         Collection::Experiments,
@@ -118,6 +118,7 @@ impl State {
         let optimizer = record.optimizer.as_ref();
         let is_edited = optimizer.is_some_and(|optimizer| optimizer.arms_edited);
         let mut reasons = Vec::from_iter(is_edited.then_some(Reason::VariantsEdited));
+        reasons.extend(self.retention_reason(record));
 
         if flag.trip.is_some() {
             reasons.push(Reason::Tripped);
@@ -165,13 +166,14 @@ impl State {
     }
 
     /// The experiments that another system assigned. Nothing in a flag can stop them.
-    pub(super) fn loaded_experiment_standings(&self, environment: &str) -> Vec<Standing> {
+    pub(crate) fn loaded_experiment_standings(&self, environment: &str) -> Vec<Standing> {
         self.unarchived_experiments()
             .filter(|record| record.environment == environment)
             .filter(|record| is_external(record) && record.end_ms == 0)
             .map(|record| {
                 let name = experiment_name(record);
-                Standing::new(Subject::Experiment, name, "", record.start_ms, Vec::new())
+                let reasons = Vec::from_iter(self.retention_reason(record));
+                Standing::new(Subject::Experiment, name, "", record.start_ms, reasons)
             })
             .collect()
     }

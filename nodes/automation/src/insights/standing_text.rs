@@ -4,8 +4,9 @@
 
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
-use featureops_state::standing::{Barrier, Reason, Standing, Subject};
-use featureops_text::format::key_of;
+use featureops_state::history::MAX_RETENTION_DAYS;
+use featureops_state::standing::{Barrier, Reason, Shortfall, Standing, Subject};
+use featureops_text::format::{key_of, plural};
 use featureops_text::span::moment_text;
 
 fn time_text(time_ms: i64) -> String {
@@ -66,6 +67,59 @@ fn barrier_text(standing: &Standing, barrier: &Barrier) -> String {
     }
 }
 
+fn deletion_text(shortfall: &Shortfall) -> String {
+    format!(
+        "the event history keeps {}, and deletes this experiment's first rows on {:.10}",
+        plural(shortfall.kept_days.into(), "day"),
+        timestamp(shortfall.delete_ms).to_string()
+    )
+}
+
+fn outlasting_text(shortfall: &Shortfall) -> String {
+    let purpose = shortfall
+        .metric
+        .as_ref()
+        .map_or_else(String::new, |metric| {
+            format!(" for the windows of {metric} and their late events")
+        });
+    format!(
+        "it needs {} of history{purpose}, but {}",
+        plural(shortfall.needed_days.into(), "day"),
+        deletion_text(shortfall)
+    )
+}
+
+/// The history belongs to the whole cluster, so its command names no environment.
+fn retention_step(standing: &Standing, shortfall: &Shortfall) -> String {
+    let raise = shortfall.suggested_days.map_or_else(String::new, |days| {
+        format!("To keep them, run `featureops history set --retention {days}d`. ")
+    });
+    let end = end_command(standing);
+
+    let other = if shortfall.needed_days <= shortfall.kept_days {
+        format!("To keep only its result, stop it at least three days earlier with {end}.")
+    } else if shortfall.needed_days > MAX_RETENTION_DAYS {
+        let close = command(
+            standing,
+            &format!("experiment close {}", key_of(&standing.name)),
+        );
+        format!(
+            "No history keeps more than {MAX_RETENTION_DAYS} days, so end its enrollment sooner with {close}."
+        )
+    } else {
+        String::new()
+    };
+    format!("{raise}{other}").trim_end().to_owned()
+}
+
+/// Twice these bytes, as `--max-size` takes them.
+fn doubled_size(bytes: u64) -> String {
+    match bytes.div_ceil(1 << 19) {
+        mebibytes @ ..1_024 => format!("{mebibytes}MiB"),
+        mebibytes => format!("{}GiB", mebibytes.div_ceil(1_024)),
+    }
+}
+
 /// A clause that can follow `because`.
 #[must_use]
 pub fn cause(standing: &Standing, reason: &Reason) -> String {
@@ -78,6 +132,15 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
         Reason::VariantsEdited => {
             "a variant's value was changed while it ran, so its result mixes two values".to_owned()
         }
+        Reason::OutlastsHistory(shortfall) => outlasting_text(shortfall),
+        Reason::HistoryExpires(shortfall) => deletion_text(shortfall),
+        Reason::HistoryFull {
+            used_bytes,
+            max_bytes,
+        } => format!(
+            "the files since its start take {}% of the event history's size limit, at which its first rows are deleted",
+            used_bytes.saturating_mul(100) / (*max_bytes).max(1)
+        ),
         Reason::Overtaken { by } => format!("the later schedule {by} ran while this one waited"),
         Reason::MissedInFreeze { until_ms, .. } => format!(
             "a freeze holds it until {}, and it is scheduled to end before then",
@@ -189,6 +252,16 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
         Reason::NoUsers(barrier) => barrier_step(standing, barrier),
         Reason::OneVariant { .. } => format!("Split its traffic again, or end it with {end}."),
         Reason::VariantsEdited => format!("End it with {end}, and start a new one."),
+        Reason::OutlastsHistory(shortfall) | Reason::HistoryExpires(shortfall) => {
+            retention_step(standing, shortfall)
+        }
+        Reason::HistoryFull {
+            used_bytes,
+            max_bytes,
+        } => format!(
+            "To keep them, run `featureops history set --max-size {}`.",
+            doubled_size(*used_bytes.max(max_bytes))
+        ),
         Reason::Overtaken { .. } | Reason::AuthorLacksRights | Reason::EndPassed { .. } => {
             format!("Cancel it with {end}, and make the change again if it is still wanted.")
         }

@@ -130,7 +130,7 @@ fn leading_reason<'a>(state: &State, standing: &'a Standing) -> Option<&'a Reaso
         Reason::Proposal { .. } => state
             .flag_decisions(environment(standing), standing.flag())
             .any(|decision| attention::awaits_approval(state, decision)),
-        _ => true,
+        _ => !reason.is_about_history(),
     };
 
     standing.reasons.iter().filter(stands).min_by_key(|reason| {
@@ -178,6 +178,7 @@ fn add_evidence(
             concern.detail = state.flag(environment, flag)?.trip?.reason;
         }
         (_, Reason::HarmRecorded { .. } | Reason::CutShort { .. }) => {}
+        _ if reason.is_about_history() => concern.summary = format!("{id} will lose its history"),
         (Subject::Rollout, Reason::NoUsers(_)) => {
             concern.summary = format!("The rollout of {flag} reaches no user");
         }
@@ -323,7 +324,7 @@ fn concern(
 ) -> Option<Concern> {
     let reason = leading_reason(state, standing);
     let computed = match (standing.subject, reason) {
-        _ if standing.progress() == Progress::CannotFinish => None,
+        (_, Some(reason)) if reason.progress() == Progress::CannotFinish => None,
         (_, Some(Reason::HarmRecorded { .. })) => None,
         (Subject::Experiment, Some(Reason::Tripped | Reason::Paused)) => None,
         (Subject::Rollout, _) if standing.progress() < Progress::Waits => {
@@ -339,7 +340,32 @@ fn concern(
         _ => None,
     };
 
-    computed.or_else(|| Some(of_reason(state, standing, reason?)))
+    let other = computed.or_else(|| Some(of_reason(state, standing, reason?)));
+    standing
+        .reasons
+        .iter()
+        .filter(|reason| reason.is_about_history())
+        .map(|reason| of_reason(state, standing, reason))
+        .chain(other)
+        .reduce(joined)
+}
+
+/// One concern that leads with the worse of two, and also tells the other if that needs a person.
+fn joined(first: Concern, second: Concern) -> Concern {
+    let (mut worse, other) = if second.progress > first.progress {
+        (second, first)
+    } else {
+        (first, second)
+    };
+
+    if other.is_for_inbox {
+        worse.is_for_inbox = true;
+        worse.detail = format!("{} Also, {}. {}", worse.detail, other.summary, other.detail);
+        worse.next_step = format!("{} {}", worse.next_step, other.next_step)
+            .trim()
+            .to_owned();
+    }
+    worse
 }
 
 /// Leaves one item in the inbox where a campaign and its running round are stopped by the same thing.
@@ -374,6 +400,8 @@ pub fn entries(state: &State, environment: &str, prefix: &str) -> Vec<Entry> {
         prefix.is_empty()
             || (!flags.is_empty() && flags.iter().all(|flag| flag.starts_with(prefix)))
     });
+
+    state.add_size_reasons(standings.iter_mut());
 
     let failures = foreseen_failures(state, environment, &standings);
     let mut entries: Vec<Entry> = standings

@@ -116,10 +116,7 @@ pub fn sentence(finding: &Finding) -> String {
         ),
         Kind::ExperimentAudienceLost { rule } => lost_audience(flag, id, rule),
         Kind::ExperimentSwitchedOff => switched_off(flag, id),
-        Kind::ExperimentHistoryLost {
-            metrics,
-            retention_days,
-        } => lost_history(finding, metrics, *retention_days),
+        Kind::ExperimentHistoryLost { metrics } => lost_history(finding, metrics),
         Kind::EnrolledUsersMoved { by, users } => moved_users(finding, by, *users),
         Kind::HoldoutReleased {
             holdout,
@@ -229,16 +226,7 @@ fn in_environment(finding: &Finding, command: String) -> String {
     }
 }
 
-fn lost_history(finding: &Finding, metrics: &[String], retention_days: Option<u32>) -> String {
-    let when = retention_days.map_or_else(
-        || "Without it".to_owned(),
-        |days| {
-            format!(
-                "Once events are dropped after {}",
-                plural(days.into(), "day")
-            )
-        },
-    );
+fn lost_history(finding: &Finding, metrics: &[String]) -> String {
     let lost = if metrics.is_empty() {
         String::new()
     } else {
@@ -246,7 +234,7 @@ fn lost_history(finding: &Finding, metrics: &[String], retention_days: Option<u3
     };
 
     format!(
-        "The result of experiment {} in {} rests on the event history. {when}, its present phase loses late events and users' past{lost}.",
+        "The result of experiment {} in {} rests on the event history. Without it, its present phase loses late events and users' past{lost}.",
         key_of(&finding.subject),
         finding.environment()
     )
@@ -335,6 +323,7 @@ fn worse(standing: &Standing, reason: &Reason) -> String {
         (Progress::CannotFinish, Subject::Schedule) => "will fail",
         (Progress::CannotFinish, Subject::Request) => "can no longer be approved",
         (Progress::CannotFinish, _) => "cannot finish",
+        _ if reason.is_about_history() => "is about to lose its history",
         (Progress::Waits, _) => "waits",
         (Progress::Delayed | Progress::Progresses, _) => "is delayed",
     };

@@ -50,8 +50,6 @@ use tonic::Status;
 
 use crate::host::Host;
 
-const DEFAULT_RETENTION_DAYS: u32 = 90;
-const DEFAULT_MAX_BYTES: u64 = 10 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// For one file.
@@ -179,14 +177,7 @@ impl Files for Store {
 /// With defaults filled in.
 #[must_use]
 pub fn settings(state: &State) -> HistorySettings {
-    let mut settings = state.history_settings();
-    if settings.retention_days == 0 {
-        settings.retention_days = DEFAULT_RETENTION_DAYS;
-    }
-    if settings.max_bytes == 0 {
-        settings.max_bytes = DEFAULT_MAX_BYTES;
-    }
-    settings
+    state.history_limits()
 }
 
 /// This cluster's folder below a url. A cluster that is restored from a backup gets another one.

@@ -1,7 +1,7 @@
 //! Warns before something is full: a collection, the disk, or the history while experiments need its files.
 
 use featureops_automation::history::parts;
-use featureops_proto::internal::units::DAY_MS;
+use featureops_automation::insights::standing_text;
 use featureops_proto::unix_ms;
 use featureops_serving::host::Host;
 use featureops_state::State;
@@ -13,8 +13,6 @@ use super::Finding;
 const NEAR: f64 = 0.8;
 /// A disk is nearly full with less than this share of it free, and fewer than these bytes.
 const FREE: (f64, u64) = (0.05, 1 << 30);
-/// How long before the retention ends an experiment's first files are announced.
-const NOTICE_DAYS: i64 = 7;
 
 /// The free and the total bytes of the data folder's disk. `None` in a simulation, or if they cannot be read.
 pub fn disk_bytes(host: &Host) -> Option<(u64, u64)> {
@@ -84,7 +82,6 @@ fn history(state: &State) -> Option<Finding> {
         .filter_map(|experiment| Some((unix_ms(experiment.start_time.as_ref()?), experiment.name)))
         .min();
     let fault = oldest.and_then(|(start_ms, name)| {
-        let days_left = i64::from(settings.retention_days) - (state.log_time_ms() - start_ms) / DAY_MS;
         let progress = state.history_progress(featureops_state::history::WRITER);
         if progress.deleted_ms >= start_ms {
             Some(format!(
@@ -92,22 +89,26 @@ fn history(state: &State) -> Option<Finding> {
                 key_of(&name),
                 progress.deleted_cause
             ))
-        } else if bytes as f64 >= NEAR * settings.max_bytes as f64 {
-            Some(format!(
-                "{detail}; at the limit the oldest files go, which the running experiment {} may need",
-                key_of(&name)
-            ))
         } else {
-            (days_left <= NOTICE_DAYS.min(i64::from(settings.retention_days) / 2)).then(|| {
+            (bytes as f64 >= NEAR * settings.max_bytes as f64).then(|| {
                 format!(
-                    "the first files of the running experiment {} reach the retention of {} days",
-                    key_of(&name),
-                    settings.retention_days
+                    "{detail}; at the limit the oldest files go, which the running experiment {} may need",
+                    key_of(&name)
                 )
             })
         }
     });
+    let fault = fault.or_else(|| retention_fault(state));
 
     let remedy = "raise the limit with 'featureops history set --max-size' or '--retention', or stop the experiment";
     Some(Finding::advice("history size", fault, detail, remedy))
+}
+
+fn retention_fault(state: &State) -> Option<String> {
+    let standing = state.retention_standings().into_iter().next()?;
+    let cause = standing_text::cause(&standing, standing.reasons.first()?);
+    Some(format!(
+        "the running experiment {} will lose events: {cause}",
+        key_of(&standing.name)
+    ))
 }
