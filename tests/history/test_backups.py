@@ -21,6 +21,7 @@ from history.calls import (
     query_experiment,
     send_events,
     start_and_flush,
+    stamp,
     start_experiment,
     totals,
 )
@@ -65,6 +66,27 @@ class Backups(NodeTest):
         self.assertEqual(totals(after), [(1, 15_001), (2, 2)])
         self.assertEqual(after["rows"], before["rows"])
         self.assertEqual(["restored from a backup" in gap["text"] for gap in after["gaps"]], [True])
+
+    def test_a_result_from_replacing_loads_outlives_a_restore(self) -> None:
+        node, start = self.node, int(time.time()) - 7_200
+        node.run("metric set revenue --event paid --value total")
+        start_experiment(node, "--primary-metric revenue", key="price")
+        send_events(node, [exposure("u", "a", experiment="price"), exposure("v", "b", experiment="price")])
+        table, paid = Path(node.folder, "paid.csv"), stamp(int(time.time()) + 1)
+
+        def result_after_load(total: int) -> tuple[list[int], dict[str, bool]]:
+            table.write_text(f"id,user_id,time,total\n1,u,{paid},10\n2,v,{paid},{total}")
+            node.run(f"event load {table} --event paid --replace --from {stamp(start)} --until now --settles 0s")
+            result = node.read("experiment analyze price")["result"]
+            warnings = {warning["id"]: warning.get("blocks", False) for warning in result.get("warnings", [])}
+            return [cell.get("total", 0) for cell in result["metrics"][0].get("cells", [])], warnings
+
+        time.sleep(3)
+        self.assertEqual(result_after_load(20), ([10, 20], {}))
+        node.run(f"backup create {self.backup} --with-history --with-unit-key")
+        replace_machine(node, self.backup)
+        node.run("experiment analyze price")
+        self.assertEqual(result_after_load(30), ([10, 30], {"restored": False}))
 
     def test_an_encrypted_backup_outlives_a_shared_folder(self) -> None:
         node, shared, secret = self.node, Path(self.node.folder, "shared"), Path(self.node.folder, "secret")

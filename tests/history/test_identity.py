@@ -103,6 +103,31 @@ class Identity(NodeTest):
         sums = duckdb.sql(f"select users, sum_y from ({sql}) order by variant").fetchall()
         self.assertEqual(sums, [(1, 2), (1, 3)])
 
+    def test_a_replaced_link_counts_however_old_its_row_is(self) -> None:
+        node, now = self.node, int(time.time())
+        table = Path(node.folder, "sign-ins.csv")
+
+        def load_sign_in(device: str) -> None:
+            table.write_text(f"id,user_id,anonymous_id,time\n1,ada,{device},{stamp(now - 40 * 86_400)}")
+            period = f"--from {stamp(now - 41 * 86_400)} --until {stamp(now - 39 * 86_400)}"
+            node.run(f"event load {table} --event sign-in --keep-unmatched --replace {period}")
+            node.run("history flush")
+
+        # The first row is in a file of its own, without any event of the experiment's time.
+        load_sign_in("laptop-a")
+        start_experiment(node, "--primary-metric orders")
+        send_events(node, [exposure("laptop-a", "a"), exposure("laptop-b", "b")], [event(ORDER, "ada")])
+        node.run("history flush")
+
+        def assert_orders(expected: list[tuple[int, int]]) -> None:
+            self.assertEqual(totals(query_experiment(node)), expected)
+            sql = query_experiment(node, "--sql duckdb")["sql"].rstrip().rstrip(";")
+            self.assertEqual(duckdb.sql(f"select users, sum_y from ({sql}) order by variant").fetchall(), expected)
+
+        assert_orders([(1, 1), (1, 0)])
+        load_sign_in("laptop-b")
+        assert_orders([(1, 0), (1, 1)])
+
     def test_a_link_cycle_counts_each_order_once(self):
         start_experiment(self.node, "--primary-metric orders")
         cycle = [event(ORDER, user, anonymousId=device) for device, user in ("xy", "yz", "zx")]

@@ -82,6 +82,12 @@ pub fn is_pause(gap: &history_part::Gap) -> bool {
     [RESTORED, OFF].contains(&gap.cause.as_str())
 }
 
+#[doc(hidden)]
+#[must_use]
+pub fn is_restore(gap: &history_part::Gap) -> bool {
+    gap.cause == RESTORED
+}
+
 #[must_use]
 pub fn gap_of(entry: &OutboxEntry) -> history_part::Gap {
     let cause = match entry.lost {

@@ -57,7 +57,17 @@ struct Entry {
     span: (i64, i64),
     /// The times that its rows may be about.
     reach: (i64, i64),
+    /// Its events are too old to count, and are read only for the ids that they link.
+    is_for_links: bool,
 }
+
+impl Entry {
+    fn is_of(&self, table: Table) -> bool {
+        self.table == table && !self.is_for_links
+    }
+}
+
+type IsRead<'a> = &'a (dyn Fn(&Entry) -> bool + Sync);
 
 pub struct Source {
     files: Arc<dyn Files>,
@@ -103,7 +113,19 @@ impl Source {
                 bytes,
                 span: (part.first_ms, part.last_ms),
                 reach,
+                is_for_links: false,
             });
+        }
+    }
+
+    /// Adds a file of events that only [`Self::each_with_older_links`] reads.
+    #[doc(hidden)]
+    pub fn add_for_links(&mut self, part: &HistoryPart) {
+        let known = self.entries.len();
+        self.add_stored(part, Table::Events);
+        if let Some(entry) = self.entries.get_mut(known) {
+            entry.is_for_links = true;
+            entry.reach.1 = i64::MAX;
         }
     }
 
@@ -134,6 +156,7 @@ impl Source {
             place: Place::Memory(bytes),
             span: (0, 0),
             reach: (i64::MIN, i64::MAX),
+            is_for_links: false,
         });
     }
 
@@ -171,7 +194,7 @@ impl Source {
     pub(crate) fn bytes(&self, table: Table) -> u64 {
         self.entries
             .iter()
-            .filter(|entry| entry.table == table)
+            .filter(|entry| entry.is_of(table))
             .map(|entry| entry.bytes)
             .sum()
     }
@@ -186,6 +209,26 @@ impl Source {
     /// Calls `take` with the rows of a table's wanted groups, from several threads and in any order.
     pub(crate) fn each(
         &self,
+        table: Table,
+        wanted: Wanted<'_>,
+        take: &(dyn Fn(&Key, &Columns) + Sync),
+    ) -> Result<()> {
+        self.each_among(&|entry| entry.is_of(table), table, wanted, take)
+    }
+
+    /// As [`Self::each`] for events, and also in the files that are there only for their links.
+    pub(crate) fn each_with_older_links(
+        &self,
+        wanted: Wanted<'_>,
+        take: &(dyn Fn(&Key, &Columns) + Sync),
+    ) -> Result<()> {
+        let table = Table::Events;
+        self.each_among(&|entry| entry.table == table, table, wanted, take)
+    }
+
+    fn each_among(
+        &self,
+        is_read: IsRead<'_>,
         table: Table,
         wanted: Wanted<'_>,
         take: &(dyn Fn(&Key, &Columns) + Sync),
@@ -205,7 +248,7 @@ impl Source {
                 .map(|read| read.max(least))
         };
 
-        self.each_file(table, &|file| {
+        self.each_file_among(is_read, &|file| {
             file.each(&wanted, &mut |key, columns| {
                 let counted = self.loads.filter(table, key, columns);
                 let columns = counted.as_ref().unwrap_or(columns);
@@ -221,6 +264,14 @@ impl Source {
         table: Table,
         read: &(dyn Fn(&File) -> Result<()> + Sync),
     ) -> Result<()> {
+        self.each_file_among(&|entry| entry.is_of(table), read)
+    }
+
+    fn each_file_among(
+        &self,
+        is_read: IsRead<'_>,
+        read: &(dyn Fn(&File) -> Result<()> + Sync),
+    ) -> Result<()> {
         let next = AtomicUsize::new(0);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let work = |thread: usize| {
@@ -232,7 +283,7 @@ impl Source {
                 let Some(entry) = self.entries.get(at) else {
                     break;
                 };
-                if entry.table != table {
+                if !is_read(entry) {
                     continue;
                 }
 
@@ -246,12 +297,9 @@ impl Source {
             }
         };
 
-        let threads = cores.min(MAX_THREADS).min(
-            self.entries
-                .iter()
-                .filter(|entry| entry.table == table)
-                .count(),
-        );
+        let threads = cores
+            .min(MAX_THREADS)
+            .min(self.entries.iter().filter(|entry| is_read(entry)).count());
 
         std::thread::scope(|scope| {
             for thread in 1..threads {

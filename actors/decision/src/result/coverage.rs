@@ -135,6 +135,10 @@ fn coverage_text(coverage: &LoadCoverage) -> String {
 
     let age = age_text(coverage.settling_ms);
     let settling = match coverage.basis() {
+        Basis::Unspecified if coverage.settling_ms > 0 => format!(
+            "Verdicts leave out the last {age}, until two regular loads have shown how long rows change. If they are final \
+             sooner, load them with --settles."
+        ),
         Basis::Unspecified => {
             "Rows are taken as final, because no two regular loads have been compared yet."
                 .to_owned()
@@ -195,6 +199,18 @@ pub fn contradicts(earlier: &MetricCell, later: &MetricCell) -> bool {
         return false;
     };
     earlier.reading != later.reading && !(lower..=upper).contains(&difference)
+}
+
+/// What restores from backups have lost of the phase.
+pub(super) fn restore_text(history: &HistorySums) -> Option<String> {
+    (history.restore_gap_end_ms != 0).then(|| {
+        format!(
+            "The cluster was restored from a backup, so users and events that arrived between {} and {} can be missing. \
+             Repeat the loads of that time, and send its events again if you can.",
+            minute_text(history.restore_gap_start_ms),
+            minute_text(history.restore_gap_end_ms + MINUTE_MS - 1)
+        )
+    })
 }
 
 /// What loads have changed since the experiment ended, if that contradicts its result.

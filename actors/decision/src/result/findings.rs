@@ -111,6 +111,9 @@ pub(super) fn warnings(
     if let Some(text) = history.and_then(coverage::correction_text) {
         say("corrected", false, text);
     }
+    if let Some(text) = history.and_then(coverage::restore_text) {
+        say("restored", false, text);
+    }
 
     for warning in sums.iter().flat_map(coverage::warnings) {
         if !found.contains(&warning) {

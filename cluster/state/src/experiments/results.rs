@@ -117,6 +117,11 @@ impl Resource for HistorySums {
                 "belongs to no experiment"
             }
             _ if !is_finite(new) => "has a number that is not finite",
+            _ if new.restore_gap_end_ms != 0
+                && change.state.feature_level() < levels::RESTORED_RESULTS =>
+            {
+                "names a restore, which needs a higher feature level"
+            }
             Some(old) if !old.gap.is_empty() => "has switched to the ledger",
             Some(old) if new.position < old.position => "has newer sums",
             Some(old) if old.is_final && !(new.is_final && new.metrics == old.metrics) => {

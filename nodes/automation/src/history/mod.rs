@@ -10,17 +10,20 @@ pub mod samples;
 mod sums;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use featureops_core::refusal;
-use featureops_history::entries::{encode_entries, gap_of, is_pause};
+use featureops_history::entries::{encode_entries, gap_of, is_pause, is_restore};
 use featureops_history::erase::Erased;
 use featureops_history::format::Table;
 use featureops_history::plan::{MetricPlan, Plan};
 use featureops_history::source::{Files, Progress, Source};
+use featureops_history::tables::coverage::{OlderLinks, events_read};
+use featureops_proto::internal::levels;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{HistoryPart, history_part};
-use featureops_proto::v1::HistoryGap;
+use featureops_proto::v1::{HistoryGap, ReplacedRows};
 use featureops_proto::{ErrorCode, timestamp, timestamp_if_set};
 use featureops_state::State;
 use featureops_state::history::{HISTORY, WRITER};
@@ -71,10 +74,66 @@ pub fn parts(state: &State) -> impl Iterator<Item = HistoryPart> {
 /// What was received from `since_ms` on and is not kept, oldest first. Neighbors with one cause are merged.
 #[must_use]
 pub fn gaps(state: &State, since_ms: i64, until_ms: i64) -> Vec<HistoryGap> {
-    gaps_of(state, since_ms, until_ms, true)
+    gaps_of(state, since_ms..until_ms, Counted::All)
+}
+
+/// Which gaps matter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Counted {
+    All,
+    ExceptRestores,
+    ExceptPauses,
+}
+
+/// Whether a result goes on from the history after a restore. The ledger has lost the same events, and has no replaced rows.
+/// The record of loads went back with their rows, so the result asks for each period that has to be loaded again.
+fn outlives_restores(state: &State, is_external: bool) -> bool {
+    !is_external && state.feature_level() >= levels::RESTORED_RESULTS
+}
+
+/// The gaps that keep the history from judging a phase.
+fn gaps_of_result(state: &State, plan: &Plan) -> Vec<HistoryGap> {
+    let subject = &plan.subject;
+    if outlives_restores(state, subject.is_external) {
+        let span = subject.span.opened_ms..subject.end_ms();
+        gaps_of(state, span, Counted::ExceptRestores)
+    } else {
+        gaps_of_plan(state, plan, subject.end_ms(), &BTreeSet::new())
+    }
+}
+
+/// From the first to the last time within a phase of which restores have lost events, if its result goes on.
+pub(crate) fn restore_gap(
+    state: &State,
+    phase: Range<i64>,
+    is_external: bool,
+) -> Option<Range<i64>> {
+    if !outlives_restores(state, is_external) {
+        return None;
+    }
+    recorded_gaps(state)
+        .filter(is_restore)
+        .map(|gap| gap.start_ms.max(phase.start)..gap.end_ms.min(phase.end))
+        .filter(|lost| !lost.is_empty())
+        .reduce(|first, last| first.start..last.end)
+}
+
+/// The gaps that files and the buffer record, oldest first.
+fn recorded_gaps(state: &State) -> impl Iterator<Item = history_part::Gap> {
+    let buffered = state
+        .outbox(HISTORY)
+        .into_iter()
+        .flat_map(|outbox| outbox.entries())
+        .map(AsRef::as_ref)
+        .filter(|entry| entry.kind() == Kind::Gap)
+        .chain(state.history_open_gap())
+        .map(gap_of);
+
+    parts(state).flat_map(|part| part.gaps).chain(buffered)
 }
 
 /// The gaps that concern a plan. Loaded rows arrive at any time, and are not missed while the history takes nothing.
+/// A gap from before the loads that brought all of its rows is none.
 fn gaps_of_plan(
     state: &State,
     plan: &Plan,
@@ -103,12 +162,20 @@ fn gaps_of_plan(
         until_ms
     };
 
-    let mut gaps = gaps_of(
-        state,
-        subject.span.opened_ms,
-        until_ms,
-        !(subject.is_external && live.is_empty()),
-    );
+    let events: Vec<&str> = events_read(plan)
+        .filter(|event| !callers_events.contains(*event))
+        .collect();
+    let since_ms = state
+        .loaded_rows_since_ms(subject.number, &events)
+        .filter(|_| subject.is_external)
+        .unwrap_or(subject.span.opened_ms);
+
+    let counted = if subject.is_external && live.is_empty() {
+        Counted::ExceptPauses
+    } else {
+        Counted::All
+    };
+    let mut gaps = gaps_of(state, since_ms..until_ms, counted);
 
     for gap in gaps
         .iter_mut()
@@ -124,7 +191,8 @@ fn gaps_of_plan(
     gaps
 }
 
-fn gaps_of(state: &State, since_ms: i64, until_ms: i64, with_pauses: bool) -> Vec<HistoryGap> {
+fn gaps_of(state: &State, span: Range<i64>, counted: Counted) -> Vec<HistoryGap> {
+    let with_pauses = counted != Counted::ExceptPauses;
     let Some(header) = state.history_header() else {
         return Vec::new();
     };
@@ -136,12 +204,6 @@ fn gaps_of(state: &State, since_ms: i64, until_ms: i64, with_pauses: bool) -> Ve
     };
 
     let writer = state.history_progress(WRITER);
-    let buffered = state
-        .outbox(HISTORY)
-        .into_iter()
-        .flat_map(|outbox| outbox.entries())
-        .map(AsRef::as_ref);
-
     let all = [
         whole(
             0,
@@ -151,14 +213,12 @@ fn gaps_of(state: &State, since_ms: i64, until_ms: i64, with_pauses: bool) -> Ve
         whole(0, writer.deleted_ms, &writer.deleted_cause),
     ]
     .into_iter()
-    .chain(parts(state).flat_map(|part| part.gaps))
-    .chain(
-        buffered
-            .filter(|entry| entry.kind() == Kind::Gap)
-            .chain(state.history_open_gap())
-            .map(gap_of),
-    )
-    .filter(|gap| with_pauses || !is_pause(gap))
+    .chain(recorded_gaps(state))
+    .filter(|gap| match counted {
+        Counted::All => true,
+        Counted::ExceptRestores => !is_restore(gap),
+        Counted::ExceptPauses => !is_pause(gap),
+    })
     .chain((with_pauses && !header.recording).then(|| {
         whole(
             header.stop_ms,
@@ -168,7 +228,7 @@ fn gaps_of(state: &State, since_ms: i64, until_ms: i64, with_pauses: bool) -> Ve
     }));
 
     let mut found: Vec<_> = all
-        .filter(|gap| gap.end_ms > 0 && gap.end_ms >= since_ms && gap.start_ms <= until_ms)
+        .filter(|gap| gap.end_ms > 0 && gap.end_ms >= span.start && gap.start_ms <= span.end)
         .collect();
     let is_crowded = found.len() > MAX_GAPS;
     found.dedup_by(|next, kept| {
@@ -182,7 +242,7 @@ fn gaps_of(state: &State, since_ms: i64, until_ms: i64, with_pauses: bool) -> Ve
     });
 
     let describe = |gap: history_part::Gap| HistoryGap {
-        start_time: timestamp_if_set(gap.start_ms.max(since_ms)),
+        start_time: timestamp_if_set(gap.start_ms.max(span.start)),
         end_time: Some(timestamp(gap.end_ms)),
         text: if gap.lost == 0 {
             format!("events are missing: {}", gap.cause)
@@ -222,6 +282,9 @@ impl History {
                 .map_or(&[], |header| &header.erasures),
         );
 
+        let tables = state.all_stored::<ReplacedRows>();
+        let older_links = OlderLinks::of(tables.map(|stored| stored.value));
+
         for part in parts(state) {
             if part.last_ms >= start_ms {
                 source.add_stored(&part, Table::Exposures);
@@ -235,6 +298,8 @@ impl History {
             // An event without a time of its own counts by its arrival.
             if part.max_event_ms >= from_ms && part.min_event_ms <= until_ms {
                 source.add_stored(&part, Table::Events);
+            } else if part.max_event_ms < from_ms && older_links.may_be_in(&part) {
+                source.add_for_links(&part);
             }
         }
 

@@ -12,7 +12,7 @@ use featureops_proto::{Collection, Name};
 use featureops_state::State;
 
 use super::question::{Phase, new_plan, of_experiment};
-use super::{History, gaps_of_plan, ledger};
+use super::{History, gaps_of_result, ledger};
 
 /// A phase of an experiment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,10 +86,7 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
     for (metric_plan, (metric, _)) in plan.metrics.iter_mut().zip(planned) {
         metric_plan.wait_for_settled_rows(metric.role() == Role::Guardrail);
     }
-    if let Some(gap) = gaps_of_plan(state, &plan, plan.subject.end_ms(), &Default::default())
-        .into_iter()
-        .next()
-    {
+    if let Some(gap) = gaps_of_result(state, &plan).into_iter().next() {
         return Err(Failure::Gap(gap.text));
     }
 

@@ -12,7 +12,7 @@ use featureops_state::{AUTOPILOT_LEVEL, State};
 
 use super::{Need, corrections, is_finished, stored};
 use crate::Automation;
-use crate::history::{Failure, Wanted};
+use crate::history::{Failure, Wanted, restore_gap};
 use crate::insights::{Material, skew};
 
 /// Files that stay unreadable for this long count as a gap.
@@ -114,6 +114,16 @@ fn update(
             sums.is_final = is_closing(state, phase);
             sums.unreadable = String::new();
             sums.unreadable_since_ms = 0;
+
+            let end_ms = if phase.closed_ms == 0 {
+                i64::MAX
+            } else {
+                phase.closed_ms
+            };
+            let lost = restore_gap(state, phase.start_ms..end_ms, is_external(state, phase));
+            let lost = lost.unwrap_or_default();
+            sums.restore_gap_start_ms = lost.start;
+            sums.restore_gap_end_ms = lost.end;
             return;
         }
         // It has no ledger to switch to, and a load may still close the gap.

@@ -9,6 +9,7 @@ use super::{Link, Loading, push};
 use crate::Result;
 use crate::entries::{SIGN_IN, TIMELESS};
 use crate::format::{Key, Read, Row, Table};
+use crate::replaced::load_of_tag;
 use crate::source::Source;
 
 /// Added to a row's time, so that its link ranks behind every log position.
@@ -70,17 +71,21 @@ impl Loading<'_> {
             (key.environment == subject.environment && subject.linking_events.contains(&key.name))
                 .then_some(Read::Numbers)
         };
-        let is_linking = |row: &Row| {
-            ![0, row.user].contains(&row.anonymous())
-                && (row.kind == TIMELESS || (from_ms..=until_ms).contains(&row.event_time))
+        let is_linking = |key: &Key, row: &Row| {
+            // Other rows have also sent their link as a sign-in.
+            let is_replacing = || load_of_tag(&key.tag).is_some_and(|load| load != 0);
+            let is_in_time =
+                || row.event_time <= until_ms && (row.event_time >= from_ms || is_replacing());
+
+            ![0, row.user].contains(&row.anonymous()) && (row.kind == TIMELESS || is_in_time())
         };
 
         let shared = Mutex::new(self);
-        source.each(Table::Events, &wanted, &|key, columns| {
+        source.each_with_older_links(&wanted, &|key, columns| {
             let mut loading = shared.lock();
             if !loading.is_full {
                 let known = loading.links.len();
-                for row in columns.rows().filter(is_linking) {
+                for row in columns.rows().filter(|row| is_linking(key, row)) {
                     add(&mut loading, Pair::new(&row, row.anonymous()));
                 }
 

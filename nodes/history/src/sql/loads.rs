@@ -35,6 +35,7 @@ impl Writer<'_> {
         table: Table,
         name: &str,
         time: &str,
+        since_ms: i64,
         is_of: impl Fn(u32) -> String,
     ) -> Vec<String> {
         let subject = &self.plan.subject;
@@ -45,9 +46,7 @@ impl Writer<'_> {
             .periods(table, &subject.environment, name)
             .iter();
 
-        let periods: Vec<&ReplacedPeriod> = all
-            .filter(|period| period.end_ms > subject.period().0)
-            .collect();
+        let periods: Vec<&ReplacedPeriod> = all.filter(|period| period.end_ms > since_ms).collect();
         let mut by_load = BTreeMap::<u32, Vec<&ReplacedPeriod>>::new();
         periods
             .iter()
@@ -62,6 +61,22 @@ impl Writer<'_> {
     }
 
     pub(super) fn counted_events(&self, event: &str) -> String {
+        self.counted_events_since(event, self.plan.subject.period().0)
+    }
+
+    /// Whether a row of this event links its ids. That of a replacing load does so however old it is.
+    fn is_linking(&self, event: &str) -> String {
+        let time = self.dialect.milliseconds("e.event_time");
+        let (from_ms, until_ms) = self.plan.subject.period();
+        format!(
+            "e.event = {} and e.anonymous_hash <> 0 and {time} <= {until_ms} \
+             and ({time} >= {from_ms} or e.source like 'load:%') and {}",
+            self.dialect.literal(event),
+            self.counted_events_since(event, i64::MIN)
+        )
+    }
+
+    fn counted_events_since(&self, event: &str, since_ms: i64) -> String {
         let is_of = |load| {
             format!(
                 "e.source = '{}'",
@@ -72,7 +87,7 @@ impl Writer<'_> {
                 }
             )
         };
-        let loaded = self.counted(Table::Events, event, "e.event_time", is_of);
+        let loaded = self.counted(Table::Events, event, "e.event_time", since_ms, is_of);
         joined(
             ["e.source not like 'load%'".to_owned()]
                 .into_iter()
@@ -102,7 +117,13 @@ impl Writer<'_> {
             }
         };
 
-        let loaded = self.counted(Table::Exposures, name, "event_time", is_of);
+        let loaded = self.counted(
+            Table::Exposures,
+            name,
+            "event_time",
+            subject.period().0,
+            is_of,
+        );
         let counted = joined(
             [format!("({of_phase} and allocation_version > 0)")]
                 .into_iter()
@@ -121,18 +142,16 @@ impl Writer<'_> {
     pub(super) fn loaded_links(&self) -> Vec<String> {
         let subject = &self.plan.subject;
         let time = self.dialect.milliseconds("e.event_time");
-        let (from_ms, until_ms) = subject.period();
         let select = |event: &String| {
             [["user_hash", "anonymous_hash"], ["anonymous_hash", "user_hash"]].map(|[id, target]| {
                 let is_user = u8::from(id == "user_hash");
                 format!(
                     "select e.{id} as id, e.{target} as linked, -{time} as priority, {is_user} as is_user from {} as e\n  \
-                     where e.environment = {} and e.event = {} and e.anonymous_hash <> 0 and {time} between {from_ms} and {until_ms}\n  \
+                     where e.environment = {}\n  \
                      and e.{target} in (select unit from enrolled) and e.{id} not in (select unit from enrolled) and {}",
                     self.dialect.files(&self.location.root, "events"),
                     self.dialect.literal(&subject.environment),
-                    self.dialect.literal(event),
-                    self.counted_events(event)
+                    self.is_linking(event)
                 )
             })
         };
@@ -144,7 +163,6 @@ impl Writer<'_> {
         let subject = &self.plan.subject;
         let dialect = self.dialect;
         let time = dialect.milliseconds("e.event_time");
-        let (from_ms, until_ms) = subject.period();
         let select = |table: &str, device: &str, condition: String| {
             [("user_hash", device, 1), (device, "user_hash", 0)].map(|(id, other, is_user)| {
                 format!(
@@ -156,14 +174,10 @@ impl Writer<'_> {
             })
         };
 
-        let loaded = subject.linking_events.iter().map(|event| {
-            let condition = format!(
-                "e.event = {} and e.anonymous_hash <> 0 and {time} between {from_ms} and {until_ms} and {}",
-                dialect.literal(event),
-                self.counted_events(event)
-            );
-            select("events", "anonymous_hash", condition)
-        });
+        let loaded = subject
+            .linking_events
+            .iter()
+            .map(|event| select("events", "anonymous_hash", self.is_linking(event)));
 
         let sign_ins = || select("links", "unit_hash", format!("e.kind = '{SIGN_IN}'"));
         loaded

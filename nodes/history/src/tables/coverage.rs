@@ -5,15 +5,18 @@ use std::ops::Range;
 use featureops_decision::internal::result::gap_text;
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::internal::units::{HOUR_MS, MINUTE_MS};
+use featureops_proto::log::HistoryPart;
+use featureops_proto::v1::load_coverage::Basis;
 use featureops_proto::v1::load_gap::Cause;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
-    HistoryGap, LoadCoverage, LoadGap, LoadedEvent, Metric, ReplacedRows, TableLayout, TablePeriod,
+    HistoryGap, LoadCoverage, LoadGap, LoadedEvent, Metric, ReplacedPeriod, ReplacedRows,
+    TableLayout, TablePeriod,
 };
 
 use super::layouts::has_property;
 use super::settling::{self, Estimate};
-use crate::plan::{MetricPlan, Subject};
+use crate::plan::{EARLY_MINUTES, MetricPlan, Plan, Subject};
 
 /// Stands for an event's own value among a layout's properties.
 pub const VALUE: &str = "value";
@@ -43,6 +46,45 @@ pub struct Loads {
     pub replaced: ReplacedRows,
     /// Loads added rows before any replaced them, so it may be unknown where the rows begin.
     pub began_by_adding: bool,
+}
+
+fn has_visitors(layouts: &[TablePeriod]) -> bool {
+    let mut layouts = layouts.iter().flat_map(|period| &period.layout);
+    layouts.any(|layout| has_property(layout, ANONYMOUS_ID_ATTRIBUTE))
+}
+
+/// Finds the files whose replaced rows may link ids. Such a link holds however long before an experiment it was made.
+#[doc(hidden)]
+pub struct OlderLinks(Vec<Vec<ReplacedPeriod>>);
+
+impl OlderLinks {
+    pub fn of(tables: impl Iterator<Item = ReplacedRows>) -> Self {
+        let linking = tables.filter(|table| has_visitors(&table.layouts));
+        Self(linking.map(|table| table.periods).collect())
+    }
+
+    /// A period's rows arrive after their export, which rules out nearly all files of live events.
+    #[must_use]
+    pub fn may_be_in(&self, part: &HistoryPart) -> bool {
+        let latest_export_ms = part.last_ms + 2 * EARLY_MINUTES * MINUTE_MS;
+        self.0.iter().any(|periods| {
+            periods
+                .iter()
+                .skip(periods.partition_point(|period| period.end_ms <= part.min_event_ms))
+                .take_while(|period| period.start_ms <= part.max_event_ms)
+                .any(|period| period.exported_ms <= latest_export_ms)
+        })
+    }
+}
+
+/// The events that a plan reads by name.
+#[doc(hidden)]
+pub fn events_read(plan: &Plan) -> impl Iterator<Item = &str> {
+    let measures = plan.metrics.iter().flat_map(|metric| &metric.measures);
+    measures
+        .map(|measure| measure.event.as_str())
+        .chain([plan.audience.activation_event.as_str()])
+        .filter(|event| !event.is_empty())
 }
 
 fn range(period: &TablePeriod) -> Range<i64> {
@@ -110,13 +152,7 @@ impl Loads {
     /// Whether some of its rows may name both a user and a visitor.
     #[must_use]
     pub fn has_visitors(&self) -> bool {
-        let mut layouts = self
-            .added
-            .layouts
-            .iter()
-            .chain(&self.replaced.layouts)
-            .flat_map(|period| &period.layout);
-        layouts.any(|layout| has_property(layout, ANONYMOUS_ID_ATTRIBUTE))
+        has_visitors(&self.added.layouts) || has_visitors(&self.replaced.layouts)
     }
 
     /// The periods that no load has covered, although later ones were.
@@ -327,11 +363,15 @@ pub fn of(
             .as_ref()
             .filter(|_| loads.added.complete_ms != 0);
 
-        let estimate = settling
+        let mut estimate = settling
             .map(|settling| {
                 settling::estimate(settling, span.start, &needed_properties(&measure.metric))
             })
             .unwrap_or_default();
+        if estimate.basis == Basis::Unspecified {
+            estimate.settled_age_ms =
+                settling::unwatched_ms(&loads.replaced.periods, loads.added.complete_ms);
+        }
 
         let is_start_known = !(loads.began_by_adding && loads.added.covered.is_empty());
         let start_ms = loads

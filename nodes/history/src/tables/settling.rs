@@ -174,6 +174,33 @@ fn reach_edge(settling: &Settling, overlap_ms: i64) -> bool {
     *recurring >= SPARSE_EDGE && recurring + (recurring - low) >= EDGE
 }
 
+/// Whether a job replaces one period after another, each soon after its end. It never brings a row again, so no wait would help.
+fn loads_each_row_once(periods: &[ReplacedPeriod]) -> bool {
+    let [.., previous, latest] = periods else {
+        return false;
+    };
+    let pause_ms = latest.exported_ms - previous.exported_ms;
+
+    latest.start_ms - previous.end_ms <= super::SEAM_MS
+        && previous.exported_ms - previous.end_ms < DAY_MS
+        && 2 * pause_ms >= latest.end_ms.saturating_sub(latest.start_ms)
+}
+
+/// While no two loads have been compared: how much of the time up to `complete_ms` has rows that may still change.
+pub(super) fn unwatched_ms(periods: &[ReplacedPeriod], complete_ms: i64) -> i64 {
+    // Loads that only add rows have brought whatever is later than the last period.
+    let latest = periods.last().filter(|latest| {
+        latest.exported_ms != 0 && complete_ms != 0 && complete_ms <= latest.end_ms
+    });
+
+    latest
+        .filter(|_| !loads_each_row_once(periods))
+        .map_or(0, |latest| {
+            complete_ms - (latest.exported_ms - WATCH_MIN_MS)
+        })
+        .max(0)
+}
+
 /// For an experiment that started at `start_ms`, and a metric that reads these properties.
 pub(super) fn estimate(settling: &Settling, start_ms: i64, properties: &[&str]) -> Estimate {
     if let Some(age_ms) = settling.declared_ms {
@@ -326,6 +353,32 @@ mod tests {
             end_ms: 18 * DAY_MS,
             ..ReplacedPeriod::default()
         })
+    }
+
+    #[test]
+    fn young_rows_wait_until_loads_were_compared_unless_none_is_loaded_twice() {
+        // Each load is the start and end of its period, and the time of its export, in hours.
+        let waited_hours = |loads: &[[i64; 3]], complete_hours: i64| {
+            let period = |[start, end, exported]: &[i64; 3]| ReplacedPeriod {
+                start_ms: start * HOUR_MS,
+                end_ms: end * HOUR_MS,
+                exported_ms: exported * HOUR_MS,
+                ..ReplacedPeriod::default()
+            };
+            let periods = Vec::from_iter(loads.iter().map(period));
+            unwatched_ms(&periods, complete_hours * HOUR_MS) / HOUR_MS
+        };
+
+        assert_eq!(waited_hours(&[[0, 96, 96]], 96), 72);
+        assert_eq!(waited_hours(&[[0, 96, 102]], 96), 66);
+        assert_eq!(waited_hours(&[[0, 96, 500]], 96), 0, "an old table");
+        assert_eq!(waited_hours(&[[0, 96, 96]], 120), 0, "added rows follow");
+        assert_eq!(waited_hours(&[[0, 24, 30], [24, 48, 54]], 48), 0, "a job");
+        assert_eq!(
+            waited_hours(&[[0, 24, 48], [24, 48, 48]], 48),
+            72,
+            "a backfill"
+        );
     }
 
     #[test]

@@ -307,7 +307,7 @@ fn committed(
     if let Some(description) = description {
         description.add_to(&mut record);
     }
-    let exported_ms = description.map_or(0, |description| description.exported_ms);
+    let exported_ms = description.map_or(load.time_ms, |description| description.exported_ms);
     record.periods = with_period(
         &record.periods,
         ReplacedPeriod {
