@@ -2,7 +2,6 @@
 //!
 //! The history never keeps anything longer than its settings say, so a person has to hear of a shortfall in time.
 
-use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::internal::units::{DAY_MS, MINUTE_MS};
 use featureops_proto::log::{ExperimentRecord, HistoryPart};
 use featureops_proto::v1::{HistorySums, LoadedEvent, Metric, ReplacedRows, TablePeriod};
@@ -28,6 +27,8 @@ const RESPITE_DAYS: i64 = 60;
 const NEARLY_FULL_PERCENT: u64 = 80;
 /// The period of a load may end this far after the load began.
 const LOAD_AHEAD_MS: i64 = 10 * MINUTE_MS;
+/// The property under which a load keeps its column of visitors.
+const VISITOR_PROPERTY: &str = "anonymousId";
 
 /// How the history's retention falls short of what an experiment needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +53,7 @@ fn has_visitors(layouts: &[TablePeriod]) -> bool {
         .iter()
         .flat_map(|period| &period.layout)
         .flat_map(|layout| &layout.properties)
-        .any(|property| property == ANONYMOUS_ID_ATTRIBUTE)
+        .any(|property| property == VISITOR_PROPERTY)
 }
 
 /// The earliest time at which a table's rows about `span` can have arrived. A row never arrives before its own time,

@@ -23,7 +23,7 @@ impl Team<'_> {
     }
 
     /// The load that last brought each order of the experiment's time, if one did.
-    fn deliveries(&self) -> impl Iterator<Item = (&Order, Option<&Load>)> {
+    pub fn deliveries(&self) -> impl Iterator<Item = (&Order, Option<&Load>)> {
         let period = self.start_ms..self.loaded_until_ms();
         let orders = self
             .shop
@@ -178,6 +178,11 @@ impl Team<'_> {
     }
 
     pub fn compare(&mut self) -> Result<(), String> {
+        self.check_retention()?;
+        if self.has_ended {
+            return Ok(());
+        }
+
         let status = super::status(self.story);
         let experiment = status.experiment.unwrap();
         self.has_ended = experiment.state() != v1::experiment::State::Running;

@@ -6,6 +6,8 @@ mod comparison;
 mod corrections;
 mod export;
 mod loaded;
+mod long_tests;
+mod retention;
 mod shop;
 mod steps;
 mod team;
@@ -20,6 +22,7 @@ use super::generated::{self, Failure};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
+const DEFAULT_RETENTION_DAYS: i64 = 90;
 
 const EXPERIMENT: &str = "environments/production/experiments/test";
 
@@ -62,8 +65,22 @@ fn csv(story: &Story, header: &str, rows: impl IntoIterator<Item = String>) -> S
 }
 
 fn play(seed: u64, steps: &[Step]) -> Result<(), Failure> {
+    play_in(seed, Setting::draw(seed), steps)
+}
+
+/// Plays saved steps, under the default retention.
+fn play_fixed(seed: u64, setting: Setting, steps: &[Step]) {
+    let setting = Setting {
+        retention_days: DEFAULT_RETENTION_DAYS,
+        ..setting
+    };
+    if let Err(failure) = play_in(seed, setting, steps) {
+        panic!("{}", failure.transcript);
+    }
+}
+
+fn play_in(seed: u64, setting: Setting, steps: &[Step]) -> Result<(), Failure> {
     Story::play(seed, |story| {
-        let setting = Setting::draw(seed);
         let mut team = Team::new(story, setting, seed);
         let failure = |steps_played, cause| Failure {
             steps_played,
@@ -81,9 +98,8 @@ fn play(seed: u64, steps: &[Step]) -> Result<(), Failure> {
 #[test]
 fn a_night_that_is_missed_right_after_the_first_load_is_named() {
     // This seed's team starts to load late, and its payments take 34 hours.
-    if let Err(failure) = play(700_387, &[Step::MissNights(1), Step::Night]) {
-        panic!("{}", failure.transcript);
-    }
+    let steps = [Step::MissNights(1), Step::Night];
+    play_fixed(700_387, Setting::draw(700_387), &steps);
 }
 
 #[test]
@@ -96,9 +112,43 @@ fn an_early_correction_does_not_block_the_nights_after_it() {
         Step::Night,
         Step::Night,
     ];
-    if let Err(failure) = play(940_091, &steps) {
-        panic!("{}", failure.transcript);
-    }
+    play_fixed(940_091, Setting::draw(940_091), &steps);
+}
+
+#[test]
+fn a_verdict_waits_for_young_rows_while_no_two_loads_have_overlapped() {
+    use self::shop::Metric::{Books, Coupons, Gifts};
+    use Step::{AddMetric, ExportAllColumns, MissNights, Night};
+
+    let setting = Setting {
+        experiment: steps::Experiment::Loaded,
+        exporter: export::Exporter::Snowflake,
+        replaces: true,
+        payment_hours: 14,
+        links: steps::Links::NoVisitors,
+        starts_late: true,
+        guardrail: Some(steps::Direction::Unchosen),
+        ..Setting::draw(940_024)
+    };
+    let steps = [
+        MissNights(3),
+        Step::LoadHalfAFile,
+        Night,
+        Step::CorrectPrices,
+        Night,
+        AddMetric(Gifts),
+        AddMetric(Books),
+        ExportAllColumns,
+        ExportAllColumns,
+        Night,
+        Step::ReloadEverything,
+        Night,
+        AddMetric(Coupons),
+        AddMetric(Gifts),
+        Night,
+        MissNights(1),
+    ];
+    play_fixed(940_024, setting, &steps);
 }
 
 #[test]

@@ -4,8 +4,12 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
+use super::DEFAULT_RETENTION_DAYS;
 use super::export::Exporter;
 use super::shop::{Column, Metric};
+
+/// Half of it is longer than the team ever stays away.
+const SHORT_RETENTION_DAYS: std::ops::Range<i64> = 8..20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Experiment {
@@ -44,6 +48,10 @@ pub struct Setting {
     /// The first load comes two days after the experiment's start.
     pub starts_late: bool,
     pub guardrail: Option<Direction>,
+    /// What the team has last set the history's retention to.
+    pub retention_days: i64,
+    /// It runs the command that a warning about the history gives.
+    pub heeds_warnings: bool,
 }
 
 impl Setting {
@@ -77,6 +85,12 @@ impl Setting {
                 2 | 3 => Some(Direction::Unchosen),
                 _ => None,
             },
+            retention_days: if rng.gen_bool(0.3) {
+                rng.gen_range(SHORT_RETENTION_DAYS)
+            } else {
+                DEFAULT_RETENTION_DAYS
+            },
+            heeds_warnings: rng.gen_bool(0.6),
         }
     }
 
@@ -105,6 +119,7 @@ pub enum Step {
     ReloadEverything,
     RestartNode,
     ChooseDirection,
+    SetRetention(i64),
 }
 
 pub fn draw(seed: u64) -> Vec<Step> {
@@ -125,6 +140,7 @@ pub fn draw(seed: u64) -> Vec<Step> {
             13 | 14 => Step::ReloadEverything,
             15 => Step::RestartNode,
             18 => Step::ChooseDirection,
+            19 => Step::SetRetention(rng.gen_range(SHORT_RETENTION_DAYS)),
             _ => Step::Night,
         }
     };

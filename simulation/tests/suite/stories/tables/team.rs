@@ -9,6 +9,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::export::{Cell, Exporter};
+use super::retention::Watch;
 use super::shop::{Column, Metric, Order, Shop};
 use super::steps::{Direction, Experiment, Links, Setting, Step};
 use super::{DAY_MS, evaluate};
@@ -21,6 +22,7 @@ const SLACK_MS: i64 = 300_000;
 /// An export that the node accepted.
 pub struct Load {
     pub period: Range<i64>,
+    pub arrival_ms: i64,
     /// Those that it had under their proper names, and that the node had reason to keep.
     pub columns: Vec<Column>,
 }
@@ -34,7 +36,8 @@ pub struct Team<'a> {
     pub has_ended: bool,
     /// What the last result said.
     pub is_missing_something: bool,
-    has_result: bool,
+    pub retention: Watch,
+    pub has_result: bool,
     founded_ms: i64,
     /// The ends of all days so far.
     nights_ms: Vec<i64>,
@@ -69,6 +72,7 @@ impl<'a> Team<'a> {
             start_ms: i64::MAX,
             has_ended: false,
             is_missing_something: false,
+            retention: Watch::default(),
             has_result: !setting.is_loaded(),
             founded_ms,
             nights_ms: vec![founded_ms],
@@ -82,10 +86,15 @@ impl<'a> Team<'a> {
         self.story.now_ms() / 1_000 * 1_000
     }
 
-    fn run(&self, line: &str) -> Result<(), String> {
+    pub fn run(&self, line: &str) -> Result<(), String> {
+        self.warnings_of(line).map(drop)
+    }
+
+    /// Runs a command, and returns its standard error.
+    pub fn warnings_of(&self, line: &str) -> Result<String, String> {
         let output = self.story.operator().attempt(line);
         if output.exit_code == 0 {
-            Ok(())
+            Ok(output.stderr)
         } else {
             Err(format!("{line}: {}", output.stderr))
         }
@@ -124,6 +133,7 @@ impl<'a> Team<'a> {
         self.define(Metric::Revenue)?;
         self.define_guardrail()?;
         self.run("flag create checkout")?;
+        self.keep_history_for(self.shop.setting.retention_days)?;
 
         if self.shop.setting.starts_late {
             self.start_experiment()?;
@@ -149,10 +159,11 @@ impl<'a> Team<'a> {
             Experiment::Autopilot => "--autopilot",
             Experiment::Loaded | Experiment::LoadedWithRamp => return Ok(()),
         };
-        self.run(&format!(
+        let warnings = self.warnings_of(&format!(
             "experiment run checkout --name test {} {options}",
             self.metric_options()
-        ))
+        ))?;
+        self.check_write(&warnings)
     }
 
     /// Whether the next person gets the variant. `None` if they are outside the experiment.
@@ -253,7 +264,11 @@ impl<'a> Team<'a> {
         columns
             .retain(|column| !matches!(column, Column::Coupon | Column::Gift) || is_read(column));
         match self.load_file(&self.export_orders(&period), replaces.then_some(&period)) {
-            Ok(()) => self.loads.push(Load { period, columns }),
+            Ok(()) => self.loads.push(Load {
+                period,
+                arrival_ms: self.now_ms(),
+                columns,
+            }),
             // A file without the amount that the experiment is about may be refused.
             Err(_) if !columns.contains(&Column::Total) => {}
             Err(refusal) => return Err(refusal),
@@ -314,6 +329,18 @@ impl<'a> Team<'a> {
         self.founded_ms..*self.nights_ms.last().unwrap()
     }
 
+    fn reload_orders(&mut self) -> Result<(), String> {
+        self.make_room(1)?;
+        self.load_orders(self.whole_period(), true)
+    }
+
+    /// Loads both tables again, with all columns.
+    pub fn reload_tables(&mut self) -> Result<(), String> {
+        self.columns = Column::ALL.map(|column| (column, false)).into();
+        self.reload_orders()?;
+        self.load_exposures()
+    }
+
     fn correct_prices(&mut self) -> Result<(), String> {
         self.columns.insert(Column::Total, false);
         for index in 0..self.shop.orders.len() {
@@ -321,7 +348,7 @@ impl<'a> Team<'a> {
                 self.shop.orders[index].total += 1.5;
             }
         }
-        self.load_orders(self.whole_period(), true)
+        self.reload_orders()
     }
 
     pub fn take(&mut self, step: Step) -> Result<(), String> {
@@ -366,14 +393,17 @@ impl<'a> Team<'a> {
             }
             Step::ChooseDirection => {}
             Step::CorrectPrices => self.correct_prices()?,
-            Step::ReloadEverything => self.load_orders(self.whole_period(), true)?,
+            Step::ReloadEverything => self.reload_orders()?,
             Step::RestartNode => self.story.restart_after(MINUTE),
+            Step::SetRetention(days) if self.has_result => self.set_retention(days)?,
+            Step::SetRetention(_) => {}
         }
 
         if self.has_result {
             self.compare()
         } else {
-            Ok(())
+            // Nothing can warn of an experiment that has not been loaded yet.
+            self.make_room(6)
         }
     }
 }
