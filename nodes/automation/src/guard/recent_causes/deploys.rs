@@ -20,7 +20,8 @@ const JUDGED_PERIODS: i64 = 10;
 const EARLIER_PERIODS: i64 = 30;
 /// Earlier versions show from this many periods before a deploy on whether the harm was there without it.
 const WITNESS_PERIODS: i64 = 3;
-const MIN_WITNESS_REQUESTS: f64 = 20.0;
+/// They must have had over half of it, and be this many standard errors above their past.
+const WITNESS_Z: f64 = 1.5;
 /// The exceptions are searched for so many of the newest harmful deploys.
 const MAX_EXPLAINED: usize = 5;
 
@@ -105,17 +106,16 @@ fn pooled<'a>(
 
 /// A version is not blamed for an outage that earlier versions had too, just before it or beside it.
 fn is_worse(metric: &str, [new, earlier, witnesses]: [Sums; 3], candidates: usize) -> bool {
-    let is_beyond = |rule: &GuardRule, old: Sums| {
-        let tolerated = f64::from(rule.limit_basis_points) / 1e4 * old.mean();
-        new.mean() - old.mean() > tolerated.max(rule.minimum_change)
+    let is_beyond = |rule: &GuardRule| {
+        let tolerated = f64::from(rule.limit_basis_points) / 1e4 * earlier.mean();
+        new.mean() - earlier.mean() > tolerated.max(rule.minimum_change)
     };
-    let is_new_harm = |rule: &GuardRule| {
-        is_beyond(rule, earlier)
-            && (witnesses.n < MIN_WITNESS_REQUESTS || is_beyond(rule, witnesses))
-    };
+    let is_shared = witnesses.mean() > new.mean().midpoint(earlier.mean())
+        && witnesses.z_above(earlier) > WITNESS_Z;
+
     let rules = suggest::requests();
     let rule = rules.iter().find(|rule| rule.metric == metric);
-    rule.is_some_and(is_new_harm) && beats_chance(new.z_above(earlier), candidates)
+    rule.is_some_and(is_beyond) && beats_chance(new.z_above(earlier), candidates) && !is_shared
 }
 
 /// For how long deploys can be found.

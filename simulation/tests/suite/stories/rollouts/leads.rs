@@ -229,7 +229,11 @@ fn a_deploy_is_not_blamed_for_an_outage_that_began_before_it() {
     Shop::play(1, |shop| {
         shop.traffic(calm);
         shop.story.wait(30 * SECOND);
-        shop.traffic(|app| app.serve(60, |app, request| request.failed = app.happens(0.3)));
+        // By chance, the outage may look a little worse after the deploy.
+        shop.traffic(|app| {
+            let rate = if app.version == 1 { 0.25 } else { 0.35 };
+            app.serve(60, |app, request| request.failed = app.happens(rate));
+        });
         shop.story.wait(6 * SECOND);
         shop.application().version = 2;
         shop.story.wait(8 * SECOND);
