@@ -9,6 +9,7 @@ import itertools
 import json
 import os
 import re
+import socket
 import sys
 import time
 from contextlib import ExitStack
@@ -180,6 +181,35 @@ def check_label_sets(cluster: Cluster, count: int) -> None:
     print(f"{count} label sets: memory went from {before} to {resident_mib()} MiB")
 
 
+def check_broken_upload(cluster: Cluster) -> None:
+    """A sender that goes away within a batch has not sent one that is too large, which would hold every rollout."""
+    host, port = cluster.address.rsplit(":", 1)
+    head = f"POST /v1/traces HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: 5000\r\n\r\n"
+    with socket.create_connection((host, int(port)), timeout=10) as sender:
+        sender.sendall(f"{head}{{".encode())
+        sender.shutdown(socket.SHUT_WR)
+        status = sender.makefile().readline()
+    assert " 503 " in status, status
+
+
+def check_many_log_lines(cluster: Cluster) -> None:
+    """A request's log lines count for the flag that its span names later."""
+    create_flag(cluster, "chatty")
+    now, trace = time.time_ns(), "ab" * 16
+    lines = [{"traceId": trace, "timeUnixNano": str(now + n), "body": {"stringValue": "item"}} for n in range(200)]
+    assert cluster.post("/v1/logs", {"resourceLogs": [{"scopeLogs": [{"logRecords": lines}]}]}) == (200, {})
+    span = {
+        "traceId": trace,
+        "spanId": "cd" * 8,
+        "name": "GET /items",
+        "startTimeUnixNano": str(now - 1_000_000),
+        "endTimeUnixNano": str(now),
+        "attributes": [{"key": "feature_flag.chatty", "value": {"stringValue": "on"}}],
+    }
+    assert cluster.post("/v1/traces", {"resourceSpans": [{"scopeSpans": [{"spans": [span]}]}]}) == (200, {})
+    wait_for("all log lines", lambda: series(cluster, "chatty").get("log.error", {}).get("count") == len(lines))
+
+
 def check_errors_and_tokens(cluster: Cluster) -> None:
     body = counters(range(1))
     assert cluster.post("/v1/metrics", {"resourceMetrics": 3})[0] == 400
@@ -228,6 +258,8 @@ def main() -> None:
         print(cluster.run("telemetry show --flag grpc-delta"))
         check_prometheus(cluster, stack)
         check_label_sets(cluster, 100_000 if "--flood" in sys.argv else 1_000)
+        check_broken_upload(cluster)
+        check_many_log_lines(cluster)
         check_errors_and_tokens(cluster)
 
 
