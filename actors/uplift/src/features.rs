@@ -8,7 +8,7 @@ use featureops_proto::v1::condition::Operator;
 use ndarray::Array2;
 use prost_types::Value;
 
-use crate::Error;
+use crate::{Data, Error};
 
 pub const BINS: usize = 32;
 const MAX_LEVELS: usize = 30;
@@ -48,6 +48,31 @@ impl Column {
             name: name.to_owned(),
             values: Values::Categories { levels, codes },
         }
+    }
+
+    /// The users of control and of the treatment who have an outcome, for each common value and last for all others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn users_by_variant(&self, data: &Data) -> Vec<[u64; 2]> {
+        let rows: Vec<usize> = (0..self.rows().min(data.treated.len()))
+            .filter(|row| data.outcomes.get(*row).is_some_and(|value| !value.is_nan()))
+            .collect();
+        let count = |rows: &[usize]| {
+            let treated = rows.iter().filter(|row| data.treated[**row]).count();
+            [(rows.len() - treated) as u64, treated as u64]
+        };
+
+        let mut counts: Vec<[u64; 2]> = self
+            .groups(&rows, 1)
+            .iter()
+            .map(|(_, members)| count(members))
+            .collect();
+        let others = counts.iter().fold(count(&rows), |left, taken| {
+            [left[0] - taken[0], left[1] - taken[1]]
+        });
+        counts.push(others);
+
+        counts
     }
 
     pub(crate) fn rows(&self) -> usize {

@@ -23,6 +23,46 @@ fn estimate(rows: &[usize], value: impl Fn(usize) -> f64) -> UpliftEstimate {
     }
 }
 
+/// By row, scores whose mean is the plain difference between the variants' rewards, and whose spread gives its error.
+///
+/// Adjusting for the features would remove a part of the effect, if the variant has changed one of them.
+fn plain_scores(problem: &Problem) -> Vec<f64> {
+    let is_treated = &problem.data.treated;
+    let (treated, control): (Vec<usize>, Vec<usize>) =
+        problem.labelled.iter().partition(|row| is_treated[**row]);
+    let treated_mean = mean(&treated, |row| problem.rewards[row]);
+    let control_mean = mean(&control, |row| problem.rewards[row]);
+    let share = treated.len() as f64 / problem.labelled.len() as f64;
+
+    let score = |(reward, is_treated): (&f64, &bool)| {
+        let deviation = if *is_treated {
+            (reward - treated_mean) / share
+        } else {
+            (control_mean - reward) / (1.0 - share)
+        };
+        treated_mean - control_mean + deviation
+    };
+
+    problem.rewards.iter().zip(is_treated).map(score).collect()
+}
+
+/// How well the features predict the variant, if that is beyond chance.
+fn assignment_auc(problem: &Problem, users: &[Prediction]) -> Option<f64> {
+    let rows = &problem.labelled;
+    let is_treated = &problem.data.treated;
+    let (scores, labels): (Vec<f64>, Vec<bool>) = rows
+        .iter()
+        .map(|row| (users[*row].assignment, is_treated[*row]))
+        .unzip();
+
+    let share = mean(rows, |row| f64::from(is_treated[row]));
+    let error = (12.0 * rows.len() as f64 * share * (1.0 - share))
+        .sqrt()
+        .recip();
+
+    auc(&scores, &labels).filter(|auc| *auc > 0.5 + 4.0 * error)
+}
+
 /// One-sided test that predictions and doubly robust scores covary.
 fn heterogeneity_p_value(rows: &[usize], users: &[Prediction]) -> f64 {
     let average = mean(rows, |row| users[row].robust);
@@ -40,6 +80,8 @@ fn heterogeneity_p_value(rows: &[usize], users: &[Prediction]) -> f64 {
 struct Reporter<'a> {
     problem: &'a Problem<'a>,
     users: &'a [Prediction],
+    /// The plain difference between the variants.
+    average: UpliftEstimate,
     /// The recommended policy, by row.
     targeted: Vec<bool>,
 }
@@ -204,7 +246,7 @@ impl Reporter<'_> {
                 format!("{difference:+.3} per user")
             }
         };
-        let effect = estimate(labelled, |row| options.sign() * self.users[row].robust);
+        let effect = self.average;
 
         format!(
             "On average, '{treatment}' changes {outcome} by {} (95% interval {} to {}).",
@@ -212,6 +254,21 @@ impl Reporter<'_> {
             change(effect.lower),
             change(effect.upper)
         )
+    }
+
+    /// After a random assignment, the scores are centered on the plain average effect.
+    fn scores(&self, resemblance: &[f64], is_random: bool) -> Vec<Score> {
+        let sign = self.problem.options.sign();
+        let adjusted = sign * mean(&self.problem.labelled, |row| self.users[row].robust);
+        let shift = f64::from(is_random) * (self.average.estimate - adjusted);
+        let score = |(row, user): (usize, &Prediction)| Score {
+            uplift: sign * user.improvement + shift,
+            propensity: user.engagement,
+            look_alike: resemblance.get(row).copied(),
+            targeted: self.targeted[row],
+        };
+
+        self.users.iter().enumerate().map(score).collect()
     }
 
     fn summary(&self, heterogeneity: bool) -> String {
@@ -241,7 +298,12 @@ impl Reporter<'_> {
     }
 }
 
-fn notes(problem: &Problem, fit: &CrossFit, used: &[String]) -> Vec<String> {
+fn notes(
+    problem: &Problem,
+    fit: &CrossFit,
+    used: &[String],
+    assignment_auc: Option<f64>,
+) -> Vec<String> {
     let rows = &problem.labelled;
     let data = problem.data;
     let unused = data
@@ -277,19 +339,12 @@ fn notes(problem: &Problem, fit: &CrossFit, used: &[String]) -> Vec<String> {
             .map(|rows| format!("Each fold trained on a random {rows} users.")),
     );
 
-    let (scores, labels): (Vec<f64>, Vec<bool>) = rows
-        .iter()
-        .map(|row| (fit.users[*row].assignment, data.treated[*row]))
-        .unzip();
-
-    let share = mean(rows, |row| f64::from(data.treated[row]));
-    let error = (12.0 * rows.len() as f64 * share * (1.0 - share))
-        .sqrt()
-        .recip();
-    if let Some(auc) = auc(&scores, &labels).filter(|auc| *auc > 0.5 + 4.0 * error) {
+    if let Some(auc) = assignment_auc {
+        let adjusted = problem.options.sign() * mean(rows, |row| fit.users[row].robust);
         notes.push(format!(
             "The features predict the variant (AUC {auc:.2}): assignment was not random, or a feature was measured after treatment. \
-             Effects are adjusted for the features; Qini is not."
+             Adjusted for the features, the average effect is {adjusted:+.4} per user. The effects of groups and the scores are \
+             adjusted too; Qini is not."
         ));
     }
 
@@ -310,25 +365,24 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
     let users = fit.users.as_slice();
     let p_value = heterogeneity_p_value(rows, users);
     let heterogeneity = p_value < 0.05;
-    let (predicted, robust): (Vec<f64>, Vec<f64>) = rows
+    let plain = plain_scores(problem);
+    let (predicted, measured): (Vec<f64>, Vec<f64>) = rows
         .iter()
         .map(|row| {
-            (
-                if heterogeneity {
-                    users[*row].improvement
-                } else {
-                    0.0
-                },
-                users[*row].robust,
-            )
+            if heterogeneity {
+                (users[*row].improvement, users[*row].robust)
+            } else {
+                (0.0, plain[*row])
+            }
         })
         .unzip();
 
-    let policy = Policy::learn(matrix, rows, &predicted, &robust, options.cost);
+    let policy = Policy::learn(matrix, rows, &predicted, &measured, options.cost);
     let rules = policy.rules(matrix, options);
     let reporter = Reporter {
         problem,
         users,
+        average: estimate(rows, |row| options.sign() * plain[row]),
         targeted: (0..users.len())
             .map(|row| policy.treats(matrix, row))
             .collect(),
@@ -371,6 +425,7 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
         weight: fit.weights[at],
     };
 
+    let assignment_auc = assignment_auc(problem, users);
     let report = UpliftReport {
         outcome: options.outcome.clone(),
         is_rate: rows
@@ -380,7 +435,7 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
         control: options.control.clone(),
         users: rows.len() as u32,
         treated_users: rows.iter().filter(|row| data.treated[**row]).count() as u32,
-        average_effect: Some(estimate(rows, |row| options.sign() * users[row].robust)),
+        average_effect: Some(reporter.average),
         qini: qini.coefficient,
         qini_lower: qini.coefficient - radius,
         qini_upper: qini.coefficient + radius,
@@ -414,21 +469,12 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
             .iter()
             .map(|column| reporter.fairness(column))
             .collect(),
-        notes: notes(problem, fit, &features),
+        notes: notes(problem, fit, &features, assignment_auc),
         features,
     };
 
-    let score = |(row, user): (usize, &Prediction)| Score {
-        uplift: options.sign() * user.improvement,
-        propensity: user.engagement,
-        look_alike: resemblance.get(row).copied(),
-        targeted: reporter.targeted[row],
-    };
-
-    Fit {
-        report,
-        scores: users.iter().enumerate().map(score).collect(),
-    }
+    let scores = reporter.scores(&resemblance, assignment_auc.is_none());
+    Fit { report, scores }
 }
 
 /// The rows in the order of their predicted improvement, the largest first.

@@ -5,7 +5,7 @@ use featureops_proto::v1::{Condition, Rule};
 
 use crate::features::Matrix;
 use crate::tree::{Limits, Sample, Tree};
-use crate::{MIN_USERS, Options, mean_and_error};
+use crate::{MIN_USERS, Options, Z_95, mean_and_error};
 
 const DEPTH: usize = 3;
 /// The least share of users in a leaf, and of the predictions' variance that a split explains.
@@ -46,7 +46,10 @@ impl Evidence<'_> {
             self.segments
                 .push((name, positions.iter().map(|at| self.rows[*at]).collect()));
             let (improvement, error) = mean_and_error(positions, |at| self.robust[at]);
-            return Tree::Leaf(f64::from(improvement - Z_ONE_SIDED * error > self.cost));
+
+            // Advice for all users must agree with the interval of the average effect.
+            let z = if path.is_empty() { Z_95 } else { Z_ONE_SIDED };
+            return Tree::Leaf(f64::from(improvement - z * error > self.cost));
         };
 
         let column = &self.matrix.features[feature];

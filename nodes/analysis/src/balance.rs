@@ -17,6 +17,36 @@ use crate::input::{Layout, Read};
 /// Units of a segment below which it is looked at with others as small.
 const SEGMENT_UNITS: u64 = 20;
 
+/// The p-value, if it is below `threshold`, of two variants having the same distribution of a column.
+///
+/// `counts` are the users of control and of the other variant, for each of the column's values.
+#[doc(hidden)]
+pub fn unequal_spread(counts: impl IntoIterator<Item = [u64; 2]>, threshold: f64) -> Option<f64> {
+    let (mut common, rare): (Vec<[u64; 2]>, Vec<[u64; 2]>) = counts
+        .into_iter()
+        .partition(|[control, treated]| control + treated >= SEGMENT_UNITS);
+    common.push([
+        rare.iter().map(|[control, _]| control).sum(),
+        rare.iter().map(|[_, treated]| treated).sum(),
+    ]);
+    let (control, treated): (Vec<u64>, Vec<u64>) = common
+        .into_iter()
+        .map(|[control, treated]| (control, treated))
+        .unzip();
+
+    same_shares(&control, &treated).filter(|p_value| *p_value < threshold)
+}
+
+/// What [`unequal_spread`] found. The caller adds what follows from it.
+#[doc(hidden)]
+#[must_use]
+pub fn changed_column_text([variant, control]: [&str; 2], column: &str, p_value: f64) -> String {
+    format!(
+        "{variant} and {control} have different distributions of {column} (p = {}): the treatment may affect this column",
+        p_text(p_value)
+    )
+}
+
 /// All findings; `threshold` as of the sample ratio.
 pub fn balance(read: &Read, layout: &Layout, threshold: f64) -> Vec<Finding> {
     let Some((control, treatments)) = read.whole.split_first() else {
@@ -149,33 +179,23 @@ impl Pair<'_> {
     fn segments(&self, segments: &[(String, String, Vec<Sums>)], at: usize) -> Vec<Finding> {
         let columns = &self.layout.segments;
         let one = |column: &String| {
-            let mut control = Vec::new();
-            let mut treatment_counts = Vec::new();
-            let mut rest = (0, 0);
-            for (_, _, arms) in segments.iter().filter(|(name, _, _)| name == column) {
-                let before = arms.first()?.units;
-                let here = arms.get(at)?.units;
-                if before + here < SEGMENT_UNITS {
-                    rest = (rest.0 + before, rest.1 + here);
-                } else {
-                    control.push(before);
-                    treatment_counts.push(here);
-                }
-            }
-
-            control.push(rest.0);
-            treatment_counts.push(rest.1);
-            let p = same_shares(&control, &treatment_counts)?;
+            let counts = segments
+                .iter()
+                .filter(|(name, _, _)| name == column)
+                .filter_map(|(_, _, arms)| Some([arms.first()?.units, arms.get(at)?.units]));
+            let bound = self.threshold / (columns.len() * self.arms).max(1) as f64;
+            let p_value = unequal_spread(counts, bound)?;
             let text = format!(
-                "{} and {} have different distributions of {column} (p = {}): the treatment may affect this column, so its \
-                 segments are not comparable; use a column measured before exposure",
-                self.arm,
-                self.layout.control,
-                p_text(p)
+                "{}, so its segments are not comparable{}; use a column measured before exposure",
+                changed_column_text([self.arm, &self.layout.control], column, p_value),
+                if self.layout.discover {
+                    " and are not searched"
+                } else {
+                    ""
+                }
             );
 
-            let bound = self.threshold / (columns.len() * self.arms).max(1) as f64;
-            (p < bound).then(|| self.finding("unbalanced_segment", text, false))
+            Some(self.finding("unbalanced_segment", text, false))
         };
 
         columns.iter().filter_map(one).collect()

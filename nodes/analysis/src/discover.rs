@@ -1,10 +1,13 @@
 //! `--discover`: segments of a file in which the effect on the first metric differs, as messages: the same that a live experiment's
 //! search has, on the same page.
 
-use featureops_decision::analysis::segments::{Against, Finding, Search, discover};
+use featureops_decision::analysis::segments::{
+    Against, Discovery, Finding, Search, SearchError, Units, discover,
+};
 use featureops_proto::v1::{SegmentCondition, SegmentConfirmation, SegmentFinding, SegmentSearch};
 use serde_json::{Value, json};
 
+use super::balance::unequal_spread;
 use super::metrics::Metric;
 use super::report::Report;
 use super::sample::Named;
@@ -36,7 +39,7 @@ pub fn message_of(finding: &Finding, variant: &str, number: usize) -> SegmentFin
 /// The mean outcome of control's users. `None` if there are none.
 #[doc(hidden)]
 #[must_use]
-pub fn control_mean(units: &featureops_decision::analysis::segments::Units) -> Option<f64> {
+pub fn control_mean(units: &Units) -> Option<f64> {
     let of_control = units
         .outcomes
         .iter()
@@ -45,6 +48,119 @@ pub fn control_mean(units: &featureops_decision::analysis::segments::Units) -> O
     let users = of_control.clone().count();
 
     (users > 0).then(|| of_control.map(|(outcome, _)| outcome).sum::<f64>() / users as f64)
+}
+
+/// Removes the dimensions that differ between the two variants, and returns their names.
+fn leave_out_changed(units: &mut Units, threshold: f64) -> Vec<String> {
+    let threshold = threshold / units.dimensions.len().max(1) as f64;
+    let dimensions = std::mem::take(&mut units.dimensions);
+    let columns = std::mem::take(&mut units.codes);
+    let mut changed = Vec::new();
+
+    for (dimension, codes) in dimensions.into_iter().zip(columns) {
+        let mut counts = vec![[0_u64; 2]; dimension.values.len()];
+        for (code, is_treated) in codes.iter().zip(&units.treated) {
+            if let Some([control, treated]) = counts.get_mut(usize::from(*code)) {
+                *control += u64::from(!is_treated);
+                *treated += u64::from(*is_treated);
+            }
+        }
+
+        if unequal_spread(counts, threshold).is_some() {
+            changed.push(dimension.name);
+        } else {
+            units.dimensions.push(dimension);
+            units.codes.push(codes);
+        }
+    }
+
+    changed
+}
+
+/// The difference between the variants' means among some units, and its standard error.
+fn plain_difference(units: &Units, is_chosen: impl Fn(usize) -> bool) -> Option<(f64, f64)> {
+    let mean_and_variance = |wanted: bool| {
+        let outcomes: Vec<f64> = (units.outcomes.iter().zip(&units.treated).enumerate())
+            .filter(|(at, (_, is_treated))| **is_treated == wanted && is_chosen(*at))
+            .map(|(_, (outcome, _))| *outcome)
+            .collect();
+        let count = outcomes.len() as f64;
+        let mean = outcomes.iter().sum::<f64>() / count;
+        let squares: f64 = outcomes.iter().map(|value| (value - mean).powi(2)).sum();
+
+        (outcomes.len() > 1).then(|| (mean, squares / (count - 1.0) / count))
+    };
+    let (control, control_variance) = mean_and_variance(false)?;
+    let (treated, treated_variance) = mean_and_variance(true)?;
+
+    Some((
+        treated - control,
+        (control_variance + treated_variance).sqrt(),
+    ))
+}
+
+/// A finding is tested on half of the units. Its figures become those of all units, as a breakdown shows them.
+fn with_plain_effects(finding: Finding, units: &Units) -> Option<Finding> {
+    let locate = |(name, value): &(String, String)| {
+        let mut columns = units.dimensions.iter().zip(&units.codes);
+        let (dimension, codes) = columns.find(|(dimension, _)| dimension.name == *name)?;
+        let code = dimension.values.iter().position(|known| known == value)?;
+        Some((codes, u16::try_from(code).ok()?))
+    };
+    let conditions: Vec<(&Vec<u16>, u16)> = finding
+        .conditions
+        .iter()
+        .map(locate)
+        .collect::<Option<_>>()?;
+    let is_inside = |at: usize| {
+        conditions
+            .iter()
+            .all(|(codes, code)| codes.get(at) == Some(code))
+    };
+
+    let (effect, error) = plain_difference(units, is_inside)?;
+    let (others, _) = plain_difference(units, |at| !is_inside(at))?;
+    Some(Finding {
+        effect,
+        error,
+        others,
+        ..finding
+    })
+}
+
+/// The search of a file and of a live experiment, for one variant against control.
+///
+/// It also returns the dimensions that it left out, because they differ between the variants at `threshold`.
+///
+/// # Errors
+/// Inconsistent columns, or numbers outside their range.
+#[doc(hidden)]
+pub fn search_pair(
+    mut units: Units,
+    search: Search,
+    threshold: f64,
+) -> Result<(Discovery, Vec<String>), SearchError> {
+    let changed = leave_out_changed(&mut units, threshold);
+    let mut found = discover(&units, search)?;
+    found.findings = found
+        .findings
+        .into_iter()
+        .filter_map(|finding| with_plain_effects(finding, &units))
+        .collect();
+
+    Ok((found, changed))
+}
+
+/// Why no segment was tested, given the dimensions that were left out.
+#[doc(hidden)]
+#[must_use]
+pub fn nothing_searched(changed: &[String]) -> String {
+    match changed.first() {
+        Some(name) => format!(
+            "{name} differs between the variants, so its segments are not comparable, and no other segment has enough users"
+        ),
+        None => TOO_FEW.to_owned(),
+    }
 }
 
 /// Looks into the sample, for each arm against control.
@@ -71,22 +187,23 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
     }
 
     // Error shared over the arms.
-    let alpha = report.alpha / report.arms.len().saturating_sub(1).max(1) as f64;
+    let treatments = report.arms.len().saturating_sub(1).max(1) as f64;
+    let alpha = report.alpha / treatments;
+    let mut changed_columns = Vec::new();
     for (at, (arm, _)) in report.arms.iter().enumerate().skip(1) {
         let units = named.pair(at);
         answer.is_rate = metric.kind == crate::metrics::Kind::Proportion;
         answer.control_mean = control_mean(&units).filter(|_| metric.kind.adjusts());
         let treated = units.treated.iter().filter(|treated| **treated).count();
         let treated_share = treated as f64 / units.treated.len().max(1) as f64;
-        match discover(
-            &units,
-            Search {
-                treated_share,
-                alpha,
-                steady: true,
-            },
-        ) {
-            Ok(found) => {
+        let search = Search {
+            treated_share,
+            alpha,
+            steady: true,
+        };
+        match search_pair(units, search, report.srm_threshold / treatments) {
+            Ok((found, changed)) => {
+                changed_columns.extend(changed);
                 answer.units = answer.units.max(found.units);
                 answer.candidates = answer.candidates.max(found.candidates);
                 let told = found.findings.iter().take(TOLD_MAX).enumerate();
@@ -105,7 +222,7 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
     }
 
     if answer.candidates == 0 && answer.unavailable.is_empty() {
-        answer.unavailable = TOO_FEW.to_owned();
+        answer.unavailable = nothing_searched(&changed_columns);
     }
     answer
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::compare::{Line, lines};
 use super::hygiene::{hygiene, json_of};
 use super::tester::Tester;
-use super::verdict::{Verdict, decide, reading};
+use super::verdict::{Verdict, believed_among_arms, decide, reading};
 use super::{Method, Options};
 use crate::InputError;
 use crate::input::{Layout, Read};
@@ -120,6 +120,39 @@ impl<'a> Report<'a> {
         self.hygiene
             .iter()
             .find(|finding| finding.blocks && concerns(finding))
+    }
+
+    /// A line's direction after the correction that the recommendation applies to it, and the corrected p-value if there
+    /// is a correction. A gain in the primary metric is corrected over the variants. Secondary metrics and segments are
+    /// corrected over all such tests. Guardrails are not corrected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn corrected(&self, line: &Line<'_>) -> (i8, Option<f64>) {
+        let direction = line.direction();
+        let is_primary = self
+            .lines
+            .first()
+            .is_some_and(|first| first.metric == line.metric);
+        if line.segment.is_some() || (!is_primary && line.metric.guardrail.is_none()) {
+            return (direction * i8::from(line.believed), Some(line.adjusted_p));
+        }
+        if !is_primary || self.arms.len() <= 2 || self.method == Method::Bayes {
+            return (direction, None);
+        }
+
+        let rivals = || {
+            let lines = self.lines.iter();
+            lines.filter(|rival| rival.segment.is_none() && rival.metric == line.metric)
+        };
+        let p_values: Vec<f64> = rivals().map(|rival| rival.ln_p().exp()).collect();
+        let adjusted = rivals()
+            .zip(correct(&p_values, self.alpha, Correction::Holm).adjusted)
+            .find(|(rival, _)| rival.arm == line.arm);
+
+        (
+            direction.min(i8::from(believed_among_arms(self, line))),
+            adjusted.map(|(_, p_value)| p_value),
+        )
     }
 
     /// The whole report.

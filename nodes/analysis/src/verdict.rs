@@ -613,7 +613,7 @@ fn underpowered_text(report: &Report<'_>, primary: &Line<'_>) -> String {
 }
 
 /// A belief is no test; it stands as it is.
-fn believed_among_arms(report: &Report<'_>, primary: &Line<'_>) -> bool {
+pub(crate) fn believed_among_arms(report: &Report<'_>, primary: &Line<'_>) -> bool {
     if report.method == Method::Bayes {
         return true;
     }

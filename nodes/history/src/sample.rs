@@ -32,8 +32,12 @@ pub struct SampledUser {
 #[non_exhaustive]
 pub struct Sample {
     pub dimensions: Vec<String>,
+    /// The first to enroll come first.
     pub users: Vec<SampledUser>,
     pub is_ratio: bool,
+    /// It holds one user in 2 to this power.
+    #[doc(hidden)]
+    pub halvings: u32,
 }
 
 /// The most common attributes that are categories, and each object's values of them.
@@ -128,7 +132,11 @@ pub fn sample(source: &Source, plan: &Plan, named: &[String]) -> Result<Sample> 
         .next()
         .and_then(|figures| figures.sampler);
 
-    let mut users = sampler.unwrap_or_default().users;
+    let Sampler {
+        mut users,
+        halvings,
+        ..
+    } = sampler.unwrap_or_default();
     users.sort_by_key(|(unit, ..)| unit.time_ms);
     let objects: Vec<Box<[u8]>> = users
         .iter_mut()
@@ -158,5 +166,6 @@ pub fn sample(source: &Source, plan: &Plan, named: &[String]) -> Result<Sample> 
         dimensions,
         users: users.into_iter().zip(values).map(user).collect(),
         is_ratio,
+        halvings,
     })
 }

@@ -151,7 +151,8 @@ fn forest(report: &Report<'_>, lines: &[(&Line<'_>, &Scaled)]) -> String {
     for ((line, _), (low, estimate, high)) in lines.iter().zip(&spans) {
         let y = place(&mut picture, report, before, line, 27.0) + 13.5;
         before = Some(*line);
-        let class = class(line.direction());
+        let (direction, _) = report.corrected(line);
+        let class = class(direction);
         let (left, cut_left) = picture.x(*low);
         let (right, cut_right) = picture.x(*high);
         let (dot, _) = picture.x(*estimate);

@@ -16,6 +16,7 @@ pub mod past_events;
 pub mod replay;
 pub mod segment_units;
 pub mod uplift;
+mod user_rows;
 
 use featureops_terminal::failure::Failure;
 

@@ -34,7 +34,8 @@ pub fn covers(state: &State, experiment: &Experiment) -> bool {
 }
 
 impl History {
-    /// An experiment's users with their kept attributes and their value of a metric. It blocks.
+    /// All of an experiment's users with their kept attributes and their value of a metric, also those whose window is
+    /// open. To compare variants, take only those whom the result counts, with `ResultUsers`. It blocks.
     ///
     /// # Errors
     /// Events are missing, so a finding could be wrong.
@@ -51,7 +52,16 @@ impl History {
             ..Default::default()
         };
 
-        let question = Question::new(state.clone(), key, request, OwnEvents::default())?;
+        let mut question = Question::new(state.clone(), key, request, OwnEvents::default())?;
+        let is_guardrail = metric != experiment.primary_metric
+            && experiment
+                .guardrails
+                .iter()
+                .any(|guardrail| guardrail.metric == metric);
+        for metric_plan in &mut question.plan.metrics {
+            metric_plan.wait_for_settled_rows(is_guardrail);
+        }
+
         let source = question.open(self, Arc::default())?;
         let sample = query::sample(&source, &question.plan, named).map_err(unavailable)?;
         match question

@@ -15,7 +15,10 @@ const RAMP_SLACK_MS: i64 = 36 * 3_600_000;
 
 /// An experiment's view, with its users wherever they are kept.
 pub(super) fn view(state: &State, environment: &str, id: &str) -> Option<ExperimentView> {
-    let mut view = state.experiment_view(environment, id)?;
+    state.experiment_view(environment, id).map(with_users)
+}
+
+pub(super) fn with_users(mut view: ExperimentView) -> ExperimentView {
     if view.experiment.external.is_some() {
         let inputs = as_ledger(&view.inputs, &view.experiment.primary_metric);
         view.arms = (0..inputs.arms.len())
@@ -31,7 +34,7 @@ pub(super) fn view(state: &State, environment: &str, id: &str) -> Option<Experim
         view.inputs.allocation_version =
             view.inputs.allocation_version.max(runs(&view).len() as u32);
     }
-    Some(view)
+    view
 }
 
 fn runs(view: &ExperimentView) -> &[WeightRun] {

@@ -20,6 +20,7 @@ pub mod obstacles;
 mod outcome;
 mod phases;
 pub(crate) mod query;
+pub(crate) mod result_users;
 mod segments;
 pub(crate) mod skew;
 #[doc(hidden)]
@@ -36,7 +37,7 @@ use featureops_core::refusal;
 use featureops_decision::analysis::bayes::Prior;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::hygiene::{Finding, is_non_negative};
-use featureops_decision::internal::result::Context;
+use featureops_decision::internal::result::{Context, is_from_history};
 use featureops_decision::{follow_up, sample_ratio};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::words::FindingId;
@@ -44,8 +45,8 @@ use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{
-    AnalyzeExperimentRequest, ExperimentAnalysis, ExperimentResult, NotableSegment, ResultMetric,
-    SegmentSearch, SkewedSegment, StatedSentence, experiment,
+    AnalyzeExperimentRequest, ExperimentAnalysis, ExperimentResult, HistorySums, NotableSegment,
+    ResultMetric, SegmentSearch, SkewedSegment, StatedSentence, experiment,
 };
 use featureops_state::{ExperimentView, State, strata_digest};
 use outcome::Outcome;
@@ -215,7 +216,25 @@ impl Material {
     #[must_use]
     pub fn of(state: &State, environment: &str, id: &str) -> Option<Self> {
         let view = external::view(state, environment, id)?;
-        Some(Self {
+        Some(Self::of_view(state, environment, id, view))
+    }
+
+    /// As it will be once these sums of its last phase are stored.
+    pub(crate) fn with_sums(
+        state: &State,
+        environment: &str,
+        id: &str,
+        sums: &HistorySums,
+    ) -> Option<Self> {
+        let mut view = state.experiment_view(environment, id)?;
+        view.inputs.optimizer.as_mut()?.result.as_mut()?.history = Some(sums.clone());
+        let view = external::with_users(view);
+
+        Some(Self::of_view(state, environment, id, view))
+    }
+
+    fn of_view(state: &State, environment: &str, id: &str, view: ExperimentView) -> Self {
+        Self {
             look: Look::of(state, environment, &view),
             traffic: Traffic::of(state, environment, id, &view),
             scale: gain::Scale::of(state, environment, &view),
@@ -229,7 +248,7 @@ impl Material {
             windows: windows::of(state, environment, &view),
             skewed_segment: skew::in_ledger(state, &view),
             view,
-        })
+        }
     }
 
     /// To be held against that of later.
@@ -242,7 +261,7 @@ impl Material {
         &self.view
     }
 
-    /// Searches the history for segments, if the ledger has no sample and the history has the experiment. It blocks.
+    /// Searches the history for segments, unless the result's users come from the ledger's sample. It blocks.
     #[must_use]
     pub fn segments_in_history(
         &self,
@@ -250,7 +269,10 @@ impl Material {
         state: &State,
         question: &Question,
     ) -> Option<SegmentSearch> {
-        segments::search_history(automation, state, &self.view, question, &self.traffic)
+        let result = self.outcome().ok()?.found.result;
+        let subject = (&self.view, &result);
+
+        segments::search_history(automation, state, subject, question, &self.traffic)
     }
 
     /// Puts the history's segments into an analysis and its result, if it has any to search. It blocks.
@@ -271,7 +293,7 @@ impl Material {
         if let Some(result) = answer
             .result
             .as_mut()
-            .filter(|_| searched.unavailable.is_empty())
+            .filter(|result| searched.unavailable.is_empty() && !segments::is_too_early(result))
         {
             result.segments = segments::notable(&searched);
             confirmation::advise(result, &self.view.experiment);
@@ -279,20 +301,28 @@ impl Material {
         answer.segments = Some(searched);
     }
 
-    /// The segments that a result names. It blocks.
+    /// The result, unless it is too early to name segments.
+    pub(crate) fn result_for_segments(&self) -> Option<ExperimentResult> {
+        let result = self.outcome().ok()?.found.result;
+
+        (!segments::is_too_early(&result)).then_some(result)
+    }
+
+    /// The segments that a result from the history names. It blocks.
     pub(crate) fn notable_segments(
         &self,
         automation: &crate::Automation,
         state: &State,
+        result: &ExperimentResult,
     ) -> Vec<NotableSegment> {
         let Ok(question) = question(&AnalyzeExperimentRequest::default()) else {
             return Vec::new();
         };
-        let searched = self.segments_in_history(automation, state, &question);
-        segments::notable(
-            &searched
-                .unwrap_or_else(|| segments::search(state, &self.view, &question, &self.traffic)),
-        )
+        let subject = (&self.view, result);
+
+        segments::search_history(automation, state, subject, &question, &self.traffic)
+            .map(|searched| segments::notable(&searched))
+            .unwrap_or_default()
     }
 
     fn outcome(&self) -> Result<Outcome, Status> {
@@ -328,20 +358,21 @@ impl Material {
         let asked = (is_own_test(question) && !is_default(question))
             .then(|| self.outcome_in(context))
             .transpose()?;
-        let mut answer = analyze(view, self.outcome()?, asked, &self.traffic, question)?;
+        let outcome = self.outcome()?;
+        let subject = (view, &outcome.found.result);
+        let searched =
+            sampled.map(|state| segments::search(state, subject, question, &self.traffic));
+        let mut answer = analyze(view, outcome, asked, &self.traffic, question)?;
         answer.position = featureops_core::request::position(self.position);
         answer.log_time = featureops_proto::timestamp_if_set(self.log_time_ms);
         answer.earlier_phases = phases::results(view, &self.phases);
-        let question = Question {
-            horizon: answer.horizon,
-            ..question.clone()
-        };
 
-        if let Some(state) = sampled {
-            self.add_segments(
-                segments::search(state, view, &question, &self.traffic),
-                &mut answer,
-            );
+        match searched {
+            Some(searched) if !is_from_history(&view.inputs) => {
+                self.add_segments(searched, &mut answer);
+            }
+            // A result from the history names only the segments that were found there.
+            searched => answer.segments = searched,
         }
 
         Ok(answer)

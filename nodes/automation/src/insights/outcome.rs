@@ -97,6 +97,9 @@ impl Outcome {
             }
         }
 
+        if super::segments::is_too_early(&found.result) {
+            found.result.segments.clear();
+        }
         found.result.name.clone_from(&view.experiment.name);
         found.result.external = view.experiment.external.is_some();
         found.result.action = action(view, &found);

@@ -2,20 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use featureops_analysis::discover::{TOLD_MAX, TOO_FEW, message_of};
+use featureops_analysis::discover::{TOLD_MAX, message_of, nothing_searched, search_pair};
 use featureops_analysis::live::Question;
-use featureops_core::ingest::fixed_point::one;
 use featureops_decision::analysis::balance::equal_shares;
-use featureops_decision::analysis::segments::{
-    Dimension, Finding, Search, Units, discover, linearise,
-};
+use featureops_decision::analysis::segments::{Dimension, Finding, Search, Units, linearise};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
-    Arm, Condition, Experiment, MetricInput, NotableSegment, Role, Rule, SegmentCondition,
-    SegmentConfirmation, SegmentFinding, SegmentSearch,
+    Arm, Condition, Experiment, ExperimentResult, MetricInput, NotableSegment, Role, Rule,
+    SegmentCondition, SegmentConfirmation, SegmentFinding, SegmentSearch,
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::{ExperimentView, State};
@@ -23,72 +20,51 @@ use featureops_text::format::value_text;
 use featureops_text::rule::describe_rule;
 
 use super::confirmation::literal;
+use super::result_users::{ResultUsers, are_in_history};
 use super::traffic::Traffic;
 use crate::Automation;
-use crate::history::samples;
 
 const NOTABLE_MAX: usize = 3;
 
-/// Looks for segments under the primary metric, for each arm against control.
+fn unavailable(why: &str) -> SegmentSearch {
+    SegmentSearch {
+        unavailable: why.to_owned(),
+        ..SegmentSearch::default()
+    }
+}
+
+fn primary_metric(view: &ExperimentView) -> Option<&MetricInput> {
+    let mut metrics = view.inputs.metrics.iter();
+    metrics.find(|metric| metric.role() == Role::Primary)
+}
+
+/// Searches the ledger's sample of the result's users, for each arm against control under the primary metric.
 #[must_use]
 pub fn search(
     state: &State,
-    view: &ExperimentView,
+    (view, result): (&ExperimentView, &ExperimentResult),
     question: &Question,
     traffic: &Traffic,
 ) -> SegmentSearch {
-    let unavailable = |why: &str| SegmentSearch {
-        unavailable: why.to_owned(),
-        ..SegmentSearch::default()
-    };
-
-    let Some(metric) = view
-        .inputs
-        .metrics
-        .iter()
-        .find(|metric| metric.role() == Role::Primary)
-    else {
+    let Some(metric) = primary_metric(view) else {
         return unavailable("the experiment has no primary metric");
     };
-
-    let dimensions = &view.experiment.dimensions;
-    if dimensions.is_empty() {
+    if view.experiment.dimensions.is_empty() {
         return unavailable(
             "the experiment declares no dimensions, and the event history was off at its start; set them at \
              creation with --dimension, or see 'featureops history set'",
         );
     }
 
-    let Ok(name) = Name::parse(&view.experiment.name, Collection::Experiments) else {
-        return unavailable("the experiment's name cannot be read");
-    };
-    let sum = |sums: &[i64], slot: u32, scale: u32| {
-        sums.get(slot as usize).copied().unwrap_or_default() as f64 / one(scale)
-    };
-    let users = state
-        .sampled_units(name.environment, name.id)
-        .map(|(unit, values, stay)| {
-            let above = sum(&stay.sums, metric.slot, metric.decimal_scale);
-            (
-                (
-                    unit,
-                    state
-                        .cohort_of(view.experiment.number, unit)
-                        .unwrap_or(usize::MAX),
-                ),
-                stay.arm,
-                values,
-                above,
-                sum(
-                    &stay.sums,
-                    metric.denominator_slot,
-                    metric.denominator_decimal_scale,
-                ),
-            )
-        });
+    match ResultUsers::in_ledger(state, view, result, metric) {
+        Ok(users) => search_users(&users, metric, view, question, traffic),
+        Err(cause) => unavailable(&cause),
+    }
+}
 
-    let rows = Rows::of(users, dimensions.len(), metric.kind() == Kind::Ratio);
-    search_rows(&rows, dimensions, metric, view, question, traffic)
+/// An early result names no segment, because a variant that only makes some users act sooner would stand out.
+pub(super) fn is_too_early(result: &ExperimentResult) -> bool {
+    result.metrics.first().is_some_and(|primary| primary.early)
 }
 
 /// The clearest findings, as a result names them.
@@ -140,86 +116,61 @@ pub(super) fn notable(search: &SegmentSearch) -> Vec<NotableSegment> {
         .collect()
 }
 
-/// Searches for segments among the attributes that the history keeps. `None` if the ledger has a sample, or the history lacks the experiment.
+/// Searches the result's users in the history. `None` if they come from the ledger's sample. It blocks.
 pub fn search_history(
     automation: &Automation,
     state: &State,
-    view: &ExperimentView,
+    (view, result): (&ExperimentView, &ExperimentResult),
     question: &Question,
     traffic: &Traffic,
 ) -> Option<SegmentSearch> {
-    let name = Name::parse(&view.experiment.name, Collection::Experiments).ok()?;
-    let has_sample = !view.experiment.dimensions.is_empty()
-        && state
-            .sampled_units(name.environment, name.id)
-            .next()
-            .is_some();
-
-    if has_sample || !samples::covers(state, &view.experiment) {
+    if !are_in_history(state, view, &[]) {
         return None;
     }
-    let metric = view
-        .inputs
-        .metrics
-        .iter()
-        .find(|metric| metric.role() == Role::Primary)?;
+    let metric = primary_metric(view)?;
+    let users = ResultUsers::in_history(
+        &automation.history,
+        (state, automation.unit_key.get()?),
+        (&view.experiment, result),
+        &metric.metric,
+        &[],
+    );
 
-    let unavailable = |why: &str| SegmentSearch {
-        unavailable: why.to_owned(),
-        ..SegmentSearch::default()
-    };
-
-    Some(
-        match automation.history.sample(
-            (state, automation.unit_key.get()?),
-            &view.experiment,
-            &metric.metric,
-            &[],
-        ) {
-            Err(status) => unavailable(status.message()),
-            Ok(sample) if sample.dimensions.is_empty() => unavailable(
+    Some(match users {
+        Err(cause) => unavailable(&cause),
+        Ok(users) if users.dimensions.is_empty() && view.experiment.dimensions.is_empty() => {
+            unavailable(
                 "no exposure has a category that the history keeps, such as country or plan, and the experiment declares no \
-             dimensions; see 'featureops history status'",
-            ),
-            Ok(sample) => {
-                let users = sample.users.iter().map(|user| {
-                    (
-                        (user.hash, user.cohort),
-                        user.arm,
-                        user.values.as_slice(),
-                        user.outcome,
-                        user.denominator,
-                    )
-                });
-
-                let rows = Rows::of(users, sample.dimensions.len(), sample.is_ratio);
-                search_rows(&rows, &sample.dimensions, metric, view, question, traffic)
-            }
-        },
-    )
+                 dimensions; see 'featureops history status'",
+            )
+        }
+        Ok(users) => search_users(&users, metric, view, question, traffic),
+    })
 }
 
-fn search_rows(
-    rows: &Rows,
-    dimensions: &[String],
+fn search_users(
+    users: &ResultUsers,
     metric: &MetricInput,
     view: &ExperimentView,
     question: &Question,
     traffic: &Traffic,
 ) -> SegmentSearch {
+    let rows = Rows::of(users);
+    let mut changed_dimensions = Vec::new();
     let mut answer = SegmentSearch {
         metric: metric.metric.clone(),
         ..SegmentSearch::default()
     };
 
     // Error shared over the arms.
-    let alpha = question.alpha / view.arms.len().saturating_sub(1).max(1) as f64;
+    let treatments = view.arms.len().saturating_sub(1).max(1) as f64;
+    let alpha = question.alpha / treatments;
     let steady = view.inputs.allocation_version <= 1 && view.inputs.generation <= 1;
     for (at, arm) in view.experiment.arms.iter().enumerate().skip(1) {
-        let units = rows.pair(at, dimensions, steady);
+        let units = rows.pair(at, &users.dimensions, steady);
         answer.is_rate = metric.kind() == Kind::Proportion;
-        answer.control_mean = featureops_analysis::discover::control_mean(&units)
-            .filter(|_| metric.kind() != Kind::Ratio);
+        answer.control_mean =
+            featureops_analysis::discover::control_mean(&units).filter(|_| !users.is_ratio);
         let treated = units.treated.iter().filter(|treated| **treated).count() as f64;
 
         // The weights, while they have never moved; else what they came to on average.
@@ -230,17 +181,17 @@ fn search_rows(
             treated / units.treated.len().max(1) as f64
         };
 
-        let Ok(found) = discover(
-            &units,
-            Search {
-                treated_share,
-                alpha,
-                steady,
-            },
-        ) else {
+        let search = Search {
+            treated_share,
+            alpha,
+            steady,
+        };
+        let threshold = question.srm_threshold / treatments;
+        let Ok((found, changed)) = search_pair(units, search, threshold) else {
             continue;
         };
 
+        changed_dimensions.extend(changed);
         answer.units = answer.units.max(found.units);
         answer.candidates = answer.candidates.max(found.candidates);
         for (number, finding) in found.findings.into_iter().take(TOLD_MAX).enumerate() {
@@ -257,7 +208,7 @@ fn search_rows(
     }
 
     if answer.candidates == 0 {
-        answer.unavailable = TOO_FEW.to_owned();
+        answer.unavailable = nothing_searched(&changed_dimensions);
     }
     answer
 }
@@ -272,27 +223,24 @@ struct Rows {
 }
 
 impl Rows {
-    fn of<'v>(
-        users: impl Iterator<Item = (Enrolled, u8, &'v [Box<str>], f64, f64)>,
-        dimensions: usize,
-        is_ratio: bool,
-    ) -> Self {
-        let mut codes: Vec<BTreeMap<String, u16>> = vec![BTreeMap::new(); dimensions];
+    fn of(users: &ResultUsers) -> Self {
+        let mut codes: Vec<BTreeMap<String, u16>> = vec![BTreeMap::new(); users.dimensions.len()];
         let mut units = Vec::new();
         let mut above = Vec::new();
         let mut below = Vec::new();
-        for (unit, arm, values, outcome, denominator) in users {
-            let unit_codes = codes.iter_mut().zip(values).map(|(known, value)| {
+        for user in &users.users {
+            let unit_codes = codes.iter_mut().zip(&user.values).map(|(known, value)| {
                 let next = u16::try_from(known.len()).unwrap_or(u16::MAX);
                 *known.entry(String::from(value.as_ref())).or_insert(next)
             });
 
-            units.push((unit, arm, unit_codes.collect::<Vec<_>>()));
-            above.push(outcome);
-            below.push(denominator);
+            let enrolled = (user.hash, user.cohort);
+            units.push((enrolled, user.arm, unit_codes.collect::<Vec<_>>()));
+            above.push(user.outcome);
+            below.push(user.denominator);
         }
 
-        if is_ratio {
+        if users.is_ratio {
             linearise(&mut above, &below);
         }
         let values = codes.into_iter().map(|known| {

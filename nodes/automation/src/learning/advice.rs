@@ -48,17 +48,27 @@ fn objection(
     })
 }
 
+/// The experiment's result, also after it was archived.
+pub(super) fn result_of(
+    state: &State,
+    environment: &str,
+    experiment: &str,
+) -> Option<ExperimentResult> {
+    let archived = state
+        .stored::<ExperimentSummary>(environment, experiment)
+        .filter(|summary| summary.value.archived);
+
+    match archived {
+        Some(summary) => summary.value.analysis.and_then(|analysis| analysis.result),
+        None => crate::insights::result(state, environment, experiment),
+    }
+}
+
 /// The stored model, with advice that agrees with the current result.
 #[must_use]
 pub fn stored(state: &State, environment: &str, experiment: &str) -> Option<Uplift> {
     let mut uplift = state.stored::<Uplift>(environment, experiment)?.value;
-    let archived = state
-        .stored::<ExperimentSummary>(environment, experiment)
-        .filter(|summary| summary.value.archived);
-    let result = match archived {
-        Some(summary) => summary.value.analysis.and_then(|analysis| analysis.result),
-        None => crate::insights::result(state, environment, experiment),
-    };
+    let result = result_of(state, environment, experiment);
 
     let is_plain = uplift
         .options

@@ -1,12 +1,14 @@
-//! The uplift learner: trains queued runs on an experiment's sampled users.
+//! The uplift learner: trains queued runs on the users whom an experiment's result counts.
 //!
 //! As for the other models, a run is claimed and finished by compare-and-set on its record.
 
 use std::sync::Arc;
 
 use featureops_actors::learner::{Failure, Fit, Subject};
+use featureops_analysis::balance::{changed_column_text, unequal_spread};
 use featureops_core::{Core, offload, refusal, store};
 use featureops_decision::analysis::balance::equal_shares;
+use featureops_decision::sample_ratio;
 use featureops_learning::Kind;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{
@@ -15,14 +17,15 @@ use featureops_proto::v1::{
 use featureops_proto::{ErrorCode, timestamp};
 use featureops_state::store::{Stored, put_record};
 use featureops_state::{MAX_DIMENSIONS, State};
+use featureops_text::internal::effects::OPEN_WINDOWS;
 use featureops_uplift::{Column, Data, Error, Options};
 use parking_lot::Mutex;
 use tonic::Status;
 
-use super::models;
 use super::training::{MAX_ATTEMPTS, TASK};
-use crate::history::{History, samples};
-use crate::memory::summary::sampled_value;
+use super::{advice, models};
+use crate::history::History;
+use crate::insights::result_users::{ResultUsers, are_in_history};
 
 type Trained = Result<UpliftReport, Error>;
 
@@ -32,7 +35,7 @@ pub struct Plan {
     metric: MetricInput,
     arm: usize,
     was_reallocated: bool,
-    /// The users come from the history, because the ledger's sample does not have what is asked.
+    /// The users come from the history, and not from the ledger's sample.
     from_history: bool,
 }
 
@@ -46,21 +49,17 @@ impl Plan {
         let view = state
             .experiment_view(environment, id)
             .ok_or_else(|| refusal::not_found("name", id))?;
+        let named = [options.features.clone(), options.groups.clone()].concat();
+        let is_in_history = are_in_history(state, &view, &named);
         let experiment = view.experiment;
         let lacks_sample = experiment.dimensions.is_empty()
             || state.sampled_units(environment, id).next().is_none();
-        let is_undeclared = options
-            .groups
-            .iter()
-            .chain(&options.features)
-            .any(|name| !experiment.dimensions.contains(name));
 
         // The users of a loaded experiment are only in the history.
         let awaits_users = experiment.external.is_none()
             && !experiment.dimensions.is_empty()
             && view.arms.iter().all(|arm| arm.units == 0);
-        let from_history =
-            (lacks_sample || is_undeclared) && !awaits_users && samples::covers(state, &experiment);
+        let from_history = is_in_history && !awaits_users;
         if lacks_sample && !from_history {
             let message = match (experiment.dimensions.is_empty(), experiment.end_time) {
                 (true, _) => {
@@ -176,12 +175,74 @@ impl Plan {
     }
 }
 
-struct User<'a> {
-    hash: u64,
-    cohort: usize,
-    arm: usize,
-    values: &'a [Box<str>],
-    outcome: f64,
+/// Names the features that differ between the variants, because a variant has probably changed them.
+///
+/// They are left out, unless `are_chosen` says that a person named them, or no others are left.
+#[doc(hidden)]
+pub fn screen_features(data: &mut Data, options: &Options, are_chosen: bool) -> Vec<String> {
+    let threshold = sample_ratio::ALPHA / data.features.len().max(1) as f64;
+    let p_values: Vec<Option<f64>> = data
+        .features
+        .iter()
+        .map(|column| unequal_spread(column.users_by_variant(data), threshold))
+        .collect();
+
+    let leaves_out = !are_chosen && p_values.contains(&None);
+    let consequence = if leaves_out {
+        "so it is left out"
+    } else {
+        "so only the average effect can be trusted"
+    };
+    let note = |(column, p_value): (&Column, &Option<f64>)| {
+        let variants = [options.treatment.as_str(), options.control.as_str()];
+        let finding = changed_column_text(variants, &column.name, (*p_value)?);
+        Some(format!("{finding}, {consequence}."))
+    };
+    let notes = data
+        .features
+        .iter()
+        .zip(&p_values)
+        .filter_map(note)
+        .collect();
+
+    if leaves_out {
+        let mut stays = p_values.iter().map(Option::is_none);
+        data.features.retain(|_| stays.next() == Some(true));
+    }
+
+    notes
+}
+
+impl Plan {
+    /// It blocks.
+    fn users(
+        &self,
+        (core, history): (&Core, &History),
+        state: &State,
+        record: &Stored<Uplift>,
+        named: &[String],
+    ) -> Result<ResultUsers, Status> {
+        let refuse = |message: String| refusal::coded(ErrorCode::WrongState, message);
+        let (view, result) = state
+            .experiment_view(&record.environment, &record.id)
+            .zip(advice::result_of(state, &record.environment, &record.id))
+            .ok_or_else(|| refuse("the experiment has no result yet".to_owned()))?;
+
+        let key = &self.metric.metric;
+        let users = if self.from_history {
+            let subject = (&self.experiment, &result);
+            ResultUsers::in_history(history, (state, core.unit_key()?), subject, key, named)
+        } else {
+            ResultUsers::in_ledger(state, &view, &result, &self.metric)
+        };
+
+        match users.map_err(refuse)? {
+            users if users.is_ratio => Err(refuse(format!(
+                "{key} is a ratio, which has no value for each user; choose a proportion, mean or count with --metric"
+            ))),
+            users => Ok(users),
+        }
+    }
 }
 
 /// Copies the inputs, because the low-priority training thread must not hold the state.
@@ -192,55 +253,21 @@ fn prepare(
     record: &Stored<Uplift>,
 ) -> Result<Fit<Trained>, Status> {
     let asked = record.value.options.clone().unwrap_or_default();
+    let plan = Plan::new(state, &record.environment, &record.id, &asked)?;
+    let named = [asked.features.clone(), asked.groups.clone()].concat();
+    let ResultUsers {
+        dimensions,
+        mut users,
+        is_early,
+        ..
+    } = plan.users((core, history), state, record, &named)?;
     let Plan {
         experiment,
         metric,
         arm,
         was_reallocated,
-        from_history,
-    } = Plan::new(state, &record.environment, &record.id, &asked)?;
-
-    let named = [asked.features.clone(), asked.groups.clone()].concat();
-    let sample = from_history
-        .then(|| {
-            history.sample(
-                (state, core.unit_key()?),
-                &experiment,
-                &metric.metric,
-                &named,
-            )
-        })
-        .transpose()?;
-
-    let (dimensions, mut users): (_, Vec<User<'_>>) = match &sample {
-        Some(sample) => {
-            let users = sample.users.iter().map(|user| User {
-                hash: user.hash,
-                cohort: user.cohort,
-                arm: user.arm.into(),
-                values: &user.values,
-                outcome: user.outcome,
-            });
-
-            (&sample.dimensions, users.collect())
-        }
-        None => {
-            let users =
-                state
-                    .sampled_units(&record.environment, &record.id)
-                    .map(|(hash, values, stay)| User {
-                        hash,
-                        cohort: state
-                            .cohort_of(experiment.number, hash)
-                            .unwrap_or(usize::MAX),
-                        arm: stay.arm.into(),
-                        values,
-                        outcome: sampled_value(&stay.sums, &metric),
-                    });
-
-            (&experiment.dimensions, users.collect())
-        }
-    };
+        ..
+    } = plan;
 
     let unknown = named.iter().find(|name| !dimensions.contains(name));
     if dimensions.is_empty() || unknown.is_some() {
@@ -259,7 +286,7 @@ fn prepare(
         return Err(refusal::coded(ErrorCode::WrongState, message));
     }
 
-    users.retain(|user| [0, arm].contains(&user.arm));
+    users.retain(|user| [0, arm].contains(&usize::from(user.arm)));
     let sampled = users.len();
     if was_reallocated {
         let cohorts: Vec<_> = users
@@ -289,9 +316,9 @@ fn prepare(
             .collect()
     };
 
-    let data = Data {
+    let mut data = Data {
         features: columns(if asked.features.is_empty() {
-            dimensions
+            &dimensions
         } else {
             &asked.features
         }),
@@ -317,8 +344,12 @@ fn prepare(
         seed: experiment.seed,
     };
 
+    let mut notes = screen_features(&mut data, &options, !asked.features.is_empty());
+    notes.extend(is_early.then(|| OPEN_WINDOWS.to_owned()));
+
     Ok(Box::new(move |cancelled| {
         let mut report = featureops_uplift::fit(&data, &options, &|_| cancelled())?.report;
+        report.notes.extend(notes.iter().cloned());
         if left_out > 0 {
             report.notes.push(format!(
                 "The weights changed during the experiment, so {left_out} of {sampled} users were left out to give every cohort the same split."

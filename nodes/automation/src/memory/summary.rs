@@ -1,28 +1,22 @@
 //! Summaries as they stand now, and what memory needs from an experiment before its flag changes and its sample is dropped.
 
-use featureops_core::ingest::fixed_point::one;
 use featureops_core::replication::replica::Replica;
 use featureops_memory::{opportunities, outcome};
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
-    AnalyzeExperimentRequest, Experiment, ExperimentOutcome, ExperimentSummary, MetricInput,
-    SegmentBaseline,
+    AnalyzeExperimentRequest, Experiment, ExperimentOutcome, ExperimentSummary, SegmentBaseline,
 };
 use featureops_state::{DueSummary, State};
 use featureops_text::format::key_of;
 use featureops_text::results::fallback;
 use prost::Message as _;
 
+use crate::insights::result_users::ResultUsers;
 use crate::insights::{Material, question};
 
 const MAX_VALUE_BYTES: usize = 2 << 10;
 
-/// A sampled user's value of a metric, or of a ratio's numerator.
-pub(crate) fn sampled_value(sums: &[i64], metric: &MetricInput) -> f64 {
-    sums.get(metric.slot as usize).copied().unwrap_or_default() as f64 / one(metric.decimal_scale)
-}
-
-/// A metric by segment, among sampled control users. Empty for a ratio.
+/// A metric by segment, among the sampled control users whom the result counts. Empty for a ratio.
 pub(super) fn segment_baselines(
     state: &State,
     environment: &str,
@@ -40,13 +34,17 @@ pub(super) fn segment_baselines(
         return Vec::new();
     };
 
-    let control = state
-        .sampled_units(environment, id)
-        .filter(|(_, _, user)| user.arm == 0);
+    let counted = crate::insights::result(state, environment, id)
+        .and_then(|result| ResultUsers::in_ledger(state, &view, &result, input).ok());
+    let Some(counted) = counted.filter(|counted| !counted.is_ratio) else {
+        return Vec::new();
+    };
+
+    let control = counted.users.iter().filter(|user| user.arm == 0);
     let users: Vec<_> = control
-        .map(|(_, values, user)| (values, sampled_value(&user.sums, input)))
+        .map(|user| (user.values.as_slice(), user.outcome))
         .collect();
-    opportunities::segment_baselines(&view.experiment.dimensions, &users)
+    opportunities::segment_baselines(&counted.dimensions, &users)
 }
 
 /// A summary whose flag fields and segment baselines are filled in. The flag's are kept from a provisional summary.

@@ -93,6 +93,50 @@ fn size(sums: &HistorySums) -> u64 {
     })
 }
 
+/// The sum of all users' values of the primary metric.
+fn total(metrics: &[MetricSums]) -> f64 {
+    let groups = metrics.iter().take(1).flat_map(|metric| &metric.groups);
+    let cells = groups.flat_map(|group| &group.cells);
+
+    cells.filter_map(|cell| cell.sums.first()).sum()
+}
+
+/// Searches the users whom these new sums will count, if they have changed enough. Returns whether it did. It blocks.
+fn search_segments(
+    automation: &Automation,
+    state: &State,
+    (phase, need): (&JudgedPhase, Need),
+    sums: &mut HistorySums,
+) -> bool {
+    if !sums.unreadable.is_empty() || size(sums) < SEGMENT_SIZE_MIN {
+        return false;
+    }
+    let Some(material) = Material::with_sums(state, &phase.environment, &phase.experiment, sums)
+    else {
+        return false;
+    };
+
+    // More users count as their windows end, also without any new event.
+    let result = material.result_for_segments();
+    let size_now = size(sums) + result.as_ref().map_or(0, |result| result.users);
+    let has_grown = size_now / 5 * 4 > sums.segment_users;
+    let is_wanted = has_grown || need == Need::Analysis || phase.closed_ms != 0;
+    if size_now == sums.segment_users || !is_wanted {
+        return false;
+    }
+
+    sums.skewed_segment = (state.feature_level() >= AUTOPILOT_LEVEL)
+        .then(|| skew::in_history(automation, state, material.view()))
+        .flatten();
+    sums.segments = result
+        .filter(|_| !skew::has_mismatch(material.view()))
+        .map(|result| material.notable_segments(automation, state, &result))
+        .unwrap_or_default();
+    sums.segment_users = size_now;
+
+    true
+}
+
 /// Takes in what a scan found. The time stays that of the last scan that succeeded.
 fn update(
     state: &State,
@@ -109,7 +153,15 @@ fn update(
     let now_ms = state.log_time_ms();
     let gap = match found {
         Ok(metrics) => {
+            let old_size = size(sums);
+            let old_total = total(&sums.metrics);
             sums.metrics = metrics;
+
+            // Corrected rows change values without changing their number, and the segments must follow.
+            let has_moved = (total(&sums.metrics) - old_total).abs() > 1e-9 * old_total.abs();
+            if has_moved && size(sums) == old_size {
+                sums.segment_users = 0;
+            }
             sums.time_ms = now_ms;
             sums.is_final = is_closing(state, phase);
             sums.unreadable = String::new();
@@ -231,24 +283,11 @@ pub(super) fn read(
         if old.as_ref().is_some_and(|old_sums| old_sums.is_final) {
             sums.time_ms = state.log_time_ms();
         }
-        let is_new = size(&sums) != sums.segment_users && sums.unreadable.is_empty();
-        let has_grown = size(&sums) / 5 * 4 > sums.segment_users
-            || need == Need::Analysis
-            || phase.closed_ms != 0;
-        if searches > 0 && phase.is_last && is_new && has_grown && size(&sums) >= SEGMENT_SIZE_MIN {
+        if searches > 0
+            && phase.is_last
+            && search_segments(automation, state, (&phase, need), &mut sums)
+        {
             searches -= 1;
-            let material = Material::of(state, &phase.environment, &phase.experiment);
-            let view = material.as_ref().map(Material::view);
-            sums.skewed_segment = view
-                .filter(|_| state.feature_level() >= AUTOPILOT_LEVEL)
-                .and_then(|view| skew::in_history(automation, state, view));
-            let sound = material
-                .as_ref()
-                .filter(|material| !skew::has_mismatch(material.view()));
-            sums.segments = sound
-                .map(|material| material.notable_segments(automation, state))
-                .unwrap_or_default();
-            sums.segment_users = size(&sums);
         }
 
         sums.position = state.position();

@@ -167,6 +167,10 @@ fn print_csv(analysis: &v1::ExperimentAnalysis) -> Result<(), Failure> {
         progress(&format!("warning: {}", warning.text));
     }
 
+    if let Some(warning) = featureops_text::internal::effects::segments_warning(analysis) {
+        progress(&format!("warning: {warning}"));
+    }
+
     match &analysis.segments {
         Some(search) => segments::print_csv(search),
         None => print(&featureops_text::internal::sheet::of_result(&result)),
@@ -199,6 +203,10 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis, is_de
     phases::table(page, &analysis.earlier_phases);
     if let Some(search) = &analysis.segments {
         segments(page, search);
+        page.lines(
+            Tone::Warn,
+            featureops_text::internal::effects::segments_warning(analysis),
+        );
     }
 }
 

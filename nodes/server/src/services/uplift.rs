@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::uplift_service_server::UpliftService;
+use featureops_automation::internal::freshen;
 use featureops_automation::learning::advice;
 use featureops_automation::learning::uplift::Plan;
 use featureops_core::request::{Reply, name};
@@ -28,6 +29,11 @@ impl UpliftService for Uplifts {
             .0
             .replica
             .read(|state| Plan::new(state, name.environment, name.id, &options))?;
+
+        // The model learns from the users whom the result counts.
+        if !request.validate_only {
+            Box::pin(freshen(&self.0.automation, name.environment, name.id)).await;
+        }
 
         let read = |state: &State| {
             state

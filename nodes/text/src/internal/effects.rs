@@ -79,6 +79,21 @@ pub fn conditions_text(finding: &SegmentFinding) -> String {
     Vec::from_iter(finding.conditions.iter().map(describe)).join(" and ")
 }
 
+/// The warning on segments and uplift models of an early result.
+pub const OPEN_WINDOWS: &str = "Some of these users have not completed the metric's window, so a variant that only makes a group act \
+                                sooner looks like a gain. Look again once the result is no longer early.";
+
+/// [`OPEN_WINDOWS`], if a search has found segments in an early result.
+#[must_use]
+pub fn segments_warning(
+    analysis: &featureops_proto::v1::ExperimentAnalysis,
+) -> Option<&'static str> {
+    let has_findings = !analysis.segments.as_ref()?.findings.is_empty();
+    let is_early = analysis.result.as_ref()?.metrics.first()?.early;
+
+    (has_findings && is_early).then_some(OPEN_WINDOWS)
+}
+
 /// How a variant's effect in a segment differs from its effect on the other users. `conditions` names the segment.
 #[must_use]
 pub fn segment_text(search: &SegmentSearch, finding: &SegmentFinding, conditions: &str) -> String {
@@ -93,8 +108,8 @@ pub fn segment_text(search: &SegmentSearch, finding: &SegmentFinding, conditions
     };
 
     format!(
-        "Where {conditions} ({:.0}% of users), '{}' changes {} by {}, against {} among the others. Both figures \
-         come from the random half of the users on which the search tested this group.",
+        "Where {conditions} ({:.0}% of users), '{}' changes {} by {}, against {} among the others. The search \
+         picked this group, so the gap is probably smaller.",
         100.0 * finding.share,
         finding.variant,
         search.metric,

@@ -139,7 +139,7 @@ pub fn rows(metric: &MetricResult) -> impl Iterator<Item = (&MetricCell, Row)> {
         let mut row = if index == 0 {
             Row::default()
         } else {
-            comparison(cell, form)
+            comparison(cell, form, is_primary(metric))
         };
         if let Some(movement) = movement_without_direction(metric, cell) {
             row.reading = Reading::Unspecified;
@@ -171,7 +171,13 @@ pub fn movement_without_direction(
     }
 }
 
-fn comparison(cell: &MetricCell, form: Form) -> Row {
+fn is_primary(metric: &MetricResult) -> bool {
+    let role = metric.metric.as_ref().map(|metric| metric.role());
+
+    role == Some(featureops_proto::v1::result_metric::Role::Primary)
+}
+
+fn comparison(cell: &MetricCell, form: Form, is_primary: bool) -> Row {
     let absolute = |difference: f64| {
         let sign = if difference < 0.0 { "" } else { "+" };
         match form {
@@ -196,8 +202,9 @@ fn comparison(cell: &MetricCell, form: Form) -> Row {
         (cell.reading(), cell.p_value, cell.adjusted_p_value)
     {
         remarks.push(format!(
-            "p = {} after the correction over metrics",
-            p_text(adjusted)
+            "p = {} after the correction over {}",
+            p_text(adjusted),
+            if is_primary { "variants" } else { "metrics" }
         ));
     }
 

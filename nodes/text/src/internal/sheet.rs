@@ -2,6 +2,7 @@
 //!
 //! Numbers keep all their digits, and rates and lifts are fractions. A spreadsheet never runs a user's text as a formula.
 
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
     ExperimentResult, MetricCell, MetricResult, QueryResult, QueryRow, SegmentSearch, UpliftReport,
     UpliftSegment,
@@ -40,10 +41,15 @@ fn sheet<const N: usize>(header: [&str; N], rows: Vec<[String; N]>) -> String {
 
 /// What the reader of the file must know about a row.
 fn note<'a>(result: &'a MetricResult, cell: &MetricCell) -> &'a str {
+    let excludes_zero = cell.difference_lower.is_some_and(|lower| lower > 0.0)
+        || cell.difference_upper.is_some_and(|upper| upper < 0.0);
+
     if result.cells.is_empty() {
         &result.unavailable
     } else if result.early {
         "some users have not completed the window"
+    } else if excludes_zero && cell.reading() == Reading::Inconclusive {
+        "not significant after the correction for several comparisons"
     } else if cell.variance_reduction.is_some() {
         "the lift and the difference are adjusted for users' earlier behavior (CUPED)"
     } else {

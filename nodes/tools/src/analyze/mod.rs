@@ -8,7 +8,6 @@
 
 mod columns;
 mod golden;
-mod repeated_users;
 #[doc(hidden)]
 pub mod result_table;
 pub mod segments;
@@ -280,7 +279,7 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
     let assumed = args.metrics.assumed_directions()?;
     let mut report = Report::of(&read, &layout, &args.options())?;
     if layout.unit.is_none() {
-        let finding = repeated_users::check(file, &layout.arm, args.table.options())
+        let finding = crate::user_rows::check(file, &layout.arm, args.table.options())
             .map_err(|message| Failure::usage(format!("{}: {message}", shown(file))))?;
         report.hygiene.extend(finding);
     }

@@ -87,17 +87,15 @@ fn plain_cell(metric: &Metric, variant: &str, users: f64, mean: f64) -> MetricCe
     }
 }
 
-fn compared_cell(report: &Report<'_>, line: &Line<'_>, role: Role) -> MetricCell {
+fn compared_cell(report: &Report<'_>, line: &Line<'_>) -> MetricCell {
     let relative = line.relative.as_ref().ok();
     let absolute = line.absolute.as_ref().ok();
     let (lift_lower, lift_upper) = relative.map(Scaled::ends).unzip();
     let (difference_lower, difference_upper) = absolute.map(Scaled::ends).unzip();
 
-    // As in the verdict, secondary metrics and segments must also stand the correction for many tests.
-    let needs_correction = role == Role::Secondary || line.segment.is_some();
-    let reading = match line.direction() {
+    let (direction, adjusted_p_value) = report.corrected(line);
+    let reading = match direction {
         _ if report.blocked(Some(line.arm)).is_some() => Reading::Blocked,
-        _ if needs_correction && !line.believed => Reading::Inconclusive,
         1 => Reading::Better,
         -1 => Reading::Worse,
         _ => Reading::Inconclusive,
@@ -112,7 +110,7 @@ fn compared_cell(report: &Report<'_>, line: &Line<'_>, role: Role) -> MetricCell
         difference_lower,
         difference_upper,
         p_value: absolute.map(|scaled| scaled.test.p_value()),
-        adjusted_p_value: needs_correction.then_some(line.adjusted_p),
+        adjusted_p_value,
         ..plain_cell(
             line.metric,
             line.arm,
@@ -148,7 +146,7 @@ fn metric_result(
         first.control_units,
         first.control_mean,
     )];
-    cells.extend(lines.iter().map(|line| compared_cell(report, line, role)));
+    cells.extend(lines.iter().map(|line| compared_cell(report, line)));
 
     Some(MetricResult {
         metric: Some(ResultMetric {

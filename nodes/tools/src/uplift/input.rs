@@ -1,20 +1,40 @@
-//! Reads an uplift table: finds the two arms, and decides which columns are numbers and which are categories.
+//! Reads an uplift table: finds its users and the two arms, and decides which columns are numbers, categories or ids.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_analysis::balance::unequal_spread;
+use featureops_automation::learning::uplift::screen_features;
 use featureops_datafile::values::{boolean, is_missing_arm};
 use featureops_datafile::{Row, Table};
+use featureops_decision::blocks::CROSSED_SHARE_MAX;
+use featureops_decision::sample_ratio;
 use featureops_terminal::session::progress;
 use featureops_terminal::table_args::print_notes;
+use featureops_text::format::plural;
 use featureops_uplift::{Column, Data, Options, Values};
 
 use super::UpliftArgs;
 use crate::replay::source::CONTROL_NAMES;
+use crate::user_rows::{self, Repeats};
 
 const MAX_CELLS: usize = 50_000_000;
 /// Distinct texts kept per column. Later ones are too rare to matter.
 const MAX_LEVELS: usize = 10_000;
 const MAX_ARMS: usize = 32;
+/// So many whole numbers without a repeat are ids, whatever their column is called.
+const MIN_UNIQUE_NUMBERS: usize = 1_000;
+/// A column that is named like an id is a category, such as a store, if its values have so many users on average.
+const MIN_USERS_PER_CATEGORY: usize = 10;
+
+pub struct Input {
+    pub data: Data,
+    pub options: Options,
+    /// The name of the user's column and its values, if `--scores` needs them.
+    pub ids: Option<(String, Vec<String>)>,
+    pub notes: Vec<String>,
+    /// Why the file allows no advice.
+    pub block: Option<String>,
+}
 
 /// A column's cells, both as numbers and as text.
 #[derive(Default)]
@@ -56,16 +76,24 @@ impl Cells {
         Ok(())
     }
 
-    fn is_row_number(&self) -> bool {
-        self.numbers.len() > 2
-            && self
-                .numbers
-                .iter()
-                .zip(self.numbers.iter().skip(1))
-                .all(|(a, b)| b - a == 1.0)
+    /// Whether it numbers the rows, or holds whole numbers that never repeat.
+    fn has_unique_numbers(&self) -> bool {
+        let mut steps = self.numbers.iter().zip(self.numbers.iter().skip(1));
+        let is_row_number = self.numbers.len() > 2 && steps.all(|(a, b)| b - a == 1.0);
+        let mut seen = BTreeSet::new();
+        let is_new = |number: &f64| number.fract() == 0.0 && seen.insert(number.to_bits());
+
+        is_row_number
+            || (self.numbers.len() >= MIN_UNIQUE_NUMBERS && self.numbers.iter().all(is_new))
     }
 
-    fn into_column(self, name: &str) -> Column {
+    fn has_rare_values(&self) -> bool {
+        self.levels.len() >= MAX_LEVELS
+            || self.levels.len() * MIN_USERS_PER_CATEGORY > self.codes.len()
+    }
+
+    /// Ids have no order, so they are never read as numbers.
+    fn into_column(self, name: &str, holds_ids: bool) -> Column {
         let numbers = self
             .numbers
             .iter()
@@ -74,8 +102,9 @@ impl Cells {
 
         let is_boolean_word =
             |level: &String| level.contains(char::is_alphabetic) && boolean(level).is_some();
-        let values = if self.not_numbers * 20 <= numbers && !self.levels.keys().any(is_boolean_word)
-        {
+        let is_numeric =
+            self.not_numbers * 20 <= numbers && !self.levels.keys().any(is_boolean_word);
+        let values = if is_numeric && !holds_ids {
             if self.not_numbers > 0 {
                 progress(&format!(
                     "warning: {} values count as missing; the first is in {}",
@@ -177,24 +206,43 @@ fn choose_arms<'a>(
     ])
 }
 
-pub fn read(args: &UpliftArgs) -> Result<(Data, Options), String> {
+/// The positions of the columns that are read.
+struct Layout {
+    treatment: usize,
+    outcome: usize,
+    user: Option<usize>,
+    features: Vec<usize>,
+    groups: Vec<usize>,
+}
+
+fn open(args: &UpliftArgs) -> Result<(Table, Layout), String> {
     let model = &args.model;
     let expected = [&args.treatment, &args.outcome]
         .into_iter()
+        .chain(&args.user_column)
         .chain(&model.features)
         .chain(&model.groups)
         .cloned()
         .collect();
 
-    let options = featureops_datafile::Options {
+    let mut options = featureops_datafile::Options {
         expected,
-        only_expected: !model.features.is_empty(),
         ..args.table.options()
     };
 
-    let mut table = Table::open(&args.file, &options)?;
+    // The user's column is needed too, and a pipe cannot be asked for its name beforehand.
+    if !model.features.is_empty() && user_rows::can_be_read_again(&args.file) {
+        let user_name = user_rows::peek_user_column(&args.file, &options)?;
+        options
+            .expected
+            .extend(user_name.filter(|_| args.user_column.is_none()));
+        options.only_expected = true;
+    }
+
+    let table = Table::open(&args.file, &options)?;
     let treatment = table.column(&args.treatment)?;
     let outcome = table.column(&args.outcome)?;
+    let is_other = |column: &usize| ![treatment, outcome].contains(column);
     let locate = |names: &[String]| {
         names
             .iter()
@@ -204,54 +252,162 @@ pub fn read(args: &UpliftArgs) -> Result<(Data, Options), String> {
 
     let mut features = locate(&model.features)?;
     let groups = locate(&model.groups)?;
-    if treatment == outcome || features.contains(&treatment) || features.contains(&outcome) {
+    let user = match &args.user_column {
+        Some(name) => Some(table.column(name)?),
+        None => user_rows::user_column(&table).filter(is_other),
+    };
+    if treatment == outcome || !features.iter().chain(&user).all(is_other) {
         return Err(
-            "the treatment, the outcome and the features must be different columns".to_owned(),
+            "the treatment, the outcome, the user and the features must be different columns"
+                .to_owned(),
         );
     }
 
     if features.is_empty() {
-        features.extend(
-            (0..table.columns().len()).filter(|column| ![treatment, outcome].contains(column)),
-        );
+        features.extend((0..table.columns().len()).filter(is_other));
     }
 
-    let mut columns: BTreeMap<usize, Cells> = features
-        .iter()
-        .chain(&groups)
-        .map(|column| (*column, Cells::default()))
-        .collect();
+    let layout = Layout {
+        treatment,
+        outcome,
+        user,
+        features,
+        groups,
+    };
+    Ok((table, layout))
+}
 
-    let mut data = Data::default();
-    let mut arms = Cells::default();
-    while let Some(row) = table.next_row()? {
-        arms.push_text(arm_name(row.raw(treatment)));
-        data.outcomes.push(
-            row.number(outcome)
-                .map_err(|message| row.error(&message))?
-                .unwrap_or(f64::NAN),
-        );
+/// A file's users. Without `--user-column`, each row is one.
+#[derive(Default)]
+struct Users {
+    arms: Cells,
+    outcomes: Vec<f64>,
+    /// By column, from each user's first row.
+    columns: BTreeMap<usize, Cells>,
+    ids: Vec<String>,
+    repeats: Repeats,
+    /// The positions of those who were seen in two variants.
+    crossed: BTreeSet<usize>,
+    rows_without_user: u64,
+}
 
-        columns
-            .iter_mut()
-            .try_for_each(|(column, cells)| cells.push(row, *column))?;
-        if arms.levels.len() > MAX_ARMS {
-            return Err(format!(
-                "column '{}' has more than {MAX_ARMS} values; --treatment must name the variants",
-                args.treatment
-            ));
+impl Users {
+    fn read(args: &UpliftArgs, table: &mut Table, layout: &Layout) -> Result<Self, String> {
+        let wanted = layout.features.iter().chain(&layout.groups);
+        let mut users = Self {
+            columns: wanted.map(|column| (*column, Cells::default())).collect(),
+            ..Self::default()
+        };
+        let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+        let mut is_conversion = true;
+
+        while let Some(row) = table.next_row()? {
+            let arm = arm_name(row.raw(layout.treatment));
+            let id = layout.user.and_then(|column| row.text(column));
+            let outcome = row
+                .number(layout.outcome)
+                .map_err(|message| row.error(&message))?;
+            is_conversion &= outcome.is_none_or(|value| [0.0, 1.0].contains(&value));
+
+            match (id, args.user_column.is_some()) {
+                (Some(id), true) => {
+                    if let Some(position) = positions.get(id) {
+                        users.add_later_row(*position, arm, outcome);
+                        continue;
+                    }
+                    positions.insert(id.to_owned(), users.outcomes.len());
+                }
+                (None, true) => {
+                    users.rows_without_user += 1;
+                    continue;
+                }
+                (Some(id), false) if !arm.is_empty() => users.repeats.add(id, arm),
+                _ => {}
+            }
+
+            users.arms.push_text(arm);
+            users.outcomes.push(outcome.unwrap_or(f64::NAN));
+            if args.scores.is_some() && layout.user.is_some() {
+                users.ids.push(id.unwrap_or_default().to_owned());
+            }
+            for (column, cells) in &mut users.columns {
+                cells.push(row, *column)?;
+            }
+
+            if users.arms.levels.len() > MAX_ARMS {
+                return Err(format!(
+                    "column '{}' has more than {MAX_ARMS} values; --treatment must name the variants",
+                    args.treatment
+                ));
+            }
+            if users.outcomes.len() * (users.columns.len() + 8) > MAX_CELLS {
+                return Err(row.error(
+                    "the table is too large; sample its rows, or choose fewer columns with --features",
+                ));
+            }
         }
 
-        if data.outcomes.len() * (columns.len() + 8) > MAX_CELLS {
-            return Err(row.error(
-                "the table is too large; sample its rows, or choose fewer columns with --features",
-            ));
+        // A user converted if any of their rows did.
+        let several = users.outcomes.iter_mut().filter(|total| **total > 1.0);
+        several
+            .filter(|_| is_conversion)
+            .for_each(|total| *total = 1.0);
+
+        Ok(users)
+    }
+
+    fn add_later_row(&mut self, position: usize, arm: &str, outcome: Option<f64>) {
+        if !arm.is_empty() && self.arms.levels.get(arm) != self.arms.codes.get(position) {
+            self.crossed.insert(position);
+        }
+        if let Some((total, value)) = self.outcomes.get_mut(position).zip(outcome) {
+            *total = if total.is_nan() {
+                value
+            } else {
+                *total + value
+            };
         }
     }
 
+    /// Each user's variant and outcome, and whether outcomes are missing more often in one of the two variants.
+    fn compare(&self, variants: [&str; 2]) -> (Data, bool) {
+        let [control, variant] = variants.map(|name| self.arms.levels.get(name));
+        let mut data = Data::default();
+        let mut present = [0, 0];
+        let mut missing = [0, 0];
+
+        for (position, (code, outcome)) in self.arms.codes.iter().zip(&self.outcomes).enumerate() {
+            let is_treated = Some(code) == variant;
+            let is_compared =
+                (is_treated || Some(code) == control) && !self.crossed.contains(&position);
+            data.treated.push(is_treated);
+            data.outcomes
+                .push(if is_compared { *outcome } else { f64::NAN });
+
+            let [in_control, in_variant] = if outcome.is_nan() {
+                &mut missing
+            } else {
+                &mut present
+            };
+            *in_control += u64::from(is_compared && !is_treated);
+            *in_variant += u64::from(is_compared && is_treated);
+        }
+
+        let is_uneven = unequal_spread([present, missing], sample_ratio::ALPHA).is_some();
+        (data, is_uneven)
+    }
+}
+
+pub fn read(args: &UpliftArgs) -> Result<Input, String> {
+    let model = &args.model;
+    let (mut table, layout) = open(args)?;
+    let mut users = Users::read(args, &mut table, &layout)?;
+    let columns = std::mem::take(&mut users.columns);
+    let ids = std::mem::take(&mut users.ids);
     print_notes(&table);
 
-    let names: Vec<&str> = arms
+    let names: Vec<&str> = users
+        .arms
         .levels
         .keys()
         .map(String::as_str)
@@ -260,28 +416,28 @@ pub fn read(args: &UpliftArgs) -> Result<(Data, Options), String> {
 
     let [control, variant] =
         choose_arms(&names, args.control.as_deref(), model.variant.as_deref())?;
-    let [control_code, variant_code] = [control, variant].map(|name| arms.levels.get(name));
-    for (code, outcome) in arms.codes.iter().zip(&mut data.outcomes) {
-        data.treated.push(Some(code) == variant_code);
-        if ![control_code, variant_code].contains(&Some(code)) {
-            *outcome = f64::NAN;
-        }
-    }
+    let (mut data, is_unevenly_missing) = users.compare([control, variant]);
+    let name_of = |index: usize| table.columns().get(index).map_or("", String::as_str);
+    let are_chosen = !model.features.is_empty();
 
     for (index, cells) in columns {
-        let name = table.columns().get(index).map_or("", String::as_str);
-        if model.features.is_empty() && cells.is_row_number() {
+        let name = name_of(index);
+        let is_user = layout.user == Some(index);
+        let holds_ids = is_user || user_rows::names_an_id(name);
+        let is_id =
+            (holds_ids && cells.has_rare_values()) || (!are_chosen && cells.has_unique_numbers());
+        let is_feature = layout.features.contains(&index);
+        if is_feature && is_id && (are_chosen || !is_user) {
             progress(&format!(
-                "note: column '{name}' only numbers the rows, so it is not a feature"
+                "note: column '{name}' looks like an id, so it is not a feature"
             ));
-            continue;
         }
 
-        let column = cells.into_column(name);
+        let column = cells.into_column(name, holds_ids);
         data.groups
-            .extend(groups.contains(&index).then(|| column.clone()));
+            .extend(layout.groups.contains(&index).then(|| column.clone()));
         data.features
-            .extend(features.contains(&index).then_some(column));
+            .extend((is_feature && !is_id).then_some(column));
     }
 
     // The result then does not depend on the order of the file's columns.
@@ -295,7 +451,40 @@ pub fn read(args: &UpliftArgs) -> Result<(Data, Options), String> {
         seed: args.seed,
     };
 
-    Ok((data, options))
+    let mut notes = screen_features(&mut data, &options, are_chosen);
+    if is_unevenly_missing {
+        notes.push(format!(
+            "{} is missing more often in one variant, so the remaining users are not comparable. If missing means 0, write 0.",
+            args.outcome
+        ));
+    }
+    if users.rows_without_user > 0 {
+        let rows = plural(users.rows_without_user, "row");
+        notes.push(format!("Left out {rows} without a user."));
+    }
+
+    let user_name = layout.user.map(name_of);
+    let mut block = user_name
+        .and_then(|name| users.repeats.finding(name))
+        .map(|finding| finding.text);
+    if !users.crossed.is_empty() {
+        let crossed = plural(users.crossed.len() as u64, "user");
+        let share = users.crossed.len() as f64 / users.outcomes.len() as f64;
+        notes.push(format!("Left out {crossed} with rows in two variants."));
+        if share > CROSSED_SHARE_MAX {
+            block = Some(format!(
+                "{crossed} were seen in two variants, which is too many to leave out"
+            ));
+        }
+    }
+
+    Ok(Input {
+        data,
+        options,
+        ids: user_name.map(|name| (name.to_owned(), ids)),
+        notes,
+        block,
+    })
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use featureops_terminal::session::progress;
 use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::{TableArgs, in_file};
 use featureops_text::rule::describe_rule;
-use featureops_uplift::Score;
+use featureops_uplift::{Fit, Score};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::analyze::print_value;
@@ -32,7 +32,11 @@ pub struct UpliftArgs {
     /// The control variant [default: one named like 0, false or control].
     #[arg(long, value_name = "VARIANT")]
     control: Option<String>,
-    /// Write `uplift`, `propensity`, `look_alike` and `targeted` for every row, in row order.
+    /// The column that identifies the user. A user's outcomes are summed, or count once if all are 0 or 1. Features come
+    /// from the first row [default: each row is a user].
+    #[arg(long, value_name = "COLUMN")]
+    user_column: Option<String>,
+    /// Write `uplift`, `propensity`, `look_alike`, `targeted` and the user's id for every user, in the file's order.
     #[arg(long, value_name = "OUT.csv")]
     scores: Option<PathBuf>,
     /// A lower outcome is better, as for churn.
@@ -72,25 +76,56 @@ struct ModelArgs {
     csv: bool,
 }
 
-fn write_scores(path: &Path, scores: &[Score]) -> csv::Result<()> {
+/// The ids come last, so that the other columns keep their places.
+fn write_scores(
+    path: &Path,
+    scores: &[Score],
+    ids: Option<&(String, Vec<String>)>,
+) -> csv::Result<()> {
     let mut writer = csv::Writer::from_path(path)?;
-    writer.write_record(["uplift", "propensity", "look_alike", "targeted"])?;
-    for score in scores {
-        writer.serialize((
+    let header = ["uplift", "propensity", "look_alike", "targeted"];
+    writer.write_record(header.into_iter().chain(ids.map(|(name, _)| name.as_str())))?;
+
+    for (position, score) in scores.iter().enumerate() {
+        let cells = (
             score.uplift,
             score.propensity,
             score.look_alike,
             u8::from(score.targeted),
-        ))?;
+        );
+        match ids.and_then(|(_, ids)| ids.get(position)) {
+            Some(id) => writer.serialize((cells, id))?,
+            None => writer.serialize(cells)?,
+        }
     }
     Ok(writer.flush()?)
 }
 
+/// Takes back every claim about who gains. The figures stay, as in a blocked report of `analyze`.
+fn withhold_advice(fit: &mut Fit, cause: &str) {
+    let report = &mut fit.report;
+    report.summary = format!("Blocked: {cause}.");
+    report.heterogeneity = false;
+    report.rules.clear();
+    report.segments.clear();
+    report.quintiles.clear();
+    report.look_alikes.clear();
+    report.fairness.clear();
+    report.targeting_gain = None;
+
+    for score in &mut fit.scores {
+        score.targeted = false;
+    }
+}
+
 /// The report with its rules in the syntax of `flag set --rule`.
-fn to_json(report: &UpliftReport) -> Result<serde_json::Value, Failure> {
+fn to_json(report: &UpliftReport, is_blocked: bool) -> Result<serde_json::Value, Failure> {
     let mut value = render::snake_case_json(report)?;
     if let Some(rules) = value.get_mut("rules") {
         *rules = report.rules.iter().map(describe_rule).collect();
+    }
+    if let Some(fields) = value.as_object_mut() {
+        fields.insert("blocked".to_owned(), is_blocked.into());
     }
     Ok(value)
 }
@@ -107,21 +142,30 @@ pub fn run(output: Option<Output>, args: &UpliftArgs) -> Result<(), Failure> {
         ));
     }
 
-    let (data, options) = input::read(args).map_err(in_file(&args.file))?;
+    let input = input::read(args).map_err(in_file(&args.file))?;
     let style = ProgressStyle::with_template("training {bar:30} {percent:>3}%")
         .unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar = ProgressBar::new(100)
         .with_style(style)
         .with_finish(ProgressFinish::AndClear);
-    let fit = featureops_uplift::fit(&data, &options, &|done| {
+    let fit = featureops_uplift::fit(&input.data, &input.options, &|done| {
         bar.set_position((done * 100.0) as u64);
         false
     });
 
     drop(bar);
-    let fit = fit.map_err(|error| in_file(&args.file)(error.to_string()))?;
+    let mut fit = fit.map_err(|error| in_file(&args.file)(error.to_string()))?;
+    fit.report.notes.extend(input.notes);
+    if let Some(cause) = &input.block {
+        withhold_advice(&mut fit, cause);
+        if args.model.csv || args.scores.is_some() {
+            progress(&format!("warning: {cause}"));
+        }
+    }
+
     if let Some(path) = &args.scores {
-        write_scores(path, &fit.scores).map_err(|error| in_file(path)(error.to_string()))?;
+        write_scores(path, &fit.scores, input.ids.as_ref())
+            .map_err(|error| in_file(path)(error.to_string()))?;
         progress(&format!("wrote {}", path.display()));
     }
 
@@ -130,7 +174,9 @@ pub fn run(output: Option<Output>, args: &UpliftArgs) -> Result<(), Failure> {
         return show::print_csv(&fit.report);
     }
 
-    print_value(output, &to_json(&fit.report)?, |page| {
-        show::describe(page, &fit.report, args.model.details)
-    })
+    print_value(
+        output,
+        &to_json(&fit.report, input.block.is_some())?,
+        |page| show::describe(page, &fit.report, args.model.details),
+    )
 }

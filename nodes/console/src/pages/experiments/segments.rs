@@ -1,6 +1,6 @@
 //! Segments in which an experiment's effect differs.
 
-use featureops_text::internal::effects::{conditions_text, segment_text};
+use featureops_text::internal::effects::{conditions_text, segment_text, segments_warning};
 use featureops_text::internal::sheet;
 
 use crate::pages::prelude::*;
@@ -29,6 +29,7 @@ pub fn show(
         "Where the effect differs",
         html! {
             @if let Some(first) = search.findings.first() { p { (segment_text(&search, first, &conditions_text(first))) } }
+            @if let Some(warning) = segments_warning(analysis) { p { (warning) } }
             @if search.units > 0 { p.muted {
                 (text::plural(search.candidates, "segment")) " tested on " (text::plural(search.units, "sampled user")) ". Effects are absolute changes in "
                 (cx.metric_name(&search.metric)) ". Confirm a finding with a new experiment before acting on it."

@@ -2,6 +2,7 @@
 
 mod analyst;
 mod autopilot;
+mod beside;
 mod comparison;
 mod corrections;
 mod export;

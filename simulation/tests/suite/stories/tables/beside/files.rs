@@ -1,0 +1,197 @@
+//! `analyze` and `uplift` read a file's users, ids and columns alike.
+
+use featureops_simulation::story::Story;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use serde_json::Value;
+
+use super::super::csv;
+use super::{items, number};
+use crate::stories::assert_says;
+use crate::stories::generated::seeds;
+
+const VARIANTS: [&str; 2] = ["control", "new"];
+
+fn analyze(story: &Story, file: &str, options: &str) -> Value {
+    story.operator().json(&format!(
+        "analyze {file} --arm variant --control control --metric paid {options}"
+    ))
+}
+
+fn uplift(story: &Story, file: &str, options: &str) -> Value {
+    story.operator().json(&format!(
+        "uplift {file} --treatment variant --outcome paid {options}"
+    ))
+}
+
+#[track_caller]
+fn assert_same_effect(analysis: &Value, uplift: &Value) {
+    let plain = number(&analysis["metrics"][0]["absolute"]["estimate"]);
+    let average = number(&uplift["average_effect"]["estimate"]);
+
+    assert!((plain - average).abs() < 1e-9, "{plain} and {average}");
+}
+
+#[test]
+fn a_column_that_the_variant_changed_is_named_and_hides_no_effect() {
+    Story::play(1, |story| {
+        // The variant brings clicks, and only those who click pay.
+        let row = |user: usize| {
+            let clicks = user / 2 % 10 < 2 + 2 * (user % 2);
+            let pays = clicks && (user / 20).is_multiple_of(2);
+            let variant = VARIANTS[user % 2];
+            format!("{variant},{},{clicks},{}", user / 40 % 3, u8::from(pays))
+        };
+        let file = csv(story, "variant,tier,clicked,paid", (0..4_800).map(row));
+        let analysis = analyze(story, &file, "--segment tier --segment clicked --discover");
+        let cause = "different distributions of clicked";
+
+        assert_says(&analysis["hygiene"].to_string(), cause);
+        assert!(items(&analysis["discovered"]["findings"]).is_empty());
+
+        for (options, features) in [("", 1), ("--features tier,clicked", 2)] {
+            let report = uplift(story, &file, options);
+            assert_same_effect(&analysis, &report);
+            assert_says(&report["notes"].to_string(), cause);
+            assert_eq!(items(&report["features"]).len(), features);
+        }
+        assert_says(
+            &uplift(story, &file, "")["summary"].to_string(),
+            "Serve 'new' to everyone",
+        );
+    });
+}
+
+#[test]
+fn a_few_repeated_buyers_block_both_commands_until_the_users_are_named() {
+    Story::play(1, |story| {
+        let pays = |user: usize| (user / 2).is_multiple_of(10);
+        let row = |user: usize| {
+            let variant = VARIANTS[user % 2];
+            let paid = u8::from(pays(user));
+            format!(
+                "{},{variant},{},{paid}",
+                user * 7_919 % 10_007,
+                user / 20 % 3
+            )
+        };
+        // One row in a hundred repeats a buyer, at the end of the file.
+        let repeated = (0..4_000).filter(|user| pays(*user) && user % 2 == 1);
+        let rows = (0..4_000).chain(repeated.take(40)).map(row);
+        let file = csv(story, "Customer ID,variant,tier,paid", rows);
+
+        let decision = &analyze(story, &file, "")["decisions"][0];
+        assert_eq!(decision["decision"], "blocked");
+        for options in ["", "--features tier"] {
+            let report = uplift(story, &file, options);
+            assert_eq!(report["blocked"], true);
+            assert_says(
+                report["summary"].as_str().unwrap(),
+                "--user-column 'Customer ID'",
+            );
+        }
+
+        let named = "--user-column 'Customer ID'";
+        let scores = story.file("scores.csv", "");
+        let report = uplift(story, &file, &format!("{named} --scores {scores}"));
+        assert_same_effect(&analyze(story, &file, named), &report);
+        assert_eq!(report["blocked"], false);
+        assert_eq!(report["features"], serde_json::json!(["tier"]));
+
+        let scores = std::fs::read_to_string(scores).unwrap();
+        let lines: Vec<&str> = scores.lines().collect();
+        assert_eq!(lines.len(), 4_001);
+        assert_eq!(
+            lines[0],
+            "uplift,propensity,look_alike,targeted,Customer ID"
+        );
+        assert!(lines[2].ends_with(",7919"), "{}", lines[2]);
+    });
+}
+
+#[test]
+fn uplift_learns_from_no_id_and_gives_none_an_order() {
+    Story::play(1, |story| {
+        // The variant helps in the stores from 3 up.
+        let row = |user: usize| {
+            let store = user / 20 % 4 + 1;
+            let paid = u8::from(user / 2 % 10 < if user % 2 == 1 && store > 2 { 7 } else { 2 });
+            let id = user * 7_919 % 10_007;
+            format!("{id},{id}.5,{store},{},{paid}", VARIANTS[user % 2])
+        };
+        let header = "kunde,sessionId,store_id,variant,paid";
+        let report = uplift(story, &csv(story, header, (0..2_000).map(row)), "");
+        let rules = report["rules"].to_string();
+
+        assert_eq!(report["features"], serde_json::json!(["store_id"]));
+        assert!(
+            rules.contains("store_id in") && !rules.contains(">="),
+            "{rules}"
+        );
+    });
+}
+
+#[test]
+fn a_table_reads_a_gain_as_the_recommendation_does() {
+    Story::play(1, |story| {
+        let variants = [("control", 200), ("a", 243), ("b", 200), ("c", 204)];
+        let rows = variants.into_iter().flat_map(|(variant, paying)| {
+            (0..2_000).map(move |user| format!("{variant},{}", u8::from(user < paying)))
+        });
+        let file = csv(story, "variant,paid", rows);
+        let run = |options: &str| {
+            story.operator().run(&format!(
+                "analyze {file} --arm variant --control control --metric paid {options}"
+            ))
+        };
+
+        assert_says(&run(""), "not significant after correcting");
+        assert_says(&run(""), "after the correction over variants");
+        assert_says(
+            &run("--csv"),
+            r#""inconclusive","not significant after the correction"#,
+        );
+        assert_says(&run("--arms a --csv"), r#""better","""#);
+    });
+}
+
+/// Files and live experiments share the search and the model. A live result names only some of the search's findings.
+#[test]
+fn few_tests_without_an_effect_have_a_segment_or_a_rule() {
+    Story::play(1, |story| {
+        let mut tests = 0.0;
+        let mut with_segment = 0.0;
+        let mut with_rule = 0.0;
+
+        for seed in seeds(featureops_testkit::count(10, 400)) {
+            // Who pays depends on the plan and the tenure, and never on the variant.
+            let rng = &mut StdRng::seed_from_u64(seed);
+            let row = |user: u32| {
+                let plan: u32 = rng.gen_range(0..2);
+                let tenure: u32 = rng.gen_range(0..100);
+                let rate = 0.05 + 0.1 * f64::from(plan) + 0.001 * f64::from(tenure);
+                format!(
+                    "{user},{},p{plan},c{},d{},{tenure},{}",
+                    VARIANTS[rng.gen_range(0..2)],
+                    rng.gen_range(0..4),
+                    rng.gen_range(0..2),
+                    u8::from(rng.gen_bool(rate))
+                )
+            };
+            let header = "user_id,variant,plan,country,device,tenure,paid";
+            let file = csv(story, header, (0..3_000).map(row));
+            let options = "--segment plan --segment country --segment device --discover";
+            let search = &analyze(story, &file, options)["discovered"];
+
+            tests += 1.0;
+            with_segment += f64::from(!items(&search["findings"]).is_empty());
+            with_rule += f64::from(!items(&uplift(story, &file, "")["rules"]).is_empty());
+        }
+
+        println!("{tests} tests: {with_segment} with a segment, and {with_rule} with a rule");
+
+        // 5%, and two standard errors.
+        let limit = 0.05 * tests + 2.0 * f64::sqrt(0.05 * 0.95 * tests);
+        assert!(with_segment <= limit && with_rule <= limit);
+    });
+}
