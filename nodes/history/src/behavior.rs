@@ -277,6 +277,7 @@ fn sample(people: Vec<(i64, Person)>, goal: &Measure) -> Sample {
     };
 
     Sample {
+        halvings: 0,
         dimensions,
         users: outcomes.into_iter().zip(values).map(user).collect(),
         is_ratio: false,
