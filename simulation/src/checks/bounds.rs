@@ -3,11 +3,20 @@
 use std::collections::BTreeSet;
 
 use featureops_proto::v1::node_health::Check;
+use featureops_state::guards::losses::Loss;
 
 use super::Finding;
 use crate::faults::{Fault, LEADER};
 use crate::history::Seen;
 use crate::plan::Plan;
+
+/// What crashes, cuts and full disks cost the guardrails. A node must report these for a while after the faults end.
+const LOSSES_BY_FAULTS: [Loss; 4] = [
+    Loss::Crash,
+    Loss::Handover,
+    Loss::NotForwarded,
+    Loss::NotStored,
+];
 
 /// Q1.
 pub fn kept(plan: &Plan, seen: &Seen) -> Finding {
@@ -49,7 +58,14 @@ pub fn kept(plan: &Plan, seen: &Seen) -> Finding {
 pub fn is_explained(plan: &Plan, check: &Check) -> bool {
     let met =
         |fault: fn(&Fault) -> bool| plan.faults.iter().any(|scheduled| fault(&scheduled.fault));
+    let names_a_loss_by_faults = |text: &str| {
+        let mut losses = LOSSES_BY_FAULTS.iter();
+        !plan.faults.is_empty() && losses.any(|loss| text.contains(loss.describe().cause))
+    };
+
     match check.name.as_str() {
+        "telemetry" => check.detail.split("; ").all(names_a_loss_by_faults),
+        "guardrails" if names_a_loss_by_faults(&check.detail) => true,
         // A node accepts the clock it finds at startup. If most clocks were ahead, log time stays ahead after
         // they are fixed because it never goes back, and the node must report that. A single wrong clock
         // among several must not cause this.

@@ -458,18 +458,23 @@ impl State {
         }
 
         let period_ms = self.telemetry_period_ms();
-        let gap = |(labels, [summing_ms, stopped_ms]): (&[String], [f64; 2])| {
+        let gap = |(labels, &[summing_ms, stopped_ms]): (&&[String], &[f64; 2])| {
             let [_, feed, node, _] = labels else {
                 return None;
             };
             let liveness = self.liveness_of(node.parse().ok()?);
             let is_down = liveness.is_some_and(|record| record.mark() == Mark::Down);
-            let is_same_life = liveness.is_some_and(|record| {
-                record.mark() == Mark::Up && record.marked_ms <= summing_ms as i64
+            let has_stayed_up = match liveness {
+                Some(record) => record.mark() == Mark::Up && record.marked_ms <= summing_ms as i64,
+                // A cluster of one node records no liveness.
+                None => self.liveness().is_empty(),
+            };
+            let is_replaced = processes.iter().any(|(other, [other_ms, _])| {
+                other.get(..3) == labels.get(..3) && *other_ms > summing_ms
             });
 
-            // A node that has stayed in contact still has its sums. It may be late, as after an election.
-            let allowed_ms = if is_same_life {
+            // A process that still runs has its sums. It may be late, as after an election.
+            let allowed_ms = if has_stayed_up && !is_replaced {
                 2 * period_ms
             } else {
                 period_ms / 2
@@ -479,7 +484,7 @@ impl State {
             (summing_ms > stopped_ms && (is_down || overdue_ms <= now_ms))
                 .then(|| (Feed::named(feed), overdue_ms.min(now_ms)))
         };
-        processes.into_iter().filter_map(gap).collect()
+        processes.iter().filter_map(gap).collect()
     }
 
     /// The points of a service or a metric that were kept since a time.

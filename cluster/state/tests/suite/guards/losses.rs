@@ -142,38 +142,8 @@ fn a_full_store_blinds_without_any_report() {
     assert_eq!(blinding(&driver, "db.error", 0), [Loss::StoredSeries]);
 }
 
-#[test]
-fn a_node_that_goes_silent_leaves_a_gap_unless_it_said_that_it_stopped() {
-    for has_stopped in [false, true] {
-        let mut driver = upgraded();
-        let time_ms = driver.now_ms as f64;
-        let report = log::AggregatePoint {
-            labels: ["production", "events", "2", "a1"].map(String::from).into(),
-            time_ms: driver.now_ms,
-            values: vec![time_ms, if has_stopped { time_ms } else { 0.0 }],
-        };
-        store(&mut driver, &SUMMING, vec![report]);
-
-        assert_eq!(blinding(&driver, "orders", 0), []);
-        assert_eq!(blinding(&driver, "orders", 1).is_empty(), has_stopped);
-        assert_eq!(blinding(&driver, "orders", HELD_PERIODS + 2), []);
-    }
-}
-
-#[test]
-fn a_node_that_stays_in_contact_may_be_late_but_a_restart_leaves_a_gap() {
-    let start = |driver: &mut Driver, boot| {
-        let mark = log::LivenessMark {
-            node: 1,
-            incarnation: 1,
-            mark: v1::member::Mark::Up.into(),
-            boot,
-            ..Default::default()
-        };
-        let note = log::NoteLiveness { marks: vec![mark] };
-        done(driver.command_as(system(), Command::NoteLiveness(note)));
-    };
-
+/// A cluster whose node 1 is up.
+fn with_liveness() -> Driver {
     let mut driver = upgraded();
     let member = log::ClusterMember {
         node: 1,
@@ -186,19 +156,65 @@ fn a_node_that_stays_in_contact_may_be_late_but_a_restart_leaves_a_gap() {
         members: vec![member],
         asked: String::new(),
     }));
-    start(&mut driver, 1);
-    let report = log::AggregatePoint {
-        labels: ["production", "events", "1", "a1"].map(String::from).into(),
-        time_ms: driver.now_ms,
-        values: vec![driver.now_ms as f64, 0.0],
-    };
-    store(&mut driver, &SUMMING, vec![report]);
-    assert_eq!(blinding(&driver, "orders", 1), []);
-    assert_eq!(blinding(&driver, "orders", 3), [Loss::Crash]);
+    boot(&mut driver, 1);
+    driver
+}
 
-    driver.now_ms += 1_000;
-    start(&mut driver, 2);
-    assert_eq!(blinding(&driver, "orders", 1), [Loss::Crash]);
+fn boot(driver: &mut Driver, boot: u64) {
+    let mark = log::LivenessMark {
+        node: 1,
+        incarnation: 1,
+        mark: v1::member::Mark::Up.into(),
+        boot,
+        ..Default::default()
+    };
+    let note = log::NoteLiveness { marks: vec![mark] };
+    done(driver.command_as(system(), Command::NoteLiveness(note)));
+}
+
+fn report(driver: &mut Driver, node: &str, process: &str, has_stopped: bool) {
+    let time_ms = driver.now_ms as f64;
+    let labels = ["production", "events", node, process];
+    let report = log::AggregatePoint {
+        labels: labels.map(String::from).into(),
+        time_ms: driver.now_ms,
+        values: vec![time_ms, if has_stopped { time_ms } else { 0.0 }],
+    };
+    store(driver, &SUMMING, vec![report]);
+}
+
+#[test]
+fn a_node_that_goes_silent_leaves_a_gap_unless_it_said_that_it_stopped() {
+    for has_stopped in [false, true] {
+        let mut driver = with_liveness();
+        report(&mut driver, "2", "a1", has_stopped);
+
+        assert_eq!(blinding(&driver, "orders", 0), []);
+        assert_eq!(blinding(&driver, "orders", 1).is_empty(), has_stopped);
+        assert_eq!(blinding(&driver, "orders", HELD_PERIODS + 2), []);
+    }
+}
+
+#[test]
+fn a_node_that_stays_up_may_be_late_but_a_restart_leaves_a_gap() {
+    for is_alone in [false, true] {
+        let mut driver = if is_alone {
+            upgraded()
+        } else {
+            with_liveness()
+        };
+        report(&mut driver, "1", "a1", false);
+        assert_eq!(blinding(&driver, "orders", 1), []);
+        assert_eq!(blinding(&driver, "orders", 3), [Loss::Crash]);
+
+        driver.tick(1_000);
+        if is_alone {
+            report(&mut driver, "1", "a2", false);
+        } else {
+            boot(&mut driver, 2);
+        }
+        assert_eq!(blinding(&driver, "orders", 1), [Loss::Crash]);
+    }
 }
 
 #[test]

@@ -32,8 +32,13 @@ fn check(world: &World<'_>, command: &Command, line: &str) -> Result<(), String>
     let unknown = run_in(UNKNOWN, &rehearsal);
 
     if DISCLAIMERS.iter().any(|words| known.stderr.contains(words)) {
-        let again = run_in("staging", &rehearsal);
-        if difference(&unknown.stdout, &known.stdout, &again.stdout).is_some() {
+        // A measured time can be the same twice by chance, but a real difference shows every time.
+        let differs = |_| {
+            let [first, other, second] =
+                ["staging", UNKNOWN, "staging"].map(|id| run_in(id, &rehearsal).stdout);
+            difference(&other, &first, &second).is_some()
+        };
+        if (0..4).all(differs) {
             return Err("it disclaims the environment, but depends on it".to_owned());
         }
         return Ok(());

@@ -123,10 +123,9 @@ fn routes_without_room_hold_the_rollout_while_they_get_requests() {
             }
         });
         shop.story.wait(15 * SECOND);
-        assert_says(
-            &shop.run("rollout status f"),
-            "It is held, because there are too many routes",
-        );
+        let status = shop.run("rollout status f");
+        assert_says(&status, "It is held");
+        assert_says(&status, "there are too many routes");
         assert_eq!(shop.rollout().basis_points, 5_000);
 
         shop.traffic(calm);
