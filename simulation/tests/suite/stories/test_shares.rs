@@ -1,6 +1,7 @@
 //! A test on a share of an audience, from one command.
 
 use featureops_proto::v1;
+use featureops_server::config::NodeConfig;
 use featureops_simulation::story::{DAY, Person, SECOND, Story};
 use prost_types::Struct;
 
@@ -105,7 +106,8 @@ fn a_raised_share_keeps_its_users_and_its_result() {
 
         story.wait(10 * SECOND);
         let later = status(&person);
-        assert!(later.earlier_phases.is_empty() && later.blocked.is_empty());
+        assert!(later.earlier_phases.is_empty());
+        assert_eq!(later.result.unwrap().warnings, []);
         assert_eq!(later.exposed_units, users as u64);
         assert_eq!(buyers(), enrolled_buyers);
 
@@ -123,8 +125,10 @@ fn a_share_and_its_raise_wait_for_approval() {
         admin.run("flag create cart");
         admin.run("change policy --require-approval");
         let approve = || {
-            let pending = admin.json("change list");
-            let name = pending["changes"][0]["name"].as_str().unwrap();
+            let listed = admin.json("change list");
+            let mut changes = listed["changes"].as_array().unwrap().iter();
+            let pending = changes.find(|change| change["state"] == "PENDING").unwrap();
+            let name = pending["name"].as_str().unwrap();
             let id = name.rsplit('/').next().unwrap();
             let review = admin.run(&format!("change show {id}"));
             admin.run(&format!("change approve {id}"));
@@ -142,7 +146,8 @@ fn a_share_and_its_raise_wait_for_approval() {
         assert_says(&review, "10% on");
         assert_says(&review, "20% of its audience");
 
-        author.attempt("experiment layer-share cart-test 100%");
+        let alone = author.attempt("experiment layer-share cart-test 100%");
+        assert_says(&alone.stderr, "requires approval");
         assert_percent(users_in_country_with(&admin, "DE", "cart", USERS), 10);
         author.run("change submit --reason More -- experiment layer-share cart-test 100%");
         assert_says(&approve(), "50% on");
@@ -203,5 +208,20 @@ fn a_confirming_test_keeps_the_share_and_bad_shares_change_nothing() {
         person.run("experiment run cart --metric buy --share 20%");
         let repeated = person.run("experiment run cart --confirm cart-test");
         assert_says(&repeated, "within 20% of its audience");
+    });
+}
+
+#[test]
+fn a_share_below_level_10_is_refused_whole() {
+    let older = NodeConfig {
+        feature_level_max: Some(9),
+        ..NodeConfig::default()
+    };
+    Story::play_on(older, 5, |story| {
+        let person = story.operator();
+        person.run("flag create cart");
+        let refused = person.attempt(&format!("{RUN} --share 20%"));
+        assert_says(&refused.stderr, "from feature level 10");
+        assert_says(&person.run("experiment list"), "no experiments");
     });
 }

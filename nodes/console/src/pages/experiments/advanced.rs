@@ -2,6 +2,7 @@
 
 use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_text::draft::{set_arms, set_policy};
+use featureops_text::internal::ratio::window_owner;
 use featureops_text::internal::result::planned_users;
 use featureops_text::window::days_to_verdict;
 use v1::bandit_settings::Algorithm;
@@ -251,17 +252,13 @@ async fn estimate(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
     let users = sample_size(cx)
         .await?
         .ok_or_else(|| Status::invalid_argument("Enter a baseline to estimate the sample size."))?;
-    let metric = match cx.form.text("metric").as_str() {
-        "" => None,
-        key => {
-            cx.optional(v1::GetMetricRequest {
-                name: cx.name("metrics", key),
-            })
-            .await?
-        }
-    };
+    let all = metrics::all(cx).await?;
+    let key = cx.form.text("metric");
+    let metric = all.iter().find(|metric| key_of(&metric.name) == key);
+    let metric = metric
+        .map(|metric| window_owner(metric, &all).clone())
+        .unwrap_or_default();
 
-    let metric = metric.unwrap_or_default();
     let days = cx
         .form
         .number("daily_users")?

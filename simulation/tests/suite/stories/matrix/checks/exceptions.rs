@@ -97,6 +97,14 @@ const EXCEPTIONS: &[Exception] = &[
             was_testing && record.step.operation.name == "kill"
         },
     },
+    // Stopping a test on a share leaves the layer that was created for it, which then affects nobody.
+    Exception {
+        checks: &["undoing restores"],
+        applies: |record, finding| {
+            record.step.operation.name == "experiment-on-a-share"
+                && finding.cause.starts_with("layers/cart-test/description")
+        },
+    },
     // Undoing a write does not start the campaign again that the write has paused.
     Exception {
         checks: &["undoing restores"],
