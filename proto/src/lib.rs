@@ -90,6 +90,16 @@ pub const AGE_BIN_MINUTES: [u32; 19] = {
     ]
 };
 
+impl v1::MetricSums {
+    /// Whether these sums were computed for an experiment that excludes exactly these segments.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn follows_exclusions(&self, segments: &[String]) -> bool {
+        let excluded = self.excluded_segments.iter();
+        excluded.map(|excluded| &excluded.segment).eq(segments)
+    }
+}
+
 impl v1::BanditSettings {
     /// Whether the experiment has a [`PERSONALIZED_ARM`].
     #[must_use]

@@ -67,7 +67,9 @@ pub mod internal {
         pub use crate::inputs::{is_balanced, is_fresh, is_from_history};
         pub use crate::policies::promotion::next_for as next_promotion_step;
         pub use crate::result::coverage::{contradicts, correction_text, gap_text};
+        pub use crate::result::excluded::block as exclusion_block;
         pub use crate::result::findings::{Context, missed_events};
+        pub use crate::result::interaction::test as test_interaction;
         pub use crate::result::past::piled_text;
         pub use crate::result::text::{harm_text, percent};
         pub use crate::result::users::{has_planned_size, tuned_users};
@@ -81,7 +83,7 @@ pub mod internal {
     pub use crate::harms::lost_buyers;
     pub use crate::hygiene::is_crossing_a_fault;
     pub use crate::inputs::RULES_VERSION;
-    pub use crate::loads::as_ledger;
+    pub use crate::loads::{as_ledger, without_excluded};
     pub use crate::retired::verdict::assess_as_first_engine;
     pub use crate::skew::skewed_segment;
 }

@@ -1,5 +1,6 @@
 //! The history's sums in the form of the ledger's, for what the ledger never saw: the rows of replacing loads, and the users of
-//! an experiment that another system assigned. Guardrails, bandits and checks then read them as they read the ledger.
+//! an experiment that another system assigned. Guardrails, bandits and checks then read them as they read the ledger. They also do
+//! if the experiment excludes segments, which the ledger cannot leave out.
 
 use std::borrow::Cow;
 
@@ -10,8 +11,25 @@ use featureops_proto::v1::{
 
 use crate::inputs::{is_from_history, now_ms, result_inputs};
 
+/// Whether guardrails and bandits read a metric from the history's sums. Where the history cannot leave out the excluded
+/// segments, they read the ledger, so that harm still stops a variant.
+pub(crate) fn reads_history(inputs: &v1::DecisionInputs, metric: &str) -> bool {
+    is_replaced(inputs, metric) || lacks_excluded_users(inputs, metric)
+}
+
+fn lacks_excluded_users(inputs: &v1::DecisionInputs, metric: &str) -> bool {
+    !crate::result::excluded::applied(inputs).is_empty()
+        && sums_of(inputs, metric).is_some_and(|sums| sums.unavailable.is_empty())
+}
+
+/// As [`as_ledger`], if the history's sums leave out segments that the ledger counts.
+#[must_use]
+pub fn without_excluded(inputs: &v1::DecisionInputs, metric: &str) -> Option<v1::DecisionInputs> {
+    lacks_excluded_users(inputs, metric).then(|| as_ledger(inputs, metric))
+}
+
 /// Whether replacing loads bring a metric's events.
-pub(crate) fn is_replaced(inputs: &v1::DecisionInputs, metric: &str) -> bool {
+fn is_replaced(inputs: &v1::DecisionInputs, metric: &str) -> bool {
     result_inputs(inputs).is_some_and(|result| {
         result
             .metrics
@@ -46,7 +64,7 @@ pub(crate) fn source_of<'a>(
     inputs: &'a v1::DecisionInputs,
     metric: &v1::MetricInput,
 ) -> Cow<'a, v1::DecisionInputs> {
-    if is_replaced(inputs, &metric.metric) {
+    if reads_history(inputs, &metric.metric) {
         let sums = sums_of(inputs, &metric.metric).filter(|_| metric.role() == v1::Role::Primary);
         Cow::Owned(of_followed_users(
             inputs,

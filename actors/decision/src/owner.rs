@@ -480,6 +480,10 @@ impl Owner {
             )));
         }
 
+        if let Some(text) = crate::result::excluded::block(&view.inputs) {
+            return Err(Wait::Because(text));
+        }
+
         let finish = |decision: v1::Decision, status: Status| v1::Decision {
             status: status as i32,
             autonomy: view.growth as i32,

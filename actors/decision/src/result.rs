@@ -10,7 +10,9 @@
 
 pub(crate) mod breaches;
 pub(crate) mod coverage;
+pub(crate) mod excluded;
 pub(crate) mod findings;
+pub(crate) mod interaction;
 pub(crate) mod margin;
 pub(crate) mod past;
 mod ruling;
@@ -171,6 +173,8 @@ pub(crate) fn judge(
 
     result.data_time = timestamp_if_set(read_ms);
     result.notes.extend(coverage::notes(&sums));
+    result.notes.splice(..0, excluded::notes(inputs));
+    result.excluded_segments = excluded::applied(inputs).to_vec();
     result.last_look_time = last_look(inputs).map(|look| timestamp(look.time_ms));
     result.warnings = findings::warnings(inputs, &sums, context, method.guardrails.estimator);
     result.open_guardrails = open

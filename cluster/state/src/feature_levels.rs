@@ -43,6 +43,14 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = *levels::SUMMARIES
 #[expect(clippy::too_many_lines, reason = "a table of all commands")]
 fn needed(kind: &C) -> u32 {
     match kind {
+        C::UpdateExperiment(update) if update.only_excluded_segments => levels::EXCLUDED_SEGMENTS,
+        C::CreateExperiment(log::CreateExperiment {
+            experiment: Some(experiment),
+        })
+        | C::UpdateExperiment(log::UpdateExperiment {
+            experiment: Some(experiment),
+            ..
+        }) if !experiment.excluded_segments.is_empty() => levels::EXCLUDED_SEGMENTS,
         _ if crate::flags::switch::needs_level(kind) => {
             featureops_proto::internal::levels::EXACT_UNDO
         }

@@ -57,7 +57,7 @@ pub enum ExperimentCommand {
     Find(Box<find::FindArgs>),
     /// Create a draft experiment on a flag.
     Create(Box<draft::CreateArgs>),
-    /// Change a draft. Options that are left out keep their value.
+    /// Change a draft, or the excluded segments of a started experiment. Options that are left out keep their value.
     Edit(Box<draft::EditArgs>),
     /// Delete a draft and free its key.
     Discard {
@@ -366,6 +366,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("primary metric", experiment.primary_metric.clone()),
         ("secondary", experiment.secondary_metrics.join(", ")),
         ("added later", experiment.added_metrics.join(", ")),
+        ("leaves out", experiment.excluded_segments.join(", ")),
         ("randomized by", experiment.unit_attribute.clone()),
         ("dimensions", experiment.dimensions.join(", ")),
         (

@@ -237,6 +237,7 @@ pub fn experiment(experiment: Experiment) -> Experiment {
         etag: String::new(),
         cool_down_until: None,
         added_metrics: Vec::new(),
+        excluded_segment_changes: Vec::new(),
         enrollment_close_time: None,
         ..experiment
     }

@@ -65,8 +65,18 @@ pub trait Segments {
     fn hash(&self, user: &str) -> u64;
     /// Whether the history keeps this attribute of every user who has it.
     fn keeps(&self, attribute: &str) -> bool;
+    /// Whether it also did at the start. Otherwise early exposures may lack the attribute.
+    #[doc(hidden)]
+    fn always_kept(&self, attribute: &str) -> bool {
+        self.keeps(attribute)
+    }
     /// Whether exposures since the start list this segment's members.
     fn was_recorded(&self, segment: &Segment) -> bool;
+    /// Whether it has changed since the start, so that early exposures list its members under other conditions.
+    #[doc(hidden)]
+    fn was_edited(&self, segment: &Segment) -> bool {
+        !self.was_recorded(segment)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -77,6 +87,8 @@ pub struct Audience {
     /// Only users who had this event count. Empty: none is needed.
     pub(crate) activation_event: String,
     pub(crate) dates: Dates,
+    /// The segments that the experiment itself excludes. The last of the rules are theirs.
+    pub(crate) excluded: Vec<String>,
 }
 
 impl Audience {
@@ -118,9 +130,30 @@ impl Audience {
         Self { dates, ..self }
     }
 
+    /// Leaves out a segment that the experiment's result excludes.
+    ///
+    /// # Errors
+    /// The segment does not exist, or it reads an attribute that the history does not have.
+    #[doc(hidden)]
+    pub fn exclude(&mut self, key: &str, segments: &dyn Segments) -> Result<()> {
+        let members = segment(key, segments, 0)?;
+        self.rules.push(Rule::Not(Box::new(members)));
+        self.excluded.push(key.to_owned());
+        Ok(())
+    }
+
+    /// Whether it leaves out nobody but the experiment's own excluded segments.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unfiltered(&self) -> bool {
+        self.rules.len() == self.excluded.len()
+            && self.activation_event.is_empty()
+            && self.dates.is_unlimited()
+    }
+
     #[must_use]
     pub fn is_everyone(&self) -> bool {
-        self.rules.is_empty() && self.activation_event.is_empty() && self.dates.is_unlimited()
+        self.excluded.is_empty() && self.is_unfiltered()
     }
 }
 
@@ -172,36 +205,35 @@ fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule> {
     let mut rules = vec![Rule::Listed(
         listed.into_iter().map(u64::cast_signed).collect(),
     )];
-    let mut conditions = definition
+    let mut attributes = definition
         .clauses
         .iter()
-        .flat_map(|clause| &clause.conditions);
+        .flat_map(|clause| &clause.conditions)
+        .filter(|condition| !condition.attribute.is_empty() && !names_users(condition))
+        .map(|condition| condition.attribute.as_str());
 
-    match conditions.find(|condition| {
-        !condition.attribute.is_empty()
-            && !names_users(condition)
-            && !segments.keeps(&condition.attribute)
-    }) {
-        None => {
-            for clause in &definition.clauses {
-                rules.push(Rule::All(
-                    clause
-                        .conditions
-                        .iter()
-                        .map(|condition| rule_of(condition, segments, depth))
-                        .collect::<Result<_>>()?,
-                ));
-            }
-        }
-        Some(_) if segments.was_recorded(&definition) => {
-            let member = plain_condition(SEGMENTS, Operator::Contains, vec![key.into()]);
-            rules.push(Rule::attribute(&member)?);
-        }
-        Some(unknown) => {
-            return Err(format!(
-                "cannot tell who was in segment '{key}': its conditions changed after the start, and the history does not keep \
-                 '{}'. Put those users' ids on a segment's list instead, with 'featureops segment add'",
-                unknown.attribute
+    let not_kept = attributes.clone().find(|name| !segments.keeps(name));
+    let uses_record =
+        attributes.any(|name| !segments.always_kept(name)) && segments.was_recorded(&definition);
+    if uses_record {
+        let member = plain_condition(SEGMENTS, Operator::Contains, vec![key.into()]);
+        rules.push(Rule::attribute(&member)?);
+    } else if let Some(unknown) = not_kept {
+        return Err(format!(
+            "cannot tell who was in segment '{key}': its conditions changed after the start, and the history does not keep \
+             '{unknown}'. Put those users' ids on a segment's list instead, with 'featureops segment add'"
+        ));
+    }
+
+    let is_record_exact = uses_record && !segments.was_edited(&definition);
+    if not_kept.is_none() && !is_record_exact {
+        for clause in &definition.clauses {
+            rules.push(Rule::All(
+                clause
+                    .conditions
+                    .iter()
+                    .map(|condition| rule_of(condition, segments, depth))
+                    .collect::<Result<_>>()?,
             ));
         }
     }

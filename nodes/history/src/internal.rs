@@ -35,6 +35,8 @@ pub struct Summed {
     /// In the order of the plan's metrics.
     pub metrics: Vec<MetricSums>,
     pub enrolled: u64,
+    /// For each segment that the plan's audience excludes, its users by variant.
+    pub excluded: Vec<Vec<u64>>,
     /// Files that it needs and that cannot be read.
     pub unreadable: Vec<HistoryGap>,
 }
@@ -196,6 +198,7 @@ pub fn sums(source: &Source, scorecards: &[Scorecard]) -> Result<Vec<Result<Summ
         Ok(Summed {
             metrics: metrics.collect(),
             enrolled,
+            excluded: job.selection.excluded.clone(),
             unreadable,
         })
     };

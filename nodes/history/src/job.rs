@@ -13,7 +13,7 @@ use crate::measure::{Meter, user_bytes};
 use crate::plan::{MetricPlan, Plan, Shape};
 use crate::population::{Directory, Link, Order, Population, Size, Unit};
 use crate::scan::{Listener, Scan};
-use crate::selection::{MAX_SEGMENTS, Selection};
+use crate::selection::{LEFT_OUT, MAX_SEGMENTS, Selection};
 use crate::sorted::{INDEX_BYTES, Part};
 
 /// A quantile is exact up to this many distinct values, and then within about 0.02%.
@@ -296,7 +296,7 @@ impl<'a> Job<'a> {
             for unit in population
                 .units
                 .iter()
-                .filter(|unit| unit.time_ms <= last_ms)
+                .filter(|unit| unit.segment != LEFT_OUT && unit.time_ms <= last_ms)
             {
                 users
                     .get_mut(usize::from(unit.arm))

@@ -23,6 +23,8 @@ mod funnel;
 mod grouping;
 mod ids;
 #[doc(hidden)]
+pub mod interaction;
+#[doc(hidden)]
 pub mod internal;
 mod job;
 mod json;

@@ -47,13 +47,18 @@ pub fn note(id: &str, text: impl Into<String>) -> QueryNote {
 /// The plan names an attribute that no user has, it does not fit in memory, or the query was cancelled.
 pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
     let job = passes::run_one(source, Job::new(plan, Purpose::Query))?;
+    Ok(answer_of(&job))
+}
+
+pub(crate) fn answer_of(job: &Job<'_>) -> Answer {
+    let plan = job.plan;
     let mut answer = Answer {
         enrolled: Some(job.selection.enrolled()),
         ..Answer::default()
     };
 
     if job.selection.enrolled() == 0 {
-        return Ok(answer);
+        return answer;
     }
     answer
         .result
@@ -66,7 +71,7 @@ pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
             .notes
             .extend(metric_notes(plan, metric, figures));
 
-        write_rows(&job, metric, figures, &mut answer.result);
+        write_rows(job, metric, figures, &mut answer.result);
         answer.result.gaps.extend(
             job.link_gaps(metric)
                 .map(|gap| crate::tables::coverage::in_query(metric, &gap)),
@@ -84,8 +89,8 @@ pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
 
     answer.result.notes.extend(interval_note(&answer.result));
     answer.result.result =
-        (!plan.subject.holdout.is_empty() && plan.by.is_empty()).then(|| holdout_result(&job));
-    Ok(answer)
+        (!plan.subject.holdout.is_empty() && plan.by.is_empty()).then(|| holdout_result(job));
+    answer
 }
 
 fn holdout_result(job: &Job<'_>) -> ExperimentResult {

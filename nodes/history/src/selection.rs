@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::interaction::{BY_EXPERIMENT, OtherVariants};
 use crate::plan::Plan;
 use crate::population::Population;
 use crate::{Result, json};
@@ -23,6 +24,14 @@ pub struct Selection {
     pub gone: Vec<u64>,
     /// As in [`Population`].
     pub crossed: u64,
+    /// For each segment that the experiment excludes, its users by variant.
+    pub excluded: Vec<Vec<u64>>,
+    /// The same in the part that was filtered last.
+    excluded_in_part: Vec<Vec<u64>>,
+    /// The experiment whose variants are the segments.
+    pub other: Option<OtherVariants>,
+    /// By variant: the users in the audience who are also in that experiment.
+    pub shared: Vec<u64>,
     activated: u64,
     labels: BTreeMap<Box<str>, u64>,
     has_more_labels: bool,
@@ -37,6 +46,10 @@ impl Selection {
         let (labels, has_more_labels, seen) = Default::default();
         Self {
             segments,
+            excluded: vec![none.clone(); plan.audience.excluded.len()],
+            excluded_in_part: Vec::new(),
+            other: None,
+            shared: none.clone(),
             kept: none.clone(),
             gone: none,
             crossed: 0,
@@ -64,7 +77,11 @@ impl Selection {
             ..
         } = population;
 
-        let links = links.iter().filter(|_| !plan.audience.is_everyone());
+        let none = vec![0; plan.subject.variants.len()];
+        self.excluded_in_part = vec![none; plan.audience.excluded.len()];
+
+        let needs_ids = !plan.audience.is_everyone() || self.other.is_some();
+        let links = links.iter().filter(|_| needs_ids);
         let mut linked: Vec<(u32, i64)> = links
             .filter_map(|link| Some((link.unit?, link.id)))
             .collect();
@@ -117,11 +134,22 @@ impl Selection {
                         .iter()
                         .all(|rule| rule.holds(&attributes, &ids));
 
-                unit.segment = if is_kept { 0 } else { LEFT_OUT };
+                if is_kept {
+                    unit.segment = self.other.as_ref().map_or(0, |other| other.group_of(&ids));
+                    continue;
+                }
+
+                unit.segment = LEFT_OUT;
+                let rules = plan.audience.rules.iter().rev();
+                for (rule, users) in rules.zip(self.excluded_in_part.iter_mut().rev()) {
+                    if let Some(users) = users.get_mut(usize::from(unit.arm)) {
+                        *users += u64::from(!rule.holds(&attributes, &ids));
+                    }
+                }
             }
         }
 
-        if plan.by.is_empty() {
+        if plan.by.is_empty() || self.other.is_some() {
             Vec::new()
         } else {
             labels
@@ -168,6 +196,9 @@ impl Selection {
     pub fn assign(&mut self, plan: &Plan, population: &mut Population) {
         let named = self.segments.len() - usize::from(self.has_more_labels);
         let labels = self.filter(plan, population);
+        if self.other.is_some() {
+            return;
+        }
         let segment = |label: Box<str>| {
             self.segments
                 .iter()
@@ -190,6 +221,18 @@ impl Selection {
     }
 
     pub fn count(&mut self, population: &Population) {
+        let totals = self.excluded.iter_mut().flatten();
+        for (total, users) in totals.zip(self.excluded_in_part.iter().flatten()) {
+            *total += users;
+        }
+
+        let other_variants = self.other.as_ref().map_or(0, |other| other.variants.len());
+        for unit in population.units.iter() {
+            if let Some(users) = self.shared.get_mut(usize::from(unit.arm)) {
+                *users += u64::from(usize::from(unit.segment) < other_variants);
+            }
+        }
+
         self.crossed += population.crossed.len() as u64;
         self.activated += population
             .activated
@@ -223,7 +266,7 @@ impl Selection {
             .attributes
             .iter()
             .chain([&plan.by])
-            .filter(|name| !name.is_empty());
+            .filter(|name| !name.is_empty() && (self.other.is_none() || *name != BY_EXPERIMENT));
 
         let Some(missing) = asked.find(|name| self.enrolled() > 0 && !self.seen.contains(*name))
         else {

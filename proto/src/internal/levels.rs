@@ -167,6 +167,8 @@ table! {
     CONSEQUENCES = 10, below: "it is stored without that";
     /// An experiment stores the variants that a person or a guardrail has excluded, and no policy brings them back.
     EXCLUSIONS = 10, below: "a policy may give such a variant traffic again";
+    /// An experiment leaves segments out of its result.
+    EXCLUDED_SEGMENTS = 10, below: "they are refused";
     /// Lost telemetry and events hold the flags whose guardrails would have read them.
     TELEMETRY_LOSSES = 10, below: "losses are only counted";
     /// A node decodes the spans that it receives, traces have a memory setting, and an environment stores more routes.

@@ -70,6 +70,7 @@ vocabulary! {
         Edited = "edited",
         HistoryGap = "history_gap",
         IncompleteWindows = "incomplete_windows",
+        Interaction = "interaction",
         Late = "late",
         LinkConflicts = "link_conflicts",
         LoadedRamp = "loaded_ramp",

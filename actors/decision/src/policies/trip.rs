@@ -4,7 +4,7 @@ use featureops_proto::v1;
 
 use crate::harms::{ALPHA, Guardrails, Harm, in_ledger};
 use crate::inputs::{is_from_history, variant};
-use crate::loads::is_replaced;
+use crate::loads::reads_history;
 use crate::number::{number, ten_digits};
 use crate::records::{common, sentence};
 use crate::weights::WHOLE;
@@ -72,7 +72,7 @@ pub(crate) fn decide(
 
     // The history's sums cannot be taken apart by sender.
     trusted_harms.retain(|harm| {
-        !(is_replaced(inputs, &harm.metric) && has_untrusted_events(inputs, &harm.metric))
+        !(reads_history(inputs, &harm.metric) && has_untrusted_events(inputs, &harm.metric))
     });
     record(inputs, &trusted_harms, guardrails).or_else(|| {
         let text = if in_ledger(inputs, guardrails).unwrap_or_default().iter().any(Harm::trips) {

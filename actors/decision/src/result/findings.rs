@@ -107,6 +107,9 @@ pub(super) fn warnings(
         }
         _ => {}
     }
+    if let Some(text) = super::excluded::block(inputs) {
+        say("excluded_segments", true, text);
+    }
     warn_of_metrics(inputs, sums, &mut say);
     if let Some(text) = history.and_then(coverage::correction_text) {
         say("corrected", false, text);

@@ -57,6 +57,9 @@ impl State {
         let Some(given) = &c.experiment else {
             return invalid("experiment", "", "missing");
         };
+        if c.only_excluded_segments {
+            return self.change_excluded_segments(ctx, given, &c.etag, effects);
+        }
         let number = self.named_experiment(&given.name)?;
         if let Some(old) = self
             .experiments
@@ -152,6 +155,7 @@ impl State {
         let given = &self.with_bandit(id, &self.external_definition(ctx, given)?, number)?;
         self.check_definition(id, given)?;
         self.check_placement(&id.0, given)?;
+        self.check_excluded_segments(&id.0, given)?;
 
         // An agent may draft an even split, which only a person can then start.
         let needs_person = !ctx.is_human()
@@ -197,6 +201,7 @@ impl State {
             etag: String::new(),
             cool_down_until: None,
             added_metrics: Vec::new(),
+            excluded_segment_changes: Vec::new(),
             enrollment_close_time: None,
             ..self.definition_at_level(given)?
         };

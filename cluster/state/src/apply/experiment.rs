@@ -146,6 +146,7 @@ impl State {
             ctx.require_human("starting an even split that an agent drafted")?;
         }
         self.check_control(ctx, flag, definition)?;
+        self.check_excluded_segments(&flag.0, definition)?;
         self.check_rested_on(ctx, flag, "starting an experiment on a flag")?;
         if held.trip.is_some() {
             return tripped("experiment.flag", &definition.flag, "resume the flag first");

@@ -135,6 +135,11 @@ impl State {
             return invalid("experiment", &given.name, message);
         }
 
+        if given.excluded_segments != before.excluded_segments {
+            let message = "it has started, so change these in a request of their own, with only_excluded_segments";
+            return invalid("experiment.excluded_segments", "", message);
+        }
+
         let mut new = self.draft(
             ctx,
             &key(&old.environment, &old.experiment),
@@ -147,7 +152,9 @@ impl State {
             .into_iter()
             .filter(|added| new.metrics.iter().all(|input| input.metric != *added));
 
-        new.definition.get_or_insert_default().added_metrics = kept_metrics.collect();
+        let definition = new.definition.get_or_insert_default();
+        definition.added_metrics = kept_metrics.collect();
+        definition.excluded_segment_changes = before.excluded_segment_changes;
         self.routes.retain(|_, routes| {
             routes.retain(|route| route.experiment != old.number);
             !routes.is_empty()

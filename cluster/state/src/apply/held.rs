@@ -214,6 +214,11 @@ impl State {
         if ctx.is_human() {
             return Ok(());
         }
+        if let Some(experiment) = self.experiment_excluding(segment) {
+            return ctx.require_human(&format!(
+                "changing a segment that experiment {experiment} leaves out of its result"
+            ));
+        }
         let asking = self.flags_asking(&segment.0, &segment.1);
         let is_held =
             |flag: &&String| self.guard_hold_ms(&(segment.0.clone(), (*flag).clone())) != 0;

@@ -20,6 +20,7 @@ mod described;
 mod draft;
 mod enrollment;
 mod environment;
+mod excluded_segments;
 mod experiment;
 mod experiment_allocation;
 mod experiment_definition;

@@ -95,6 +95,7 @@ impl State {
         };
         check_etag(&c.etag, &etag(record))?;
         self.check_segment_unnamed(&key, &c.name)?;
+        self.check_segment_not_excluded(&key, &c.name)?;
         let version = record.version;
         let units = self.segment_units.get(&key).map_or(0, Units::len);
         self.write_segment(&key, None, None);

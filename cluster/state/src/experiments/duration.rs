@@ -133,7 +133,10 @@ impl State {
                     .is_some_and(|metric| metric.role() == Role::Primary)
             })?;
 
+            let mut excluded = sums.excluded_segments.iter();
             let is_complete = sums.unavailable.is_empty()
+                && sums.follows_exclusions(&inputs.excluded_segments)
+                && excluded.all(|segment| segment.unavailable.is_empty())
                 && (sums.loaded_ms == 0 || sums.loaded_ms >= due_ms)
                 && sums.groups.iter().all(|group| {
                     i64::from(group.followed_minutes) >= minutes

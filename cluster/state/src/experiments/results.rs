@@ -428,7 +428,10 @@ impl State {
 
         let mut inputs = if generation as usize == record.generations.len() {
             let optimizer = record.optimizer.as_ref()?;
+            let definition = record.definition.as_ref()?;
             ResultInputs {
+                excluded_segments: definition.excluded_segments.clone(),
+                excluded_segment_changes: definition.excluded_segment_changes.clone(),
                 from_history: optimizer.from_history,
                 tuned_users: optimizer.tuned_users,
                 metrics: self.scorecard(record),

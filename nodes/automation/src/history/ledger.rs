@@ -130,6 +130,7 @@ pub(super) fn compare(question: &Question, answer: &Answer, result: &mut QueryRe
         .notes
         .extend(findings.map(|finding| note(finding.id, finding.text)));
     if !question.is_unfiltered()
+        || !question.plan.audience.is_everyone()
         || subject.is_external
         || question.plan.per_user
         || question.plan.complete_windows

@@ -1,9 +1,11 @@
 //! Connects the event history's queries to a node: which files hold a period, and what is missing from them.
 
+pub(crate) mod audience;
 mod coverage;
 mod holdout;
 pub(crate) mod ledger;
 mod loads;
+mod other_experiment;
 pub(crate) mod population;
 mod question;
 pub mod samples;
@@ -13,6 +15,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+#[doc(hidden)]
+pub use audience::check_can_exclude;
 use featureops_core::refusal;
 use featureops_history::entries::{encode_entries, gap_of, is_pause, is_restore};
 use featureops_history::erase::Erased;

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use featureops_core::ingest::fixed_point::scaled;
-use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS, account_property};
+use featureops_core::ingest::properties::account_property;
 use featureops_core::refusal;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::internal::result::tuned_users;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
-use featureops_history::audience::{Audience, Segments};
 use featureops_history::dates::Dates;
 use featureops_history::entries::encode_own;
 use featureops_history::format::Table;
@@ -23,7 +22,7 @@ use featureops_proto::internal::TRAITS_EVENT;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{
     DecisionInputs, Experiment, HistoryGap, Metric, Outcome, QueryExperimentRequest, QueryResult,
-    QueryRow, Segment,
+    QueryRow,
 };
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
@@ -31,7 +30,10 @@ use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
 use tonic::Status;
 
-use super::{History, coverage, gaps_of_plan, holdout, ledger, loads, parts, unavailable};
+use super::other_experiment::OtherExperiment;
+use super::{
+    History, audience, coverage, gaps_of_plan, holdout, ledger, loads, parts, unavailable,
+};
 
 const MAX_METRICS: usize = 16;
 /// Gaps that a refusal names.
@@ -138,60 +140,14 @@ impl OwnEvents {
     }
 }
 
-struct KnownSegments<'a> {
-    state: &'a State,
-    key: &'a UnitKey,
-    subject: &'a Subject,
-    kept: Vec<String>,
-}
-
-impl Segments for KnownSegments<'_> {
-    fn find(&self, key: &str) -> Option<(Segment, Vec<u64>)> {
-        let environment = &self.subject.environment;
-        let listed = self
-            .state
-            .segment_units(environment, key)
-            .map(|(shards, _)| shards.concat());
-        Some((
-            self.state.segment(environment, key)?,
-            listed.unwrap_or_default(),
-        ))
-    }
-
-    fn hash(&self, user: &str) -> u64 {
-        self.key.hash(user.as_bytes())
-    }
-
-    fn keeps(&self, attribute: &str) -> bool {
-        DEFAULT_KEEP.contains(&attribute)
-            || self
-                .kept
-                .iter()
-                .any(|kept_attribute| kept_attribute == attribute)
-    }
-
-    fn was_recorded(&self, segment: &Segment) -> bool {
-        let all = self
-            .state
-            .segments(&self.subject.environment, "", usize::MAX);
-        let mut recorded = all
-            .iter()
-            .filter(|stored_segment| !stored_segment.clauses.is_empty())
-            .take(MAX_SEGMENTS);
-        segment
-            .update_time
-            .as_ref()
-            .is_some_and(|time| unix_ms(time) <= self.subject.span.opened_ms)
-            && recorded.any(|recorded_segment| recorded_segment.name == segment.name)
-    }
-}
-
 pub struct Question {
     pub(super) state: State,
     pub(super) request: QueryExperimentRequest,
     pub(super) plan: Plan,
     /// Absent for a holdout.
     pub(super) phase: Option<Phase>,
+    /// The experiment by whose variants it is broken down.
+    other: Option<OtherExperiment>,
     own_events: OwnEvents,
     /// Names among `own` that no metric reads.
     unread_events: Vec<String>,
@@ -444,22 +400,8 @@ impl Question {
 
         let unread_events = unread_events(&request, &metrics, &own_events)?;
 
-        let mut kept = state.history_settings().keep;
-        kept.extend(
-            experiment
-                .iter()
-                .flat_map(|experiment| experiment.dimensions.clone()),
-        );
-
-        let segments = KnownSegments {
-            state: &state,
-            key,
-            subject: &subject,
-            kept,
-        };
-
-        let audience = Audience::new(&request.filter, &request.exclude_segments, &segments)
-            .map_err(unavailable)?;
+        let audience = audience::of_query(&state, key, &subject, &request)?;
+        let other = OtherExperiment::of(&state, &subject, &request)?;
         let mut plan = new_plan(&state, subject, metrics, &own_events.names);
         let dates = Dates::of(&request).map_err(|message| {
             refusal::coded(featureops_proto::ErrorCode::InvalidArgument, message)
@@ -470,7 +412,11 @@ impl Question {
         plan.by = request.by.clone();
         plan.per_user = request.per_user;
         plan.complete_windows = request.complete_windows;
+        if other.is_some() {
+            OtherExperiment::break_down(&mut plan);
+        }
         Ok(Self {
+            other,
             state,
             request,
             plan,
@@ -551,8 +497,11 @@ impl Question {
     /// # Errors
     /// The history has nothing about it, or it names an attribute that no user has.
     pub fn run(&self, history: &History, progress: Arc<Progress>) -> Result<QueryResult, Status> {
-        let source = self.open(history, progress)?;
-        let mut answer = query::run(&source, &self.plan).map_err(unavailable)?;
+        let source = self.open(history, Arc::clone(&progress))?;
+        let mut answer = match &self.other {
+            Some(other) => other.run(self, history, &source, progress)?,
+            None => query::run(&source, &self.plan).map_err(unavailable)?,
+        };
         answer.result.gaps.splice(..0, source.gaps());
         self.finish(answer, "local")
     }
@@ -661,7 +610,8 @@ impl Question {
         };
 
         !(self.is_unfiltered()
-            && request.by.is_empty()
+            && self.plan.by.is_empty()
+            && !request.with_excluded
             && self
                 .plan
                 .metrics
@@ -669,10 +619,10 @@ impl Question {
                 .all(|metric| is_declared(&metric.key)))
     }
 
-    /// Whether it is about all users and all of their events.
+    /// Whether it is about all of the result's users and all of their events.
     pub(super) fn is_unfiltered(&self) -> bool {
         let request = &self.request;
-        self.plan.audience.is_everyone()
+        self.plan.audience.is_unfiltered()
             && request.event_filter.is_empty()
             && request.cap.or(request.cap_quantile).is_none()
             && !(request.after_stop && self.plan.subject.span.closed_ms != 0)
@@ -715,7 +665,7 @@ impl Question {
             }));
         }
 
-        if !result.gaps.is_empty() && result.rows.is_empty() && self.plan.audience.is_everyone() {
+        if !result.gaps.is_empty() && result.rows.is_empty() && self.plan.audience.is_unfiltered() {
             let causes: Vec<&str> = result
                 .gaps
                 .iter()
@@ -755,6 +705,7 @@ impl Question {
         }
 
         result.notes.extend(ledger::sample_note(&self.plan.subject));
+        result.notes.extend(audience::note_of(self));
         if !self.unread_events.is_empty() {
             let rows = self
                 .unread_events

@@ -7,12 +7,12 @@ use featureops_history::internal::{self, Scorecard, Summed};
 use featureops_history::plan::{MetricPlan, Subject};
 use featureops_history::source::Progress;
 use featureops_proto::v1::result_metric::Role;
-use featureops_proto::v1::{MetricSums, ResultMetric};
+use featureops_proto::v1::{ExcludedSegment, MetricSums, ResultMetric};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
 
 use super::question::{Phase, new_plan, of_experiment};
-use super::{History, gaps_of_result, ledger};
+use super::{History, audience, gaps_of_result, ledger};
 
 /// A phase of an experiment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,9 +36,10 @@ struct Asked {
     phase: Phase,
     /// Each with the reason why it is not in the scorecard's plan, if it is not.
     metrics: Vec<(ResultMetric, Option<String>)>,
+    excluded: Vec<ExcludedSegment>,
 }
 
-fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure> {
+fn prepare(state: &State, key: &UnitKey, wanted: Wanted) -> Result<(Scorecard, Asked), Failure> {
     let unknown = || Failure::Gap("the experiment no longer has this phase".to_owned());
     let experiment = state
         .experiment_by_number(wanted.number)
@@ -80,6 +81,8 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
     let optimizer = phase.inputs.optimizer.as_ref();
     let limit_seconds = optimizer.and_then(|optimizer| optimizer.follow_up.as_ref()?.limit_seconds);
     let mut plan = new_plan(state, subject, plans, &Default::default());
+    let (users, excluded) = audience::of_result(state, key, &plan.subject);
+    plan.audience = users;
     let planned = metrics
         .iter()
         .filter(|(_, unavailable)| unavailable.is_none());
@@ -101,7 +104,14 @@ fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure>
             .and_then(|optimizer| Some(optimizer.confirmation.as_ref()?.start_ms)),
     };
 
-    Ok((scorecard, Asked { phase, metrics }))
+    Ok((
+        scorecard,
+        Asked {
+            phase,
+            metrics,
+            excluded,
+        },
+    ))
 }
 
 fn finish(
@@ -116,6 +126,14 @@ fn finish(
     if let Some(text) = ledger::missing_users(state, subject, &asked.phase, summed.enrolled) {
         return Err(Failure::Gap(text));
     }
+    let mut excluded = asked.excluded;
+    let counted = excluded
+        .iter_mut()
+        .filter(|segment| segment.unavailable.is_empty());
+    for (segment, users) in counted.zip(summed.excluded) {
+        segment.users = users;
+    }
+
     let mut computed = summed.metrics.into_iter();
     let sums = |(metric, unavailable): (ResultMetric, Option<String>)| {
         let sums = match unavailable {
@@ -131,6 +149,7 @@ fn finish(
 
         MetricSums {
             metric: Some(metric),
+            excluded_segments: excluded.clone(),
             ..sums
         }
     };
@@ -143,13 +162,13 @@ impl History {
     pub(crate) fn sums(
         &self,
         state: &State,
-        _key: &UnitKey,
+        key: &UnitKey,
         wanted: &[Wanted],
         progress: Arc<Progress>,
     ) -> Vec<Result<Vec<MetricSums>, Failure>> {
         let mut scorecards = Vec::new();
         let add = |wanted: &Wanted| {
-            let (scorecard, asked) = prepare(state, *wanted)?;
+            let (scorecard, asked) = prepare(state, key, *wanted)?;
             scorecards.push(scorecard);
             Ok(asked)
         };

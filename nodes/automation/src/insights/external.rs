@@ -1,7 +1,7 @@
 //! An experiment that another system assigned has an empty ledger. Its view takes the users from the history's sums instead.
 
 use featureops_decision::hygiene::Finding;
-use featureops_decision::internal::as_ledger;
+use featureops_decision::internal::{as_ledger, without_excluded};
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::WeightRun;
 use featureops_proto::{timestamp, unix_ms};
@@ -34,7 +34,30 @@ pub(super) fn with_users(mut view: ExperimentView) -> ExperimentView {
         view.inputs.allocation_version =
             view.inputs.allocation_version.max(runs(&view).len() as u32);
     }
+    leave_out_excluded(&mut view);
     view
+}
+
+/// Makes each variant's totals those of the result's users. The checks of exposures still read the whole ledger.
+pub(super) fn leave_out_excluded(view: &mut ExperimentView) {
+    let Some(inputs) = without_excluded(&view.inputs, &view.experiment.primary_metric) else {
+        return;
+    };
+    for (arm, totals) in view.arms.iter_mut().enumerate() {
+        let counted = super::phases::totals(&inputs, arm);
+        totals.units = counted.units;
+        totals.sums = counted.sums;
+    }
+}
+
+/// The share of the ledger's users that the result does not exclude.
+pub(super) fn counted_share(view: &ExperimentView) -> f64 {
+    // A thinned ledger and the history count different samples.
+    if view.experiment.excluded_segments.is_empty() || view.kept < 1.0 {
+        return 1.0;
+    }
+    let counted: u64 = view.arms.iter().map(|arm| arm.units).sum();
+    (counted as f64 / view.rows.max(1) as f64).min(1.0)
 }
 
 fn runs(view: &ExperimentView) -> &[WeightRun] {

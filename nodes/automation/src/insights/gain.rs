@@ -37,6 +37,7 @@ fn last_week(view: &ExperimentView) -> Option<(f64, f64)> {
         users += size as f64 * (1.0 - earlier_part.clamp(0.0, 1.0));
     }
 
+    let users = users * super::external::counted_share(view);
     Some((users / view.kept, end - start))
 }
 

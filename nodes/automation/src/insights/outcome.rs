@@ -286,6 +286,7 @@ fn users_per_day(view: &ExperimentView) -> Option<f64> {
     };
     let minutes = now - i64::from(view.strata.iter().find(is_recent)?.start_minute);
     let recent: f64 = view.strata.iter().filter(is_recent).map(users).sum();
+    let recent = recent * super::external::counted_share(view);
     (minutes >= 60).then(|| recent / view.kept * 1_440.0 / minutes as f64)
 }
 

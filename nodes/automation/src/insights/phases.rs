@@ -37,7 +37,7 @@ pub fn results(current: &ExperimentView, phases: &[PhaseRecord]) -> Vec<PhaseRes
 
 fn result(current: &ExperimentView, number: u32, phase: &PhaseRecord) -> Option<PhaseResult> {
     let inputs = phase.inputs.as_ref()?;
-    let view = ExperimentView {
+    let mut view = ExperimentView {
         experiment: Experiment {
             state: experiment::State::Stopped.into(),
             ..current.experiment.clone()
@@ -52,6 +52,7 @@ fn result(current: &ExperimentView, number: u32, phase: &PhaseRecord) -> Option<
         ..current.clone()
     };
 
+    super::external::leave_out_excluded(&mut view);
     let outcome = Outcome::of(&view, Vec::new(), Default::default()).ok()?;
     Some(PhaseResult {
         number,

@@ -3,7 +3,7 @@
 use featureops_core::replication::replica::Replica;
 use featureops_core::request;
 use featureops_decision::internal::result::{
-    Judgement, is_balanced, missed_events, next_promotion_step,
+    Judgement, exclusion_block, is_balanced, missed_events, next_promotion_step,
 };
 use featureops_decision::policy::engine::Evidence;
 use featureops_decision::policy::promotion::Step;
@@ -264,6 +264,7 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
             .map(|finding| finding.text),
     );
 
+    reasons.extend(exclusion_block(&view.inputs));
     if view.inputs.policy() == Policy::Thompson {
         reasons.extend(
             missed_events(&view.inputs)

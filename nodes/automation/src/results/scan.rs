@@ -23,15 +23,19 @@ const SEGMENT_SIZE_MIN: u64 = 400;
 /// Whether a scan now would give the stored sums again.
 fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
     let erased = crate::history::ledger::last_erasure(state);
-    let has_same_metrics = || {
-        let wanted = state
-            .result_inputs(phase.number, phase.generation)
-            .map(|inputs| inputs.metrics);
+    let is_unedited = |segment: &String| {
+        crate::history::audience::edit_ms(state, &phase.environment, segment) < sums.time_ms
+    };
+    let has_same_design = || {
+        let wanted = state.result_inputs(phase.number, phase.generation);
         wanted.is_some_and(|wanted| {
-            sums.metrics
-                .iter()
+            let excluded = &wanted.excluded_segments;
+            let metrics = || sums.metrics.iter();
+            metrics()
                 .filter_map(|metric_sums| metric_sums.metric.as_ref())
-                .eq(&wanted)
+                .eq(&wanted.metrics)
+                && metrics().all(|metric_sums| metric_sums.follows_exclusions(excluded))
+                && excluded.iter().all(is_unedited)
         })
     };
 
@@ -57,13 +61,21 @@ fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
         && sums.unreadable.is_empty()
         && !may_be_edited()
         && state.records_history()
-        && (sums.is_final || (!is_closing(state, phase) && has_same_metrics()))
+        && (sums.is_final || (!is_closing(state, phase) && has_same_design()))
 }
 
 fn is_external(state: &State, phase: &JudgedPhase) -> bool {
     state
         .experiment_by_number(phase.number)
         .is_some_and(|experiment| experiment.external.is_some())
+}
+
+/// The excluded segments, each with the time of its last edit.
+fn exclusions(metrics: &[MetricSums]) -> impl Iterator<Item = (&str, i64)> {
+    let primary = metrics.iter().take(1);
+    primary
+        .flat_map(|sums| &sums.excluded_segments)
+        .map(|segment| (segment.segment.as_str(), segment.edit_ms))
 }
 
 /// Whether the phase's late events are in.
@@ -150,6 +162,15 @@ fn update(
     if sums.is_final {
         return;
     }
+
+    // Notable segments that were found among other users are searched for again.
+    if let Ok(metrics) = &found
+        && !exclusions(&sums.metrics).eq(exclusions(metrics))
+    {
+        sums.segments.clear();
+        sums.segment_users = 0;
+    }
+
     let now_ms = state.log_time_ms();
     let gap = match found {
         Ok(metrics) => {

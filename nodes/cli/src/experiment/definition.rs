@@ -17,7 +17,7 @@ use crate::layer::PlacementArgs;
 #[derive(Debug, Args)]
 pub struct DefinitionArgs {
     /// The whole definition as JSON or YAML; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "min_duration", "no_sticky", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate", "randomize_by", "audience"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "min_duration", "no_sticky", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate", "randomize_by", "audience", "exclude_segment"])]
     file: Option<PathBuf>,
     /// The flag's key.
     #[arg(long)]
@@ -87,6 +87,9 @@ pub struct DefinitionArgs {
     /// Only users in this segment take part. The start adds a rule that keeps all others on the default variant.
     #[arg(long, value_name = "SEGMENT")]
     audience: Option<String>,
+    /// Leave a segment's users, such as staff, out of the result. They still get the variants. Repeatable, at most 8.
+    #[arg(long, value_name = "SEGMENT")]
+    pub(super) exclude_segment: Vec<String>,
     #[command(flatten)]
     placement: PlacementArgs,
     #[command(flatten)]
@@ -159,6 +162,7 @@ impl DefinitionArgs {
         set(&mut draft.planned_units, self.planned_units);
         set(&mut draft.unit_attribute, self.randomize_by.clone());
         set(&mut draft.audience, self.audience.clone());
+        set(&mut draft.excluded_segments, given(&self.exclude_segment));
         set(&mut draft.seed, self.seed);
         set(&mut draft.layer, self.placement.layer.clone());
         set(

@@ -7,6 +7,7 @@ use featureops_proto::v1;
 use featureops_terminal::calls;
 use featureops_terminal::calls::experiment as fetch;
 use featureops_terminal::failure::Failure;
+use featureops_terminal::page::Tone;
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_text::draft::remove_generated_arms;
 
@@ -33,9 +34,11 @@ pub struct CreateArgs {
 #[command(after_help = "Examples:
   featureops experiment edit checkout-test --guardrail errors --planned-units 50000
   featureops experiment edit checkout-test --clear guardrail
+  featureops experiment edit checkout-test --exclude-segment bots --add
 
 Without --add, a repeatable option replaces its whole list. --file replaces the whole definition. The defaults shown are
-those of `experiment create`. The flag cannot change.")]
+those of `experiment create`. The flag cannot change. After the start only the excluded segments can change, and the
+result then says so.")]
 pub struct EditArgs {
     key: String,
     #[command(flatten)]
@@ -49,7 +52,7 @@ pub struct EditArgs {
         conflicts_with = "file"
     )]
     clear: Vec<Setting>,
-    /// Add the given guardrails, secondary metrics, holdouts, dimensions and covariates to the draft's, instead of replacing those.
+    /// Add the given guardrails, secondary metrics, holdouts, dimensions, covariates and excluded segments to the draft's, instead of replacing those.
     #[arg(long, conflicts_with = "file")]
     add: bool,
     #[command(flatten)]
@@ -57,7 +60,7 @@ pub struct EditArgs {
 }
 
 /// The options that a draft can do without.
-#[derive(Debug, Clone, Copy, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Setting {
     Established,
     Guardrail,
@@ -77,6 +80,7 @@ enum Setting {
     Exploration,
     WarmStart,
     Prior,
+    ExcludeSegment,
 }
 
 impl Setting {
@@ -105,6 +109,7 @@ impl Setting {
                 draft.layer = String::new();
                 draft.layer_share_basis_points = 0;
             }
+            (Self::ExcludeSegment, _) => draft.excluded_segments.clear(),
             (Self::Holdout, _) => draft.holdouts.clear(),
             (Self::Exploration, Some(bandit)) => bandit.exploration_basis_points = 0,
             // The server stores a warm start as priors.
@@ -150,12 +155,37 @@ impl EditArgs {
                 before.secondary_metrics,
                 &mut draft.secondary_metrics,
             ),
+            (
+                "excluded segments",
+                before.excluded_segments,
+                &mut draft.excluded_segments,
+            ),
             ("holdouts", before.holdouts, &mut draft.holdouts),
             ("dimensions", before.dimensions, &mut draft.dimensions),
         ] {
             self.keep_or_name(list, old, new, String::clone);
         }
         Ok(draft)
+    }
+
+    /// A started experiment with its new excluded segments. `None` if the options change anything else, or name no exclusion.
+    fn with_exclusions(&self, stored: &v1::Experiment) -> Result<Option<v1::Experiment>, Failure> {
+        if self.definition.exclude_segment.is_empty()
+            && !self.clear.contains(&Setting::ExcludeSegment)
+        {
+            return Ok(None);
+        }
+        let edited = self.applied_to(stored.clone())?;
+        let mut expected = stored.clone();
+        remove_generated_arms(&mut expected);
+        expected
+            .excluded_segments
+            .clone_from(&edited.excluded_segments);
+        expected
+            .bandit
+            .take_if(|bandit| *bandit == v1::BanditSettings::default());
+
+        Ok((edited == expected).then_some(edited))
     }
 
     /// With `--add`, keeps the items that an option has replaced. Otherwise it names them.
@@ -193,34 +223,67 @@ pub async fn create(session: &Session, args: &CreateArgs) -> Result<(), Failure>
 
 pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
     let stored = fetch(session, &args.key).await?;
-    if stored.state() != v1::experiment::State::Draft {
-        let message = format!(
-            "experiment {} is {}; only a draft can be edited",
-            args.key,
-            state(&stored).0
-        );
+    let has_started = stored.state() != v1::experiment::State::Draft;
+    let experiment = if has_started {
+        args.with_exclusions(&stored)?.ok_or_else(|| {
+            let message = format!(
+                "experiment {} is {}; only a draft can be edited",
+                args.key,
+                state(&stored).0
+            );
 
-        return Err(Failure::refused(message).note(
-            "its results rest on its definition; to test another design, create a new experiment",
-        ));
-    }
+            Failure::refused(message)
+                .note("its results rest on its definition; to test another design, create a new experiment")
+                .note("while it runs, only --exclude-segment can change")
+        })?
+    } else {
+        args.applied_to(stored.clone())?
+    };
 
     let writer = session.writer(&args.change.write)?;
     let dry_run = args.change.write.dry_run;
     let request = v1::UpdateExperimentRequest {
         // Without an etag, a concurrent edit would be lost.
-        etag: args
-            .change
-            .etag
-            .clone()
-            .unwrap_or_else(|| stored.etag.clone()),
-        experiment: Some(args.applied_to(stored)?),
+        etag: args.change.etag.clone().unwrap_or(stored.etag),
+        experiment: Some(experiment),
+        only_excluded_segments: has_started,
         ..Default::default()
     };
 
     let edited = writer.change(request).await?;
+    if has_started {
+        return show_exclusions(session, &args.key, &edited, dry_run);
+    }
     show_written(session, &edited, verb(dry_run, "edited", "would edit"))?;
     layer::warn_of_place(session, &edited).await
+}
+
+fn show_exclusions(
+    session: &Session,
+    key: &str,
+    edited: &v1::Experiment,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    let segments = match edited.excluded_segments.as_slice() {
+        [] => "no segment".to_owned(),
+        segments => segments.join(", "),
+    };
+
+    session.show(edited, |page| {
+        let verb = verb(dry_run, "now leaves", "would leave");
+        page.line(
+            Tone::Good,
+            format!("the result of {key} {verb} out {segments}"),
+        );
+        page.line(
+            Tone::Plain,
+            "that applies to earlier users and to its guardrails too, and the result says what changed after the start",
+        );
+        page.line(
+            Tone::Plain,
+            format!("see it with: featureops experiment analyze {key}"),
+        );
+    })
 }
 
 pub async fn discard(session: &Session, key: &str, change: ChangeArgs) -> Result<(), Failure> {

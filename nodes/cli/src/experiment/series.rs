@@ -63,6 +63,13 @@ fn describe(page: &mut Page, series: &v1::ExperimentSeries) {
     if series.lacks_replaced_events {
         page.line(Tone::Warn, "warning: this series leaves out the events of replacing loads; 'featureops experiment query' counts them");
     }
+    if !series.excluded_segments.is_empty() {
+        let segments = series.excluded_segments.join(", ");
+        page.line(
+            Tone::Plain,
+            format!("unlike the result, this series counts the users of {segments}"),
+        );
+    }
     page.blank();
     let mut rows = Vec::new();
     for period in &series.periods {

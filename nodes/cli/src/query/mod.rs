@@ -33,6 +33,7 @@ enum Sql {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   featureops experiment query checkout-test --metric revenue --by country
+  featureops experiment query checkout-test --by-experiment banner-test
   featureops experiment query checkout-test --where 'plan = \"pro\"' --exclude-segment staff --cap 500
   featureops experiment query checkout-test --metric refunds --after-stop --cap p99
   featureops experiment query checkout-test --metric refunds --events refunds.csv
@@ -50,6 +51,9 @@ pub struct QueryArgs {
     /// Break the result down by a user attribute, as of the first exposure.
     #[arg(long, value_name = "ATTRIBUTE")]
     by: Option<String>,
+    /// Break the result down by users' variants in another experiment, and test whether the effect differs. Only complete windows count.
+    #[arg(long, value_name = "EXPERIMENT", conflicts_with = "by")]
+    by_experiment: Option<String>,
     /// Only users whose attributes meet this rule, such as 'country = "DE"'. Repeatable.
     #[arg(long = "where", value_name = "RULE")]
     filter: Vec<String>,
@@ -59,6 +63,9 @@ pub struct QueryArgs {
     /// Leave out the users of a segment, such as staff. Repeatable.
     #[arg(long, value_name = "SEGMENT")]
     exclude_segment: Vec<String>,
+    /// Also count the segments that the experiment leaves out of its result.
+    #[arg(long)]
+    with_excluded: bool,
     /// Cap each user's total of a mean or count metric: at a value, or at a percentile such as p99.
     #[arg(long, value_name = "VALUE", value_parser = Cap::parse)]
     cap: Option<Cap>,
@@ -146,6 +153,8 @@ pub async fn run(
         filter: conditions("--where", &args.filter)?,
         event_filter: conditions("--event-where", &args.event_where)?,
         exclude_segments: args.exclude_segment,
+        with_excluded: args.with_excluded,
+        by_experiment: args.by_experiment.unwrap_or_default(),
         cap: args.cap.and_then(Cap::value),
         cap_quantile: args.cap.and_then(Cap::quantile),
         after_stop: args.after_stop,

@@ -43,6 +43,15 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
     if !result.complete {
         page.line(Tone::Warn, "incomplete: some events are missing, see below");
     }
+    let answers = result
+        .notes
+        .iter()
+        .filter(|note| note.id == FindingId::Interaction);
+    page.lines(Tone::Plain, answers.map(|note| &note.text));
+    if result.interaction.is_some() {
+        page.blank();
+    }
+
     let has_segments = result.rows.iter().any(|row| row.segment != "all");
     match &result.result {
         Some(whole) => results::describe(page, whole, None),
@@ -86,7 +95,7 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
     let notes: Vec<_> = result
         .notes
         .iter()
-        .filter(|note| !is_said(&note.id))
+        .filter(|note| !is_said(&note.id) && note.id != FindingId::Interaction)
         .collect();
 
     if !notes.is_empty() || result.agrees_with_ledger == Some(true) {

@@ -83,6 +83,8 @@ pub fn obstacle(plan: &Plan) -> Option<&'static str> {
             .then_some("a funnel with different steps on one event runs only on the node"))
         .or((!plan.audience.activation_event.is_empty())
             .then_some("a query with an activation event runs only on the node"))
+        .or((plan.by == crate::interaction::BY_EXPERIMENT)
+            .then_some("a breakdown by another experiment runs only on the node"))
         .or(plan
             .per_user
             .then_some("a query per user runs only on the node"))

@@ -73,6 +73,22 @@ impl Experiments {
         Ok(experiment)
     }
 
+    /// The fields that a change of the excluded segments reads, if the history can tell those segments' members.
+    fn exclusions(&self, experiment: Option<Experiment>) -> Result<Experiment, Status> {
+        let given = required(experiment, "experiment")?;
+        let key = self.0.unit_key()?;
+        self.0
+            .replica
+            .read(|state| featureops_automation::history::check_can_exclude(state, key, &given))?;
+
+        Ok(Experiment {
+            name: given.name,
+            flag: given.flag,
+            excluded_segments: given.excluded_segments,
+            ..Experiment::default()
+        })
+    }
+
     async fn write(
         &self,
         from: &Sent,
@@ -149,9 +165,14 @@ impl ExperimentService for Experiments {
         request: Request<UpdateExperimentRequest>,
     ) -> Reply<Experiment> {
         let (from, request) = sent(request);
-        let experiment = Some(definition(self.prepared(request.experiment).await?));
+        let experiment = if request.only_excluded_segments {
+            self.exclusions(request.experiment)?
+        } else {
+            definition(self.prepared(request.experiment).await?)
+        };
         let command = entry::Command::UpdateExperiment(log::UpdateExperiment {
-            experiment,
+            experiment: Some(experiment),
+            only_excluded_segments: request.only_excluded_segments,
             etag: request.etag,
         });
         self.write(&from, &request.request_id, request.validate_only, command)

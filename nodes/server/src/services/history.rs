@@ -65,6 +65,19 @@ fn authorize(
         (Some(grant), None) => grant.check_all_flags()?,
         (None, _) => {}
     }
+
+    if let Some((grant, name)) = grant
+        .zip(name)
+        .filter(|_| !request.by_experiment.is_empty())
+    {
+        let other = host
+            .replica
+            .read(|state| state.experiment(name.environment, &request.by_experiment));
+        match other {
+            Some(other) => grant.check_flag(&other.flag)?,
+            None => grant.check_all_flags()?,
+        }
+    }
     host.replica
         .read(|state| host.history.files(state).map(drop))
 }

@@ -64,7 +64,10 @@ impl LedgerService for Ledgers {
             )
         };
 
+        let experiment = |state: &State| state.experiment(name.environment, name.id);
+        let experiment = self.0.replica.read(experiment).unwrap_or_default();
         Ok(Response::new(ExperimentSeries {
+            excluded_segments: experiment.excluded_segments,
             lacks_replaced_events: self.0.replica.read(replaced).is_some(),
             metric: metric.metric.clone(),
             resolution: if hours {

@@ -468,6 +468,7 @@ async fn update(
         experiment: Some(args.settings.applied_to(stored, &args.period)?),
         request_id: request_id.clone(),
         validate_only,
+        only_excluded_segments: false,
     };
 
     session

@@ -5,6 +5,7 @@ mod automation;
 mod changes;
 mod generated;
 mod grants;
+mod groups;
 mod growth;
 mod harness;
 mod history;

@@ -39,6 +39,7 @@ fn phases_and_drafts_read_and_write_their_golden_bytes() {
             Command::UpdateExperiment(log::UpdateExperiment {
                 experiment,
                 etag: text("e1"),
+                ..Default::default()
             }),
         ),
         (

@@ -308,7 +308,7 @@ fn the_duration_of_a_started_experiment_cannot_change() {
         .driver
         .refused(Command::UpdateExperiment(log::UpdateExperiment {
             experiment,
-            etag: String::new(),
+            ..Default::default()
         }));
     assert_eq!(trial.experiment().duration_seconds, 10 * 86_400);
 }

@@ -98,6 +98,9 @@ pub struct RunArgs {
     /// Exclude this holdout's users, in addition to global holdouts. Repeatable.
     #[arg(long)]
     holdout: Vec<String>,
+    /// Leave a segment's users, such as staff, out of the result. They still get the variants. Repeatable.
+    #[arg(long, value_name = "SEGMENT")]
+    exclude_segment: Vec<String>,
     /// A context attribute to randomize by, such as accountId [default: the targeting key].
     #[arg(long, value_name = "ATTRIBUTE")]
     randomize_by: Option<String>,
@@ -314,6 +317,8 @@ fn definition(
             .unwrap_or(&earlier.unit_attribute)
             .clone(),
         covariates: earlier.covariates.clone(),
+        excluded_segments: super::definition::given(&args.exclude_segment)
+            .unwrap_or_else(|| earlier.excluded_segments.clone()),
         hypothesis: args.hypothesis.clone().unwrap_or_default(),
         ..run::definition(name, flag, args.autopilot)
     }
@@ -370,8 +375,10 @@ impl Plan<'_> {
             )
         };
 
+        let mut excluded = self.experiment.excluded_segments.iter();
         design(other) == design(&self.experiment)
             && other.layer_share_basis_points == self.experiment.layer_share_basis_points
+            && excluded.all(|segment| other.excluded_segments.contains(segment))
             && (self.args.name.is_none() || other.name == self.experiment.name)
     }
 

@@ -1,7 +1,44 @@
-//! Closes a started experiment's enrollment, or adds a metric to its result.
+//! Closes a started experiment's enrollment, adds a metric to its result, or leaves segments out of it.
 
 use crate::pages::metrics;
 use crate::pages::prelude::*;
+
+/// The choice of the segments that a result leaves out.
+pub fn excluded_segments(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    segments: &[v1::Segment],
+) -> Markup {
+    let is_excluded = |key: &str| {
+        experiment
+            .excluded_segments
+            .iter()
+            .any(|excluded| excluded == key)
+    };
+    html! { fieldset.choices {
+        legend { "Leave out of the result" }
+        @for key in segments.iter().map(|segment| key_of(&segment.name)) { (cx.checkbox("excluded", key, key, is_excluded(key))) }
+    } }
+}
+
+pub fn exclusion_dialog(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    segments: &[v1::Segment],
+) -> Markup {
+    let is_open = matches!(
+        experiment.state(),
+        v1::experiment::State::Running | v1::experiment::State::Paused
+    );
+    html! { @if is_open && !segments.is_empty() {
+        div.actions { (cx.confirm("exclude", "Exclude segments", "", html! {
+            (hidden("flag", &experiment.flag))
+            (hidden("etag", &experiment.etag))
+            (excluded_segments(cx, experiment, segments))
+            p { "These users keep their variants, but count neither in the result nor in its guardrails. The result will say that this was chosen after the start." }
+        })) }
+    } }
+}
 
 pub fn dialogs(
     cx: &Context,
@@ -51,6 +88,21 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 "Enrollment closed",
             )
             .await;
+    }
+
+    if cx.action() == "exclude" {
+        let request = v1::UpdateExperimentRequest {
+            experiment: Some(v1::Experiment {
+                name,
+                flag: cx.form.text("flag"),
+                excluded_segments: cx.form.all("excluded").to_vec(),
+                ..Default::default()
+            }),
+            only_excluded_segments: true,
+            etag: cx.form.text("etag"),
+            ..Default::default()
+        };
+        return cx.save(request, "Excluded segments changed").await;
     }
 
     let add = vec![cx.form.key("metric")?];

@@ -200,6 +200,7 @@ async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup>
             (cx.field("layer", "Layer").initial(&draft.layer).select(choices("None", layers.iter().map(|layer| &layer.name).collect())))
             (cx.field("layer_share", "Share of the layer (%)").kind("number").initial(text::percent_field(share)))
         } }
+        @if !segments.is_empty() { (super::adjust::excluded_segments(cx, draft, &segments)) }
         @if !holdouts.is_empty() { fieldset.choices {
             legend { "Holdouts" }
             @for key in holdouts.iter().map(|holdout| key_of(&holdout.name)) { (cx.checkbox("holdout", key, key, draft.holdouts.iter().any(|holdout_key| holdout_key == key))) }
@@ -300,6 +301,7 @@ pub async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Ex
     draft.audience = cx.form.text("audience");
     draft.unit_attribute = cx.form.text("unit");
     draft.layer = cx.form.text("layer");
+    draft.excluded_segments = checked(cx, "excluded", &draft.excluded_segments);
     draft.holdouts = checked(cx, "holdout", &draft.holdouts);
     draft.layer_share_basis_points = cx
         .form

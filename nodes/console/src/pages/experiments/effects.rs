@@ -96,7 +96,13 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
     let is_about_lifts = |note: &&v1::ResultNote| {
         matches!(
             note.id.as_str(),
-            "coverage" | "reallocated" | "omitted" | "cuped" | "first_complete"
+            "coverage"
+                | "reallocated"
+                | "omitted"
+                | "cuped"
+                | "first_complete"
+                | "excluded"
+                | "excluded_later"
         )
     };
 

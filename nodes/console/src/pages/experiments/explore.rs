@@ -4,7 +4,7 @@ use featureops_proto::internal::words::FindingId;
 use featureops_text::internal::sheet;
 use v1::condition::Operator;
 
-use super::{effects, over_time};
+use super::{adjust, effects, over_time};
 use crate::pages::conditions::ConditionForm;
 use crate::pages::prelude::*;
 use crate::pages::{metrics, segments};
@@ -49,10 +49,20 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
         .or_else(|| attributes.first().copied())
         .filter(|_| !experiment.name.is_empty());
 
+    let all = cx.read_all(v1::ListExperimentsRequest::default()).await?;
+    let others: Vec<&str> = all
+        .experiments
+        .iter()
+        .filter(|other| has_overlapped(experiment, other))
+        .map(|other| key_of(&other.name))
+        .collect();
+
+    // Another experiment takes the place of the attribute.
     let by = cx
         .form
         .get("by")
         .or_else(|| first.map(String::as_str))
+        .filter(|_| cx.form.raw("experiment").is_empty())
         .unwrap_or_default()
         .trim();
 
@@ -78,6 +88,9 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
         div.fields {
             (cx.field("metric", "Metric").select([key].into_iter().chain(keys.filter(|other| *other != key)).filter(|key| !key.is_empty()).map(|key| (key, cx.metric_name(key)))))
             (cx.field("by", "Break down by").initial(by).list("attributes").example("country"))
+            @if !others.is_empty() {
+                (cx.field("experiment", "Or by another experiment").select([("", "None")].into_iter().chain(others.iter().map(|key| (*key, *key)))))
+            }
             div.actions.beside-fields { button { "Show" } }
         }
         details open[["attribute", "exclude", "cap", "from", "through", "skip"].iter().any(|name| !cx.form.raw(name).is_empty())] {
@@ -96,7 +109,19 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
         }
     });
 
-    Ok(html! { (card("", form)) (answer) })
+    Ok(html! { (card("", form)) (answer) (adjust::exclusion_dialog(cx, experiment, &segments)) })
+}
+
+/// Whether two different experiments have run at the same time.
+fn has_overlapped(one: &v1::Experiment, other: &v1::Experiment) -> bool {
+    let began_before_end = |began: &v1::Experiment, ended: &v1::Experiment| {
+        began.start_time.is_some_and(|start| {
+            ended
+                .end_time
+                .is_none_or(|end| start.seconds <= end.seconds)
+        })
+    };
+    one.name != other.name && began_before_end(one, other) && began_before_end(other, one)
 }
 
 /// The days from one date field through another. `None` if both are empty.
@@ -127,6 +152,7 @@ async fn query(cx: &Context, metric: &str, by: &str) -> Result<v1::QueryResult> 
         name: cx.resource(),
         metrics: vec![metric.to_owned()],
         by: by.to_owned(),
+        by_experiment: cx.form.text("experiment"),
         filter: is_filtered
             .then(|| condition.parse())
             .transpose()
@@ -192,9 +218,9 @@ fn rows(
 }
 
 /// The API's sentences for these two notes name options of the command line.
-fn note_text(note: &v1::QueryNote) -> Markup {
+fn note_text(result: &v1::QueryResult, note: &v1::QueryNote) -> Markup {
     match FindingId::of(&note.id) {
-        Some(FindingId::Early) => {
+        Some(FindingId::Early) if result.interaction.is_none() => {
             html! { "Some users joined too recently for the metric's whole window. A variant that only makes people act sooner therefore looks better." }
         }
         Some(FindingId::NoInterval) => {
@@ -209,12 +235,13 @@ fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Marku
         @if !result.complete { (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text)))) }
         @if let Some(whole) = &result.result { (effects::summary(&cx.names, whole, html! {})) (effects::details(cx, whole)) }
         @else { (card("", html! {
+            @for note in result.notes.iter().filter(|note| note.id == FindingId::Interaction) { p { (ui::prose(&note.text)) } }
             (rows(cx, metric, &result.rows, "Group", |row| &row.segment))
             @if result.exploratory { small { "This question was chosen after the start. Confirm a finding with a new experiment before acting on it." } }
-            ul.bullets.muted { @for note in &result.notes { li { (note_text(note)) } } }
+            ul.bullets.muted { @for note in result.notes.iter().filter(|note| note.id != FindingId::Interaction) { li { (note_text(result, note)) } } }
             (ui::csv_download(&format!("{}-breakdown", cx.key()), &sheet::of_query(result, false)))
         })) }
         @if !result.steps.is_empty() { (card("Funnel steps", rows(cx, metric, &result.steps, "Step", |row| &row.step))) }
-        @if result.result.is_some() || cx.form.get("by") == Some("") { (over_time::daily_lift(cx, result)) }
+        @if result.result.is_some() || (cx.form.get("by") == Some("") && result.interaction.is_none()) { (over_time::daily_lift(cx, result)) }
     }
 }

@@ -207,7 +207,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             cx.done_at("experiments", "Draft discarded")
         }
         "weights" | "layer" => traffic::act(cx).await,
-        "close" | "add-metric" => adjust::act(cx).await,
+        "close" | "add-metric" | "exclude" => adjust::act(cx).await,
         "conclude" => conclusion::save(cx).await,
         "train" => uplift::train(cx).await,
         "target" => uplift::target(cx).await,

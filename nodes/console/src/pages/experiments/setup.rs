@@ -56,6 +56,7 @@ pub async fn show(
             (fact("Audience", cx.link("segments", &experiment.audience)))
             (fact("Randomized by", &experiment.unit_attribute))
             (fact("Holdouts", experiment.holdouts.join(", ")))
+            (fact("Left out of the result", experiment.excluded_segments.join(", ")))
             (fact("Primary metric", primary.as_ref().map_or_else(|| experiment.primary_metric.clone(), |metric| metrics::with_direction(cx, metric))))
             @if experiment.duration_seconds > 0 { (fact("Enrolls for", span_text(experiment.duration_seconds))) }
             (fact("Enrollment closed", cx.time(experiment.enrollment_close_time)))

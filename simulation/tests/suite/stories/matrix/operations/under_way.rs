@@ -143,6 +143,7 @@ pub static ALL: &[Operation] = &[
         .users(EveryoneElse)
         .steers(&[Experiment])
         .form(EXPERIMENT_PAGE, &[], &["close"]),
+    operation("exclude-segment", "experiment edit {experiment} --exclude-segment beta").home("experiment"),
     operation("add-metric", "experiment add-metric {experiment} cost").home("experiment"),
     operation("remove-metric", "experiment remove-metric {experiment} {added-metric}")
         .home("experiment-in-germany")
