@@ -1,10 +1,13 @@
 //! Segments and uplift rest on the result's own users, and their effects are plain differences in the table.
 
 mod files;
+mod team;
 mod trial;
 
 use featureops_simulation::story::Story;
 use serde_json::Value;
+
+pub use self::team::plan_of;
 
 /// A user as the table has them.
 #[derive(Debug, Clone, Copy)]

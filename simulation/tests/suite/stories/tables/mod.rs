@@ -51,7 +51,11 @@ fn evaluate(story: &Story, unit: &str) -> v1::EvaluateResponse {
         environment: "production".into(),
         flag: "checkout".into(),
         context: Some(Struct {
-            fields: [("targetingKey".into(), unit.into())].into(),
+            fields: [
+                ("targetingKey".into(), unit.into()),
+                ("plan".into(), beside::plan_of(unit).into()),
+            ]
+            .into(),
         }),
         ..Default::default()
     };
@@ -92,7 +96,8 @@ fn play_in(seed: u64, setting: Setting, steps: &[Step]) -> Result<(), Failure> {
             team.take(*step)
                 .map_err(|cause| failure(index + 1, cause))?;
         }
-        Ok(())
+        team.compare_segments_and_uplift()
+            .map_err(|cause| failure(steps.len(), cause))
     })
 }
 

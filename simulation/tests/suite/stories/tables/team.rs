@@ -296,14 +296,14 @@ impl<'a> Team<'a> {
                 Some(&exposure.unit).into(),
                 Cell::Time(exposure.time_ms),
                 Some(variant).into(),
+                Some(super::beside::plan_of(&exposure.unit)).into(),
             ]
         });
 
-        let table = self
-            .shop
-            .setting
-            .exporter
-            .write(&["user_id", "time", "variant"], &Vec::from_iter(rows));
+        let table = self.shop.setting.exporter.write(
+            &["user_id", "time", "variant", "plan"],
+            &Vec::from_iter(rows),
+        );
 
         let ramp = match self.shop.setting.experiment {
             Experiment::LoadedWithRamp => {
