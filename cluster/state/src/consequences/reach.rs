@@ -73,6 +73,7 @@ impl Reach {
         self.flags.is_empty()
             && self.environments.is_empty()
             && self.requests.is_empty()
+            && self.loaded_experiments.is_empty()
             && !self.history
     }
 

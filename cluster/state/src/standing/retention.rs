@@ -267,23 +267,30 @@ impl State {
             .filter(|_| !self.has_lost_history(record, since_ms))
     }
 
+    fn retention_standing(&self, record: &ExperimentRecord) -> Standing {
+        let name = super::releases::experiment_name(record);
+        let reasons = Vec::from_iter(self.retention_reason(record));
+        Standing::new(Subject::Experiment, name, "", record.start_ms, reasons)
+    }
+
     /// The experiments of all environments for which the history's retention does not suffice, each with only that reason.
     #[doc(hidden)]
     #[must_use]
     pub fn retention_standings(&self) -> Vec<Standing> {
-        let standing = |record: &ExperimentRecord| {
-            let reasons = vec![self.retention_reason(record)?];
-            let name = super::releases::experiment_name(record);
-            let start_ms = record.start_ms;
-            Some(Standing::new(
-                Subject::Experiment,
-                name,
-                "",
-                start_ms,
-                reasons,
-            ))
-        };
-        self.unarchived_experiments().filter_map(standing).collect()
+        self.unarchived_experiments()
+            .map(|record| self.retention_standing(record))
+            .filter(|standing| !standing.reasons.is_empty())
+            .collect()
+    }
+
+    /// An experiment with only its reasons about the history.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_standing(&self, environment: &str, experiment: &str) -> Option<Standing> {
+        let mut standing =
+            self.retention_standing(self.experiment_record(environment, experiment)?);
+        self.add_size_reasons(std::iter::once(&mut standing));
+        Some(standing)
     }
 
     /// Adds a reason to each experiment whose first files the history's size limit is about to delete.

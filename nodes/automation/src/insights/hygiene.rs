@@ -135,6 +135,31 @@ pub fn add_to_result(findings: &[HygieneFinding], result: Option<&mut Experiment
     result.warnings.extend(missing);
 }
 
+/// What the inbox says of an experiment that will lose its history.
+fn of_history(core: &Core, environment: &str, id: &str) -> Vec<HygieneFinding> {
+    let Some(standing) = core
+        .replica
+        .read(|state| state.history_standing(environment, id))
+    else {
+        return Vec::new();
+    };
+
+    let mut findings = Vec::new();
+    for reason in &standing.reasons {
+        let text = format!(
+            "The experiment will lose its history: {}. {}",
+            super::standing_text::cause(&standing, reason),
+            super::standing_text::next_step(&standing, reason)
+        );
+        findings.push(HygieneFinding {
+            id: reason.code().to_owned(),
+            text: text.replace('`', "'"),
+            blocks: false,
+        });
+    }
+    findings
+}
+
 /// Adds the findings that depend on this node's sampled users.
 pub fn annotate_status(
     core: &Core,
@@ -146,6 +171,8 @@ pub fn annotate_status(
             ..0,
             obstacles::findings(core, environment, experiment, status.exposed_units),
         );
+        let id = featureops_text::format::key_of(&experiment.name);
+        status.hygiene.extend(of_history(core, environment, id));
         add_to_result(&status.hygiene, status.result.as_mut());
     }
     status
@@ -164,6 +191,7 @@ pub fn annotate_analysis(
             ..0,
             obstacles::findings(core, environment, &experiment, enrolled),
         );
+        analysis.hygiene.extend(of_history(core, environment, id));
         add_to_result(&analysis.hygiene, analysis.result.as_mut());
     }
 }

@@ -92,7 +92,7 @@ fn outlasting_text(shortfall: &Shortfall) -> String {
 /// The history belongs to the whole cluster, so its command names no environment.
 fn retention_step(standing: &Standing, shortfall: &Shortfall) -> String {
     let raise = shortfall.suggested_days.map_or_else(String::new, |days| {
-        format!("To keep them, run `featureops history set --retention {days}d`. ")
+        format!("To keep its rows, run `featureops history set --retention {days}d`. ")
     });
     let end = end_command(standing);
 
@@ -259,7 +259,7 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
             used_bytes,
             max_bytes,
         } => format!(
-            "To keep them, run `featureops history set --max-size {}`.",
+            "To keep its rows, run `featureops history set --max-size {}`.",
             doubled_size(*used_bytes.max(max_bytes))
         ),
         Reason::Overtaken { .. } | Reason::AuthorLacksRights | Reason::EndPassed { .. } => {

@@ -13,6 +13,8 @@ const KEPT_DAYS: usize = 14;
 const USUAL_DAYS: usize = 5;
 /// A load that moves on by less than this part of its overlap repeats or corrects the one before it.
 const OVERLAPS_PER_STEP_MAX: i64 = 1_000;
+/// An overlap below one in so many parts of a load's new time is a seam, and shows nothing about how rows change.
+const STEPS_PER_OVERLAP_MAX: i64 = 100;
 /// An experiment's own rows are watched for the usual overlap, within these bounds, because a variant may change how they settle.
 const WATCH_MIN_MS: i64 = 3 * DAY_MS;
 const WATCH_MAX_MS: i64 = 7 * DAY_MS;
@@ -32,7 +34,8 @@ pub fn overlap(earlier: &ReplacedRows, period: &Range<i64>) -> Option<Range<i64>
     let latest_ms = earlier.periods.last()?.end_ms;
     let overlap_ms = latest_ms.saturating_sub(period.start);
     let is_next = period.end - latest_ms >= (overlap_ms / OVERLAPS_PER_STEP_MAX).max(MINUTE_MS);
-    (overlap_ms > 0 && is_next).then_some(period.start..latest_ms)
+    let is_seam = overlap_ms <= (period.end - latest_ms) / STEPS_PER_OVERLAP_MAX;
+    (is_next && !is_seam).then_some(period.start..latest_ms)
 }
 
 fn usual_overlap_ms(settling: &Settling) -> i64 {
@@ -175,30 +178,40 @@ fn reach_edge(settling: &Settling, overlap_ms: i64) -> bool {
 }
 
 /// Whether a job replaces one period after another, each soon after its end. It never brings a row again, so no wait would help.
+/// Two such loads do not show that, because the loads between them may have been missed.
 fn loads_each_row_once(periods: &[ReplacedPeriod]) -> bool {
-    let [.., previous, latest] = periods else {
-        return false;
+    let follows = |previous: &ReplacedPeriod, next: &ReplacedPeriod| {
+        let pause_ms = next.exported_ms - previous.exported_ms;
+        next.start_ms - previous.end_ms <= super::SEAM_MS
+            && previous.exported_ms - previous.end_ms < DAY_MS
+            && 2 * pause_ms >= next.end_ms.saturating_sub(next.start_ms)
     };
-    let pause_ms = latest.exported_ms - previous.exported_ms;
 
-    latest.start_ms - previous.end_ms <= super::SEAM_MS
-        && previous.exported_ms - previous.end_ms < DAY_MS
-        && 2 * pause_ms >= latest.end_ms.saturating_sub(latest.start_ms)
+    matches!(periods, [.., first, second, third] if follows(first, second) && follows(second, third))
 }
 
 /// While no two loads have been compared: how much of the time up to `complete_ms` has rows that may still change.
 pub(super) fn unwatched_ms(periods: &[ReplacedPeriod], complete_ms: i64) -> i64 {
-    // Loads that only add rows have brought whatever is later than the last period.
-    let latest = periods.last().filter(|latest| {
-        latest.exported_ms != 0 && complete_ms != 0 && complete_ms <= latest.end_ms
-    });
+    let [earlier @ .., latest] = periods else {
+        return 0;
+    };
 
-    latest
-        .filter(|_| !loads_each_row_once(periods))
-        .map_or(0, |latest| {
-            complete_ms - (latest.exported_ms - WATCH_MIN_MS)
-        })
-        .max(0)
+    // Loads that only add rows have brought whatever is later than the last period.
+    let is_replaced = latest.exported_ms != 0 && (1..=latest.end_ms).contains(&complete_ms);
+    if !is_replaced || loads_each_row_once(periods) {
+        return 0;
+    }
+
+    // After missed loads, the previous load's young rows have not been loaded again either.
+    let left_behind = earlier.last().filter(|previous| {
+        previous.exported_ms - previous.end_ms < WATCH_MIN_MS
+            && latest.exported_ms - previous.exported_ms <= WATCH_MAX_MS
+    });
+    let exported_ms = left_behind
+        .unwrap_or(latest)
+        .exported_ms
+        .min(latest.exported_ms);
+    (complete_ms - (exported_ms - WATCH_MIN_MS)).max(0)
 }
 
 /// For an experiment that started at `start_ms`, and a metric that reads these properties.
@@ -373,7 +386,13 @@ mod tests {
         assert_eq!(waited_hours(&[[0, 96, 102]], 96), 66);
         assert_eq!(waited_hours(&[[0, 96, 500]], 96), 0, "an old table");
         assert_eq!(waited_hours(&[[0, 96, 96]], 120), 0, "added rows follow");
-        assert_eq!(waited_hours(&[[0, 24, 30], [24, 48, 54]], 48), 0, "a job");
+        let job = [[0, 24, 30], [24, 48, 54], [48, 72, 78]];
+        assert_eq!(
+            waited_hours(&job[..2], 48),
+            90,
+            "loads may have been missed"
+        );
+        assert_eq!(waited_hours(&job, 72), 0, "a job");
         assert_eq!(
             waited_hours(&[[0, 24, 48], [24, 48, 48]], 48),
             72,

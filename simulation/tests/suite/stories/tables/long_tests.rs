@@ -56,6 +56,9 @@ fn a_test_of_106_days_warns_at_its_start_and_gets_its_result_after_the_remedy() 
         story.wait(5 * SECOND);
         let paid = timestamp(story.now_ms() + DAY_MS);
         pass_days(story, 89);
+        for line in ["experiment status test", "experiment analyze test"] {
+            assert_says(&said(story, line), "history set --retention 150d");
+        }
         heed(story, "outlasts_history");
 
         pass_days(story, 20);
@@ -67,7 +70,7 @@ fn a_test_of_106_days_warns_at_its_start_and_gets_its_result_after_the_remedy() 
         assert_eq!(totals(story).iter().sum::<f64>(), 400.0);
         assert_eq!(inbox_item(story), None);
 
-        pass_days(story, 8);
+        pass_days(story, 28);
         heed(story, "history_expires");
     });
 }

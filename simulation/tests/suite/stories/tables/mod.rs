@@ -158,6 +158,16 @@ fn a_verdict_waits_for_young_rows_while_no_two_loads_have_overlapped() {
 }
 
 #[test]
+fn an_overlap_of_minutes_after_two_missed_nights_teaches_nothing() {
+    // This seed's team starts to load late, and its payments take 21 hours.
+    let steps = [Step::MissNights(2), Step::Night, Step::Night];
+    play_fixed(1_200_018, Setting::draw(1_200_018), &steps);
+
+    let steps = [Step::MissNights(2), Step::Night, Step::ReloadEverything];
+    play_fixed(1_200_018, Setting::draw(1_200_018), &steps);
+}
+
+#[test]
 fn results_equal_the_table_or_name_what_is_missing() {
     generated::check(featureops_testkit::count(8, 500), steps::draw, play);
 }

@@ -24,7 +24,9 @@ pub struct Watch {
 /// The command that a text gives for keeping more history.
 pub fn remedy(text: &str) -> Option<String> {
     let text = unwrapped(text);
-    let (_, rest) = text.split_once("featureops history set ")?;
+    let mut commands = text.split("featureops history set ").skip(1);
+    let rest =
+        commands.find(|rest| rest.starts_with("--retention") || rest.starts_with("--max-size"))?;
     let options: Vec<&str> = rest.split([' ', '`', '\'']).take(2).collect();
     Some(format!("history set {}", options.join(" ")))
 }
