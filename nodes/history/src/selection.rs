@@ -26,7 +26,7 @@ pub struct Selection {
     pub crossed: u64,
     /// For each segment that the experiment excludes, its users by variant.
     pub excluded: Vec<Vec<u64>>,
-    /// The same in the part that was filtered last.
+    /// The users of each excluded segment in the part that was filtered last.
     excluded_in_part: Vec<Vec<u64>>,
     /// The experiment whose variants are the segments.
     pub other: Option<OtherVariants>,

@@ -109,7 +109,11 @@ pub(super) fn lost_history(state: &State, before: &Picture, after: &Picture) -> 
             .map(|metric| metric.metric)
             .collect();
 
-        Some(finding(record, Kind::ExperimentHistoryLost { metrics }))
+        let kind = Kind::ExperimentHistoryLost {
+            metrics,
+            excluded_segments: inputs.excluded_segments,
+        };
+        Some(finding(record, kind))
     };
 
     state

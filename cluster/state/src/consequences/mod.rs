@@ -101,6 +101,7 @@ pub enum Kind {
     /// The event history stops.
     ExperimentHistoryLost {
         metrics: Vec<String>,
+        excluded_segments: Vec<String>,
     },
     EnrolledUsersMoved {
         by: Mover,

@@ -63,7 +63,7 @@ fn consequence(finding: &Finding) -> Consequence {
         | Kind::ExclusionKept { variant, .. }
         | Kind::PrerequisitesIdle { on: variant, .. } => message.names = vec![variant.clone()],
         Kind::SafeVariantLost { variant } => message.names = Vec::from_iter(variant.clone()),
-        Kind::GuardrailsRemoved { metrics } | Kind::ExperimentHistoryLost { metrics } => {
+        Kind::GuardrailsRemoved { metrics } | Kind::ExperimentHistoryLost { metrics, .. } => {
             message.names.clone_from(metrics);
         }
         Kind::GuardrailMetricsChanged { metrics } => {

@@ -116,7 +116,10 @@ pub fn sentence(finding: &Finding) -> String {
         ),
         Kind::ExperimentAudienceLost { rule } => lost_audience(flag, id, rule),
         Kind::ExperimentSwitchedOff => switched_off(flag, id),
-        Kind::ExperimentHistoryLost { metrics } => lost_history(finding, metrics),
+        Kind::ExperimentHistoryLost {
+            metrics,
+            excluded_segments,
+        } => lost_history(finding, metrics, excluded_segments),
         Kind::EnrolledUsersMoved { by, users } => moved_users(finding, by, *users),
         Kind::HoldoutReleased {
             holdout,
@@ -226,7 +229,15 @@ fn in_environment(finding: &Finding, command: String) -> String {
     }
 }
 
-fn lost_history(finding: &Finding, metrics: &[String]) -> String {
+fn lost_history(finding: &Finding, metrics: &[String], excluded: &[String]) -> String {
+    let blocked = if excluded.is_empty() {
+        String::new()
+    } else {
+        format!(
+            " It can no longer leave out {}, which blocks its recommendation.",
+            listed(excluded)
+        )
+    };
     let lost = if metrics.is_empty() {
         String::new()
     } else {
@@ -234,7 +245,7 @@ fn lost_history(finding: &Finding, metrics: &[String]) -> String {
     };
 
     format!(
-        "The result of experiment {} in {} rests on the event history. Without it, its present phase loses late events and users' past{lost}.",
+        "The result of experiment {} in {} rests on the event history. Without it, its present phase loses late events and users' past{lost}.{blocked}",
         key_of(&finding.subject),
         finding.environment()
     )

@@ -7,14 +7,14 @@ use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_simulation::story::{DAY, HOUR, MINUTE, SECOND, Story};
 
-use super::{EXPERIMENT, is_staff, refusal, track, visit};
+use super::{EXPERIMENT, Team, is_staff, refusal, track, visit};
 use crate::stories::matrix::doors::Browser;
 use crate::stories::{assert_says, unwrapped};
 
 const USERS: usize = 2_000;
 
-fn prepare(story: &Story) {
-    let operator = story.operator();
+fn prepare(story: &Team<'_>) {
+    let operator = &story.admin;
     operator.run("flag create checkout");
     operator.run("metric set bought --kind proportion --window 1h");
     operator.run("metric set failed --kind proportion --direction lower --window 1h");
@@ -23,18 +23,18 @@ fn prepare(story: &Story) {
     story.wait(2 * SECOND);
 }
 
-fn start(story: &Story, options: &str) {
+fn start(story: &Team<'_>, options: &str) {
     let line = format!("experiment run checkout --name test --metric bought {options}");
-    story.operator().run(&line);
+    story.admin.run(&line);
 }
 
-fn status(story: &Story) -> v1::ExperimentStatus {
+fn status(story: &Team<'_>) -> v1::ExperimentStatus {
     let name = EXPERIMENT.to_owned();
     let request = v1::GetExperimentStatusRequest { name };
-    story.operator().call(request).unwrap()
+    story.admin.call(request).unwrap()
 }
 
-fn result(story: &Story) -> v1::ExperimentResult {
+fn result(story: &Team<'_>) -> v1::ExperimentResult {
     status(story).result.unwrap()
 }
 
@@ -49,7 +49,7 @@ fn counts(result: &v1::ExperimentResult) -> Counts {
 }
 
 /// Customers buy alike in both variants, and all staff try the new one out. Returns the customers' counts.
-fn shop(story: &Story, users: Range<usize>) -> Counts {
+fn shop(story: &Team<'_>, users: Range<usize>) -> Counts {
     let variants = visit(story, "checkout", users.clone());
     let mut customers = [(0_u64, 0.0); 2];
     let mut buyers = Vec::new();
@@ -75,7 +75,8 @@ fn shop(story: &Story, users: Range<usize>) -> Counts {
 #[test]
 fn a_segment_that_is_excluded_from_the_start_is_in_no_figure() {
     Story::play(1, |story| {
-        let operator = story.operator();
+        let story = &Team::new(story);
+        let operator = &story.admin;
         prepare(story);
         start(story, "--exclude-segment mailed");
         let customers = shop(story, 0..USERS);
@@ -100,6 +101,7 @@ fn a_segment_that_is_excluded_from_the_start_is_in_no_figure() {
         };
         assert_eq!(users_in("--by country"), 1_800);
         assert_eq!(users_in("--with-excluded"), 2_000);
+        assert_eq!(operator.json("experiment uplift test")["users"], 1_800);
         assert!(
             !operator
                 .run("experiment query test")
@@ -128,7 +130,8 @@ fn a_segment_that_is_excluded_from_the_start_is_in_no_figure() {
 #[test]
 fn a_later_exclusion_changes_the_verdict_and_is_told() {
     Story::play(2, |story| {
-        let ada = story.operator().invite("ada", "--role admin");
+        let story = &Team::new(story);
+        let ada = &story.admin;
         prepare(story);
         start(story, "");
         let customers = shop(story, 0..USERS);
@@ -141,7 +144,7 @@ fn a_later_exclusion_changes_the_verdict_and_is_told() {
         assert_eq!(counts(&found), customers);
         assert_eq!(found.reading(), Reading::Inconclusive);
 
-        let mut browser = Browser::sign_in(story, &ada);
+        let mut browser = Browser::sign_in(story, ada);
         let page = browser.read("experiments/test");
         for text in [ada.run("experiment status test"), page] {
             assert_says(&text, "staff was excluded after the start");
@@ -164,6 +167,7 @@ fn a_later_exclusion_changes_the_verdict_and_is_told() {
 fn the_autopilot_does_not_ship_for_excluded_users() {
     let shipped = |options: &'static str| {
         Story::play(3, move |story| {
+            let story = &Team::new(story);
             prepare(story);
             start(story, &format!("--autopilot --min-duration 1h {options}"));
             for round in 0..8 {
@@ -180,6 +184,7 @@ fn the_autopilot_does_not_ship_for_excluded_users() {
 fn a_guardrail_stops_for_customers_and_not_for_excluded_users() {
     let states = |options: &'static str| {
         Story::play(4, move |story| {
+            let story = &Team::new(story);
             prepare(story);
             start(story, &format!("--guardrail failed {options}"));
             let variants = visit(story, "checkout", 0..USERS);
@@ -190,7 +195,7 @@ fn a_guardrail_stops_for_customers_and_not_for_excluded_users() {
                 track(story, "failed", treated().filter(fails));
                 story.wait(MINUTE);
                 let name = EXPERIMENT.to_owned();
-                let experiment = story.operator().call(v1::GetExperimentRequest { name });
+                let experiment = story.admin.call(v1::GetExperimentRequest { name });
                 experiment.unwrap().state()
             })
         })
@@ -205,7 +210,8 @@ fn a_guardrail_stops_for_customers_and_not_for_excluded_users() {
 #[test]
 fn an_exclusion_that_cannot_be_computed_is_refused_or_blocks() {
     Story::play(5, |story| {
-        let operator = story.operator();
+        let story = &Team::new(story);
+        let operator = &story.admin;
         let exclude = |segment: &str| format!("experiment edit test --exclude-segment {segment}");
         prepare(story);
         start(story, "");
@@ -242,7 +248,8 @@ fn an_exclusion_that_cannot_be_computed_is_refused_or_blocks() {
 
         operator.run(&exclude("staff"));
         assert_eq!(result(story).reading(), Reading::Inconclusive);
-        operator.run("history set --off");
+        let warning = operator.attempt("history set --off").stderr;
+        assert_says(&warning, "can no longer leave out staff");
         story.wait(5 * MINUTE);
         assert_eq!(result(story).reading(), Reading::Blocked);
         assert_says(

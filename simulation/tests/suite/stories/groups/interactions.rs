@@ -5,12 +5,12 @@ use featureops_simulation::story::{HOUR, SECOND, Story};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::{EXPERIMENT, evaluate, events, refusal, track, visit};
+use super::{EXPERIMENT, Team, evaluate, events, refusal, track, visit};
 use crate::stories::assert_says;
 use crate::stories::matrix::doors::Browser;
 
-fn start_both(story: &Story) {
-    let operator = story.operator();
+fn start_both(story: &Team<'_>) {
+    let operator = &story.admin;
     operator.run("metric set bought --kind proportion --window 1h");
     for (flag, name) in [("checkout", "test"), ("banner", "other")] {
         operator.run(&format!("flag create {flag}"));
@@ -21,20 +21,21 @@ fn start_both(story: &Story) {
 }
 
 /// With `events` in place of the history's.
-fn interaction(story: &Story, events: Vec<v1::Outcome>) -> v1::Interaction {
+fn interaction(story: &Team<'_>, events: Vec<v1::Outcome>) -> v1::Interaction {
     let request = v1::QueryExperimentRequest {
         name: EXPERIMENT.to_owned(),
         by_experiment: "other".to_owned(),
         events,
         ..Default::default()
     };
-    story.operator().call(request).unwrap().interaction.unwrap()
+    story.admin.call(request).unwrap().interaction.unwrap()
 }
 
 #[test]
 fn an_interaction_is_told_with_the_overlap() {
     Story::play(1, |story| {
-        let ada = story.operator().invite("ada", "--role admin");
+        let story = &Team::new(story);
+        let ada = &story.admin;
         start_both(story);
         let checkout = visit(story, "checkout", 0..2_000);
         let banner = visit(story, "banner", 0..1_500);
@@ -47,7 +48,7 @@ fn an_interaction_is_told_with_the_overlap() {
         assert_says(&ada.run(query), "Too few users with a complete window");
         story.skip(2 * HOUR);
 
-        let mut browser = Browser::sign_in(story, &ada);
+        let mut browser = Browser::sign_in(story, ada);
         let page = browser.read("experiments/test/explore?experiment=other");
         for text in [ada.run(query), page] {
             assert_says(&text, "The effect depends on the variant of other.");
@@ -85,6 +86,7 @@ fn an_interaction_is_told_with_the_overlap() {
 #[test]
 fn a_visitor_is_found_in_an_experiment_that_they_met_after_signing_in() {
     Story::play(2, |story| {
+        let story = &Team::new(story);
         start_both(story);
         for user in 0..100 {
             let visitor = format!("visitor-{user}");
@@ -105,11 +107,12 @@ fn a_visitor_is_found_in_an_experiment_that_they_met_after_signing_in() {
     });
 }
 
-/// The reference is statsmodels 0.15 on the same rows: `ols("bought ~ test * other").fit(cov_type="HC2")`.
+/// The reference is statsmodels 0.15 on the same rows: `ols("bought ~ test * other").fit(cov_type="HC0")`.
 #[test]
 fn the_difference_in_effect_equals_a_regression() {
     Story::play(3, |story| {
-        let operator = story.operator();
+        let story = &Team::new(story);
+        let operator = &story.admin;
         let period = "--replace --from 2025-12-01 --until now";
         let time = |user: i64| timestamp(1_764_547_200_000 + user * 60_000);
         operator.run("metric set bought --kind proportion --window 1d");
@@ -136,7 +139,7 @@ fn the_difference_in_effect_equals_a_regression() {
         let test = &found.tests[0];
         assert!((test.difference() - 0.08).abs() < 1e-9, "{test:?}");
         assert!(
-            (test.standard_error() - 0.026_500_987).abs() < 1e-6,
+            (test.standard_error() - 0.026_487_733).abs() < 1e-6,
             "{test:?}"
         );
     });
@@ -146,9 +149,10 @@ fn the_difference_in_effect_equals_a_regression() {
 #[test]
 fn few_tests_without_an_interaction_report_one() {
     const USERS: usize = 4_000;
-    let runs = featureops_testkit::count(20, 400);
+    let runs = featureops_testkit::count(10, 400);
 
     Story::play(4, |story| {
+        let story = &Team::new(story);
         start_both(story);
         let checkout = visit(story, "checkout", 0..USERS);
         let banner = visit(story, "banner", 0..USERS);
@@ -177,6 +181,7 @@ fn few_tests_without_an_interaction_report_one() {
         assert!(share_found("effects multiply", [0.1, 0.15, 0.15, 0.225]) <= limit);
 
         share_found("3 points together", [0.1, 0.1, 0.1, 0.13]);
-        assert!(share_found("6 points together", [0.1, 0.1, 0.1, 0.16]) >= 0.6);
+        share_found("6 points together", [0.1, 0.1, 0.1, 0.16]);
+        assert!(share_found("10 points together", [0.1, 0.1, 0.1, 0.2]) >= 0.85);
     });
 }

@@ -3,20 +3,41 @@
 mod excluded;
 mod interactions;
 
-use std::ops::Range;
+use std::ops::{Deref, Range};
 
 use featureops_proto::v1;
-use featureops_simulation::story::{SECOND, Story};
+use featureops_simulation::story::{Person, SECOND, Story};
 use prost_types::Struct;
 
 const EXPERIMENT: &str = "environments/production/experiments/test";
+
+/// A story in which the admin Ada sends every request.
+struct Team<'a> {
+    story: &'a Story,
+    admin: Person<'a>,
+}
+
+impl<'a> Team<'a> {
+    fn new(story: &'a Story) -> Self {
+        let admin = story.operator().invite("ada", "--role admin");
+        Self { story, admin }
+    }
+}
+
+impl Deref for Team<'_> {
+    type Target = Story;
+
+    fn deref(&self) -> &Story {
+        self.story
+    }
+}
 
 /// One user in ten works for the shop.
 fn is_staff(user: usize) -> bool {
     user.is_multiple_of(10)
 }
 
-fn evaluate(story: &Story, flag: &str, fields: &[(&str, &str)]) -> String {
+fn evaluate(story: &Team<'_>, flag: &str, fields: &[(&str, &str)]) -> String {
     let fields = fields
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).into()));
@@ -28,11 +49,11 @@ fn evaluate(story: &Story, flag: &str, fields: &[(&str, &str)]) -> String {
         }),
         ..Default::default()
     };
-    story.operator().call(request).unwrap().variant().to_owned()
+    story.admin.call(request).unwrap().variant().to_owned()
 }
 
 /// Whether each of these users gets `on`. The history keeps their role and country, but not their email address.
-fn visit(story: &Story, flag: &str, users: Range<usize>) -> Vec<bool> {
+fn visit(story: &Team<'_>, flag: &str, users: Range<usize>) -> Vec<bool> {
     let is_on = |user: usize| {
         let (role, domain) = if is_staff(user) {
             ("staff", "shop.example")
@@ -65,20 +86,20 @@ fn events(name: &str, users: impl Iterator<Item = usize>) -> Vec<v1::Outcome> {
     users.map(event).collect()
 }
 
-fn track(story: &Story, name: &str, users: impl Iterator<Item = usize>) {
+fn track(story: &Team<'_>, name: &str, users: impl Iterator<Item = usize>) {
     let request = v1::ReportActivityRequest {
         batch_id: format!("{:016}", story.now_ms()),
         outcomes: events(name, users),
         ..Default::default()
     };
-    story.operator().call(request).unwrap();
+    story.admin.call(request).unwrap();
     story.wait(10 * SECOND);
 }
 
 /// What a command that must fail says.
 #[track_caller]
-fn refusal(story: &Story, line: &str) -> String {
-    let output = story.operator().attempt(line);
+fn refusal(story: &Team<'_>, line: &str) -> String {
+    let output = story.admin.attempt(line);
     assert_ne!(output.exit_code, 0, "{line}: {}", output.stdout);
     output.stderr
 }
