@@ -90,6 +90,7 @@ AREAS = {
             "test_snapshots",
             "test_store",
             "test_tables.Folder",
+            "test_user_export",
             "test_warehouse",
         ],
     ),

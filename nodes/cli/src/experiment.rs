@@ -9,6 +9,7 @@ mod conclusion;
 mod definition;
 mod draft;
 mod end;
+mod export;
 mod find;
 pub mod phases;
 pub mod policy;
@@ -133,6 +134,8 @@ pub enum ExperimentCommand {
     Analyze(analyze::AnalyzeArgs),
     /// Compute any metric from the event history, with filters and breakdowns. Also works after the end.
     Query(Box<crate::query::QueryArgs>),
+    /// Write one row for each user of the result, with their variant, metrics and attributes, as CSV or Parquet.
+    Export(export::ExportArgs),
     /// Show a metric by minute or hour.
     Series(series::SeriesArgs),
     /// Break a sample of users down by the experiment's dimensions.
@@ -268,6 +271,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
         ExperimentCommand::Query(args) => {
             Box::pin(crate::query::run(session, Experiments, *args)).await
         }
+        ExperimentCommand::Export(args) => Box::pin(export::run(session, args)).await,
         ExperimentCommand::Series(args) => series::series(session, args).await,
         ExperimentCommand::Sample(args) => series::sample(session, args).await,
         ExperimentCommand::LayerShare { key, share, change } => {

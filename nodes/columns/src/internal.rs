@@ -1,5 +1,7 @@
 //! Writes a file of one row group, column by column.
 
+pub mod groups;
+
 use std::sync::Arc;
 
 use parquet::basic::{Compression, Encoding};

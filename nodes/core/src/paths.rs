@@ -45,6 +45,7 @@ const STREAMING: &[&str] = &[
     "/featureops.v1.ExperimentService/WatchExperimentStatus",
     "/featureops.v1.Insights/AnalyzeExperiment",
     "/featureops.v1.FactService/StreamFacts",
+    "/featureops.v1.HistoryService/ExportUsers",
     "/featureops.v1.RelayService/WatchRules",
     STREAM_QUERY,
     "/grpc.health.v1.Health/Watch",

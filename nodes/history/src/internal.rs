@@ -1,5 +1,7 @@
 //! The sums that judge experiments. Not a stable interface.
 
+pub mod export;
+
 use featureops_decision::internal::result::gap_text;
 use featureops_proto::AGE_BIN_MINUTES;
 use featureops_proto::v1::{HistoryGap, MetricSums};

@@ -1,5 +1,7 @@
 //! Each unit's value under one metric, for one part of the population.
 
+mod values;
+
 use std::collections::BTreeMap;
 
 use featureops_evaluation::events::number;

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::format::Table;
 use crate::job::{Job, Stage};
-use crate::population::{self, Directory, Population};
+use crate::population::{self, Directory, Order, Population};
+use crate::scan::Scan;
 use crate::sorted::Part;
 use crate::source::Source;
 use crate::{Result, scan};
@@ -14,6 +15,9 @@ const STAGES: [Stage; 3] = [Stage::Survey, Stage::Sketch, Stage::Sum];
 const MAX_PARTS: u64 = 1 << 10;
 const TOO_LARGE: &str = "the query has too many users, or too many in one account, for a node's memory budget for queries; \
                              run it with --sql, or set up ClickHouse with 'featureops history set --clickhouse'";
+
+/// Sees each part's users, in the order of their hashes, once their values are final.
+type Watcher<'w> = Option<&'w dyn Fn(&Scan<'_>) -> Result<()>>;
 
 /// Leaves slack for attributes, and for parts of unequal size.
 fn planned(bytes: usize) -> usize {
@@ -30,9 +34,29 @@ pub fn run_one<'a>(source: &Source, mut job: Job<'a>) -> Result<Job<'a>> {
     job.selection.check(job.plan).map(|()| job)
 }
 
+/// Runs a job, and shows `watcher` its users with their attributes.
+///
+/// # Errors
+/// The job does not fit or was cancelled, or `watcher` failed.
+pub fn run_watched<'a>(
+    source: &Source,
+    mut job: Job<'a>,
+    watcher: &dyn Fn(&Scan<'_>) -> Result<()>,
+) -> Result<Job<'a>> {
+    run_all(source, std::slice::from_mut(&mut job), Some(watcher))?;
+    if job.is_too_large {
+        return Err(TOO_LARGE.to_owned());
+    }
+    Ok(job)
+}
+
 /// # Errors
 /// The query was cancelled.
-pub fn run(source: &Source, mut jobs: &mut [Job<'_>]) -> Result<()> {
+pub fn run(source: &Source, jobs: &mut [Job<'_>]) -> Result<()> {
+    run_all(source, jobs, None)
+}
+
+fn run_all(source: &Source, mut jobs: &mut [Job<'_>], watcher: Watcher<'_>) -> Result<()> {
     let users = source.bytes(Table::Exposures) + source.bytes(Table::Links);
     let pass_bytes = |job: &Job<'_>| users + job.event_passes() * source.bytes(Table::Events);
     let pass_bytes = jobs.iter().map(pass_bytes).max().unwrap_or(0);
@@ -67,7 +91,7 @@ pub fn run(source: &Source, mut jobs: &mut [Job<'_>]) -> Result<()> {
         let count = fitting.count().max(1);
         let batch = std::mem::take(&mut jobs);
         let (batch, rest) = batch.split_at_mut(count);
-        run_together(source, batch)?;
+        run_together(source, batch, watcher)?;
         jobs = rest;
     }
 
@@ -89,7 +113,13 @@ fn room_for_users(source: &Source, jobs: &[Job<'_>]) -> usize {
             .min(source.budget / 4 * 3)
 }
 
-fn run_together(source: &Source, jobs: &mut [Job<'_>]) -> Result<()> {
+fn watched<'a>(mut order: Order<'a>, watcher: Watcher<'_>) -> Order<'a> {
+    order.with_attributes |= watcher.is_some();
+    order.with_traits |= watcher.is_some();
+    order
+}
+
+fn run_together(source: &Source, jobs: &mut [Job<'_>], watcher: Watcher<'_>) -> Result<()> {
     let room = room_for_users(source, jobs);
     let expected = jobs.iter().map(Job::user_bytes).sum::<usize>();
     let mut populations = None;
@@ -98,7 +128,7 @@ fn run_together(source: &Source, jobs: &mut [Job<'_>]) -> Result<()> {
         let directory = Directory::default();
         let orders = jobs.iter_mut().map(|job| {
             let room = job.user_bytes() + spare;
-            job.order(Part::WHOLE, &directory, room)
+            watched(job.order(Part::WHOLE, &directory, room), watcher)
         });
 
         populations = population::load(source, orders.collect())?;
@@ -106,10 +136,11 @@ fn run_together(source: &Source, jobs: &mut [Job<'_>]) -> Result<()> {
 
     let Some(mut populations) = populations else {
         if let [job] = jobs {
-            return run_in_parts(source, job);
+            return run_in_parts(source, job, watcher);
         }
         let (first, second) = jobs.split_at_mut(jobs.len() / 2);
-        return run_together(source, first).and_then(|()| run_together(source, second));
+        return run_together(source, first, watcher)
+            .and_then(|()| run_together(source, second, watcher));
     };
 
     for stage in STAGES {
@@ -120,14 +151,14 @@ fn run_together(source: &Source, jobs: &mut [Job<'_>]) -> Result<()> {
             .collect();
 
         due.iter_mut().for_each(|(job, _)| job.begin(stage));
-        read(source, stage, &mut due)?;
+        read(source, stage, &mut due, watcher)?;
         due.iter_mut().for_each(|(job, _)| job.end(stage));
     }
 
     Ok(())
 }
 
-fn run_in_parts(source: &Source, job: &mut Job<'_>) -> Result<()> {
+fn run_in_parts(source: &Source, job: &mut Job<'_>, watcher: Watcher<'_>) -> Result<()> {
     let room = room_for_users(source, std::slice::from_ref(job));
     let most = room / 4 * 3 / size_of::<i64>();
     let Some(directory) = population::directory(source, &job.plan.subject, job.rows().units, most)?
@@ -150,9 +181,10 @@ fn run_in_parts(source: &Source, job: &mut Job<'_>) -> Result<()> {
                 last: first.saturating_add(u64::MAX / parts),
             };
 
-            let loaded = population::load(source, vec![job.order(part, &directory, room)])?;
+            let order = watched(job.order(part, &directory, room), watcher);
+            let loaded = population::load(source, vec![order])?;
             if let Some(mut population) = loaded.and_then(|mut all| all.pop()) {
-                read(source, stage, &mut [(&mut *job, &mut population)])?;
+                read(source, stage, &mut [(&mut *job, &mut population)], watcher)?;
                 next = part
                     .last
                     .checked_add(1)
@@ -172,13 +204,22 @@ fn run_in_parts(source: &Source, job: &mut Job<'_>) -> Result<()> {
 }
 
 /// One stage on one part of each job.
-fn read(source: &Source, stage: Stage, due: &mut [(&mut Job<'_>, &mut Population)]) -> Result<()> {
+fn read(
+    source: &Source,
+    stage: Stage,
+    due: &mut [(&mut Job<'_>, &mut Population)],
+    watcher: Watcher<'_>,
+) -> Result<()> {
     let mut scans: Vec<_> = due
         .iter_mut()
         .map(|(job, population)| job.scan(stage, population))
         .collect();
     scans.retain(|scan| !scan.population.units.is_empty());
     scan::run(source, &scans)?;
+    if let Some(watcher) = watcher.filter(|_| stage == Stage::Sum) {
+        scans.iter().try_for_each(watcher)?;
+    }
+
     scans
         .into_iter()
         .flat_map(|scan| scan.listeners)

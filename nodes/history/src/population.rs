@@ -4,6 +4,7 @@
 
 mod activation;
 mod loaded_links;
+mod signed_in;
 pub mod traits;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -147,6 +147,8 @@ table! {
     UNIFIED_IDS = 10, below: "an early link may be lost, a receipt names the only experiment, and holdouts take users";
     /// A result goes on from the event history after a restore, and stores the time of which the restore has lost events.
     RESTORED_RESULTS = 10, below: "it switches to the ledger, which has no replaced rows";
+    /// The warehouse export has the table `sign_ins`.
+    EXPORTED_SIGN_INS = 10, below: "it has no sign-ins";
     /// Snapshots keep every record that one entry wrote to a collection.
     SHARED_POSITIONS = 10, below: "they keep only the last one";
     /// A split of two variants stores the order of its buckets.

@@ -176,12 +176,16 @@ impl State {
         if self.outbox(WAREHOUSE).is_none() {
             return;
         }
+        let has_sign_ins = self.feature_level() >= levels::EXPORTED_SIGN_INS;
         let mut records = 0;
         let mut scales = BTreeMap::new();
         let answered = batches.iter().zip(&ingested.batches);
         for (batch, _) in answered.filter(|(_, reply)| !reply.duplicate && reply.refusal.is_none())
         {
             records += (batch.exposures.len() + batch.outcomes.len()) as u64;
+            if has_sign_ins {
+                records += batch.links.len() as u64;
+            }
             for outcome in &batch.outcomes {
                 scales.entry(outcome.metric).or_insert_with(|| {
                     let metric = self

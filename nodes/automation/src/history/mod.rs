@@ -50,6 +50,9 @@ pub struct History {
     pub queries: Arc<Semaphore>,
     /// One search for event ids at a time. It needs little memory, and does not wait for queries.
     pub searches: Arc<Semaphore>,
+    /// One export of users at a time, because it holds its rows until they are read.
+    #[doc(hidden)]
+    pub exports: Semaphore,
 }
 
 impl Default for History {
@@ -58,6 +61,7 @@ impl Default for History {
             files: OnceLock::new(),
             queries: Arc::new(Semaphore::new(1)),
             searches: Arc::new(Semaphore::new(1)),
+            exports: Semaphore::new(1),
         }
     }
 }

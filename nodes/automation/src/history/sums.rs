@@ -1,5 +1,7 @@
 //! The sums that judge experiments, for all that are due at once.
 
+mod export;
+
 use std::sync::Arc;
 
 use featureops_evaluation::UnitKey;

@@ -20,6 +20,7 @@ pub mod obstacles;
 mod outcome;
 mod phases;
 pub(crate) mod query;
+pub(crate) mod rescanned;
 pub(crate) mod result_users;
 mod segments;
 pub(crate) mod skew;

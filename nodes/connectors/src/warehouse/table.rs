@@ -204,18 +204,27 @@ impl Table {
             return Err(foreign());
         }
         let group = file.get_row_group(0)?;
-        let named = |name: &str| {
-            let at = group
+        let find = |name: &str| {
+            group
                 .metadata()
                 .columns()
                 .iter()
-                .position(|column_chunk| column_chunk.column_descr().name() == name);
-
-            Column::read(group.as_ref(), at.ok_or_else(foreign)?)
+                .position(|column_chunk| column_chunk.column_descr().name() == name)
         };
+        let named = |name: &str| Column::read(group.as_ref(), find(name).ok_or_else(foreign)?);
 
+        // A sign-in names two ids, and goes with either.
         let users = named("user_hash")?;
-        if !users.integers().iter().any(|user| erased.names(*user)) {
+        let visitors = find("anonymous_hash")
+            .map(|at| Column::read(group.as_ref(), at))
+            .transpose()?;
+        let visitors = visitors.as_ref().unwrap_or(&users).integers();
+        if !users
+            .integers()
+            .iter()
+            .chain(visitors)
+            .any(|id| erased.names(*id))
+        {
             return Ok(None);
         }
         let environments = named("environment")?;
@@ -224,12 +233,14 @@ impl Table {
         let rows = users
             .integers()
             .iter()
+            .zip(visitors)
             .zip(environments.texts())
             .zip(positions.integers().iter().zip(times.integers()));
 
         let kept: Vec<bool> = rows
-            .map(|((user, environment), (position, time))| {
-                !erased.holds(*user, environment, *position, *time)
+            .map(|(((user, visitor), environment), (position, time))| {
+                let is_erased = |id: &i64| erased.holds(*id, environment, *position, *time);
+                !is_erased(user) && !is_erased(visitor)
             })
             .collect();
 

@@ -587,6 +587,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("FlushHistory", view(Whole, All)),
             ("QueryExperiment", view(Names(&["name"]), Flags::Left)),
             ("StreamQuery", view(Handler, Flags::Left)),
+            ("ExportUsers", view(Names(&["name"]), ByName)),
             ("ListEvents", view(Names(&["parent"]), All)),
             ("TailEvents", view(Names(&["parent"]), All)),
             // With hashes, whoever reads the files can tell what one person did.

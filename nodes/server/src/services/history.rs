@@ -19,9 +19,10 @@ use featureops_history::source::Progress;
 use featureops_history::sql::Dialect;
 use featureops_proto::v1::query_experiment_request::Dialect as Asked;
 use featureops_proto::v1::{
-    CheckHistoryRequest, FlushHistoryRequest, GetHistoryRequest, HashUnitsRequest,
-    HashUnitsResponse, History, ListEventsRequest, ListEventsResponse, QueryExperimentRequest,
-    QueryResult, QueryUpdate, SetHistoryRequest, TailEventsRequest, TailEventsResponse,
+    CheckHistoryRequest, ExportUsersRequest, ExportUsersResponse, FlushHistoryRequest,
+    GetHistoryRequest, HashUnitsRequest, HashUnitsResponse, History, ListEventsRequest,
+    ListEventsResponse, QueryExperimentRequest, QueryResult, QueryUpdate, SetHistoryRequest,
+    TailEventsRequest, TailEventsResponse,
 };
 use featureops_proto::{Collection, Name};
 use featureops_serving::history::{self, clickhouse};
@@ -431,6 +432,19 @@ impl HistoryService for Histories {
             &self.0,
             ReceiverStream::new(receiver),
             None,
+        )))
+    }
+
+    type ExportUsersStream = Streamed<ExportUsersResponse>;
+
+    async fn export_users(
+        &self,
+        request: Request<ExportUsersRequest>,
+    ) -> Reply<Self::ExportUsersStream> {
+        let (_, extensions, request) = request.into_parts();
+        let grant = granted(&extensions).cloned();
+        Ok(Response::new(super::user_export::stream(
+            &self.0, grant, request,
         )))
     }
 

@@ -50,6 +50,7 @@ pub mod token;
 pub mod upgrade;
 pub mod uplift;
 pub mod usage;
+mod user_export;
 pub mod webhook;
 
 use std::sync::Arc;

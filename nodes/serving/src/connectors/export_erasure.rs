@@ -18,7 +18,7 @@ use super::checkpoint::{Checkpoint, note_error};
 use crate::host::Host;
 
 /// The tables that name users.
-const TABLES: [&str; 2] = ["exposures", "outcomes"];
+const TABLES: [&str; 3] = ["exposures", "outcomes", "sign_ins"];
 const TURN: Duration = Duration::from_millis(100);
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A pass reads every file, so it is followed by a pause this many times as long.

@@ -1,6 +1,6 @@
 //! The warehouse's tables: turns outbox entries into Parquet files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_connectors::Result;
@@ -8,6 +8,7 @@ use featureops_connectors::warehouse::Cell::{Integer, Number, Text, Time};
 use featureops_connectors::warehouse::{Table, date};
 use featureops_core::publish::registry::DECIMAL_SCALE_DEFAULT;
 use featureops_core::replication::replica::Replica;
+use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::outbox_entry::Kind;
@@ -22,6 +23,8 @@ use crate::transport::stored_json;
 
 /// Paths and contents: one file per table and day of arrival.
 pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(String, Vec<u8>)>> {
+    // Below that level, an older node could lead next, and would erase nobody from the table.
+    let has_sign_ins = replica.read(|state| state.feature_level() >= levels::EXPORTED_SIGN_INS);
     let mut files = Vec::new();
     for day in entries.chunk_by(|a, b| a.time_ms / DAY_MS == b.time_ms / DAY_MS) {
         let (Some(first), Some(last)) = (day.first(), day.last()) else {
@@ -29,6 +32,7 @@ pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(Str
         };
         let mut export = Export {
             replica,
+            has_sign_ins,
             tables: BTreeMap::new(),
             experiments: BTreeMap::new(),
             metrics: BTreeMap::new(),
@@ -53,6 +57,7 @@ pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(Str
 
 struct Export<'a> {
     replica: &'a Replica,
+    has_sign_ins: bool,
     tables: BTreeMap<&'static str, Table>,
     experiments: BTreeMap<u32, Experiment>,
     metrics: BTreeMap<u32, String>,
@@ -122,6 +127,7 @@ impl Export<'_> {
         };
 
         let mut first_index = 0;
+        let mut first_link_index = 0;
         for (batch, reply) in batches
             .iter()
             .zip(&decode::<Ingested>(&entry.reply)?.batches)
@@ -138,16 +144,55 @@ impl Export<'_> {
                     batch,
                     reply,
                     first_index,
+                    first_link_index,
                 };
 
                 self.add_exposures(&applied);
                 self.add_outcomes(&applied);
+                if self.has_sign_ins {
+                    self.add_sign_ins(&applied);
+                }
             }
 
             first_index += (batch.exposures.len() + batch.outcomes.len() + batch.door.len()) as u64;
+            first_link_index += batch.links.len() as u64;
         }
 
         Ok(())
+    }
+
+    fn add_sign_ins(&mut self, applied: &Applied<'_>) {
+        let batch = applied.batch;
+        let exposures = batch
+            .exposures
+            .iter()
+            .map(|event| (event.index, [event.unit_hash, event.user_hash]));
+        let outcomes = batch
+            .outcomes
+            .iter()
+            .map(|event| (event.index, [event.unit_hash; 2]));
+
+        // An erased user's late event must not bring their ids back.
+        let erased: BTreeSet<u64> = exposures
+            .chain(outcomes)
+            .filter(|(index, _)| !batch.links.is_empty() && applied.is_erased(*index))
+            .flat_map(|(_, ids)| ids)
+            .collect();
+
+        for (index, link) in (0..).zip(&batch.links) {
+            if erased.contains(&link.user_hash) || erased.contains(&link.anonymous_hash) {
+                continue;
+            }
+
+            self.tables.entry("sign_ins").or_default().push(&[
+                ("time", Time(applied.entry.time_ms)),
+                ("log_position", Integer(applied.reply.position)),
+                ("log_index", Integer(applied.first_link_index + index)),
+                ("environment", Text(&batch.environment)),
+                ("user_hash", Integer(link.user_hash)),
+                ("anonymous_hash", Integer(link.anonymous_hash)),
+            ]);
+        }
     }
 
     fn add_exposures(&mut self, applied: &Applied<'_>) {
@@ -246,6 +291,8 @@ struct Applied<'a> {
     reply: &'a BatchReply,
     /// The number of events before it in the log entry.
     first_index: u64,
+    /// The number of sign-ins before it in the log entry.
+    first_link_index: u64,
 }
 
 impl Applied<'_> {

@@ -18,14 +18,16 @@ pub fn needs_escape(cell: &str) -> bool {
 }
 
 /// Text is always quoted, because some spreadsheets also split at semicolons.
-fn text(cell: &str) -> String {
+#[must_use]
+pub fn text(cell: &str) -> String {
     let escape = if needs_escape(cell) { "'" } else { "" };
 
     format!("\"{escape}{}\"", cell.replace('"', "\"\""))
 }
 
 /// A missing or unbounded number is an empty cell.
-fn number(value: impl Into<Option<f64>>) -> String {
+#[must_use]
+pub fn number(value: impl Into<Option<f64>>) -> String {
     value
         .into()
         .filter(|number| number.is_finite())

@@ -187,7 +187,9 @@ impl Team<'_> {
         let experiment = status.experiment.unwrap();
         self.has_ended = experiment.state() != v1::experiment::State::Running;
         if !self.has_ended {
-            self.is_missing_something = self.compare_result(&status.result.unwrap())?;
+            let result = status.result.unwrap();
+            self.is_missing_something = self.compare_result(&result)?;
+            self.compare_export(&result)?;
         } else if experiment.shipped_variant != "on"
             && self.shop.setting.guardrail != Some(Direction::Lower)
         {

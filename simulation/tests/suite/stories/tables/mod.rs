@@ -12,6 +12,7 @@ mod retention;
 mod shop;
 mod steps;
 mod team;
+mod user_rows;
 
 use featureops_proto::v1;
 use featureops_simulation::story::Story;
