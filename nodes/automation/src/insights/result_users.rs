@@ -113,6 +113,10 @@ impl ResultUsers {
             ));
         }
 
+        if !experiment.excluded_segments.is_empty() {
+            return Err("only the event history can tell which users are excluded".to_owned());
+        }
+
         let cohorts = oldest_cohorts(&view.strata, counted.users);
         let sum = |sums: &[i64], slot: u32, scale: u32| {
             sums.get(slot as usize).copied().unwrap_or_default() as f64 / one(scale)

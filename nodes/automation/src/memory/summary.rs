@@ -23,9 +23,7 @@ pub(super) fn segment_baselines(
     id: &str,
     metric: &str,
 ) -> Vec<SegmentBaseline> {
-    // The ledger's sample has the excluded users too.
-    let view = state.experiment_view(environment, id);
-    let Some(view) = view.filter(|view| view.experiment.excluded_segments.is_empty()) else {
+    let Some(view) = state.experiment_view(environment, id) else {
         return Vec::new();
     };
     let Some(input) = view

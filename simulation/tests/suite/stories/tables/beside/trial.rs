@@ -289,3 +289,31 @@ fn paying_sooner_makes_no_segment_and_no_rule_but_paying_more_often_does() {
         }
     }
 }
+
+#[test]
+fn users_whom_the_result_excludes_are_in_no_segment_and_no_model() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let setting = Setting {
+            source: Source::ApplicationWithDimension,
+            effect: Effect::PayMoreOften,
+            window_days: 2,
+            days: 7,
+            misses_last_load: false,
+        };
+        let mut trial = Trial::start(story, setting);
+        (0..setting.days).for_each(|day| trial.pass_day(day));
+        trial.look(0).unwrap();
+
+        let is_staff = |id: &usize| id.is_multiple_of(13);
+        let staff = (0..trial.customers.len()).filter(is_staff);
+        let units: String = staff.map(|id| format!(" --unit {id}")).collect();
+        operator.run("segment set staff --description Staff");
+        operator.run(&format!("segment add staff{units}"));
+        operator.run("experiment edit test --exclude-segment staff");
+
+        let others = (0..trial.customers.len()).filter(|id| !is_staff(id));
+        let users: Vec<User> = others.map(|id| trial.customers[id].user).collect();
+        assert_eq!(compare(story, &users, true).unwrap().notable.len(), 1);
+    });
+}
