@@ -55,6 +55,7 @@ impl Team<'_> {
         metric: Metric,
         cell: &MetricCell,
         is_verdict: bool,
+        may_be_stale: bool,
     ) -> Result<(), String> {
         let users = (0..self.shop.exposures.len())
             .filter(|user| self.shop.is_in_variant(*user, cell.variant == "on"));
@@ -85,7 +86,7 @@ impl Team<'_> {
             ));
         }
 
-        if unsettled > UNSETTLED_ROWS_MAX {
+        if unsettled > UNSETTLED_ROWS_MAX && (is_verdict || !may_be_stale) {
             return Err(format!(
                 "{metric:?} rests on {unsettled} rows that had not settled; a verdict: {is_verdict}"
             ));
@@ -133,6 +134,11 @@ impl Team<'_> {
             Reading::Better | Reading::Worse | Reading::Mixed
         );
 
+        // Two loads that only adjoin look like a job that never loads a row again. The result says that it waits for a third.
+        let mut notes = result.notes.iter();
+        let may_be_stale = self.loads.len() == 2
+            && notes.any(|note| note.text.contains("until two regular loads have shown"));
+
         let mut names_something = false;
         let mut rows = result.metrics.clone();
         if self.shop.setting.guardrail.is_some() {
@@ -150,9 +156,9 @@ impl Team<'_> {
             let is_verdict = is_verdict && !(is_guardrail_harmed && row.early);
             if row.unavailable.is_empty() {
                 assert_eq!(row.cells.len(), 2);
-                row.cells
-                    .iter()
-                    .try_for_each(|cell| self.compare_cell(*metric, cell, is_verdict))?;
+                row.cells.iter().try_for_each(|cell| {
+                    self.compare_cell(*metric, cell, is_verdict, may_be_stale)
+                })?;
             } else if self.may_doubt(*metric) {
                 names_something = true;
             } else {
