@@ -193,7 +193,8 @@ class Corrections(TableTest):
         steered = {f"steer-{n}": ("ab"[n % 2], self.now - 30 * HOUR) for n in range(600)}
         send_events(self.node, [exposure(user, *own, experiment="steer") for user, own in steered.items()])
         users = self.enroll([30] * 600, options="--primary-metric revenue --guardrail refunds")
-        self.replace([row | {"total": 5 + row["id"] % 7 + 4 * (row["id"] % 2)} for row in self.orders(steered)])
+        orders = [row | {"total": 5 + row["id"] % 7 + 4 * (row["id"] % 2)} for row in self.orders(steered)]
+        self.replace(orders, "--settles 0s")
         self.replace([row for row in self.orders(users) if row["id"] % 4 == 1 or row["id"] % 100 == 0], name="refund")
         wait_for("the trip", lambda: self.node.read("experiment get test")["state"] == "TRIPPED", seconds=60)
 
@@ -349,7 +350,7 @@ class Exposures(TableTest):
 
     def test_an_experiment_of_another_system_has_the_one_result_and_a_place_in_memory(self):
         exposures, orders = self.past()
-        self.replace(orders)
+        self.replace(orders, "--settles 0s")
         self.load_exposures(exposures, "--metric revenue --secondary orders --hypothesis 'A shorter form sells more'")
         again = f"exposure load {self.file(exposures[:100])} --experiment past"
         self.assertRegex(error_of(self.node, again), r"(?s)already has .* exposures.*--replace")
