@@ -20,8 +20,8 @@ from history.calls import (
     live_totals,
     query_experiment,
     send_events,
-    start_and_flush,
     stamp,
+    start_and_flush,
     start_experiment,
     totals,
 )
