@@ -41,7 +41,7 @@ def export(node: Node, name: str, options: str = "", who: str = "") -> tuple[pd.
     path = Path(node.folder, name)
     summary = node.read(f"experiment export test {path} {options}", who)
     if path.suffix == ".csv":
-        return pd.read_csv(path, parse_dates=["exposure_time"], float_precision="round_trip"), summary
+        return pd.read_csv(path, parse_dates=["exposure_time"]), summary
     return pd.read_parquet(path), summary
 
 
@@ -85,6 +85,7 @@ class LiveResult(unittest.TestCase):
     def setUpClass(cls) -> None:
         cls.node = node = start_node(cls.enterClassContext(ExitStack()))
         cls.users, cls.events = traffic()
+        node.run("history set --keep visits")
         for key, options in METRICS.items():
             node.run(f"metric set {key} {options}")
 
