@@ -101,7 +101,13 @@ fn a_segment_that_is_excluded_from_the_start_is_in_no_figure() {
         };
         assert_eq!(users_in("--by country"), 1_800);
         assert_eq!(users_in("--with-excluded"), 2_000);
-        assert_eq!(operator.json("experiment uplift test")["users"], 1_800);
+        let uplift = operator.json("experiment uplift test");
+        assert_eq!(uplift["report"]["users"], 1_800);
+        let file = story.file("users.csv", "");
+        std::fs::remove_file(&file).unwrap();
+        operator.run(&format!("experiment export test {file}"));
+        let rows = std::fs::read_to_string(&file).unwrap();
+        assert_eq!(rows.lines().skip(1).count(), 1_800);
         assert!(
             !operator
                 .run("experiment query test")
