@@ -21,6 +21,8 @@ use crate::report::suggest::is_kept_by_service;
 const HELD_PERIODS: i64 = 5;
 /// Bounds the record. Errors and latency each take one series for a route.
 const MAX_SERIES: usize = 1_200;
+/// Of those, other services leave this many for routes that a service which reads the flag adds later.
+const READERS_SERIES: usize = 200;
 /// The name of the routes that had no room of their own.
 const OTHER_ROUTES: &str = "other routes";
 /// Up to this share, a route's requests may still complete a thin baseline.
@@ -158,7 +160,8 @@ impl Comparison<'_> {
                     );
                     let events = series.events_since(recent);
                     let is_new = !self.record.series.contains_key(&series.key);
-                    let has_room = room > 0 || !is_new;
+                    let reserved = if is_reader { 0 } else { READERS_SERIES };
+                    let has_room = room > reserved || !is_new;
 
                     if is_judged && events > 0.0 && (is_merged || !has_room) {
                         self.services_over_limit.insert(service.clone());

@@ -489,15 +489,21 @@ impl State {
 
     /// The points of a service or a metric that were kept since a time.
     fn kept(&self, environment: &str, affected: Affected<'_>, since_ms: i64) -> f64 {
-        let points = if affected.metric == ANY {
-            self.aggregates(&SERVICES, &[environment, affected.service], since_ms)
-        } else {
-            self.aggregates(&SUMS, &[environment, ANY, affected.metric], since_ms)
-        };
+        if affected.metric != ANY {
+            // A counter has no observations, so each of its stored points counts as one.
+            let points = self.aggregates(&SUMS, &[environment, ANY, affected.metric], since_ms);
+            let observations = points.iter().filter_map(|point| point.values.first());
+            return observations.map(|count| count.max(1.0)).sum();
+        }
 
-        // A counter has no observations, so each of its stored points counts as one.
-        let observations = points.iter().filter_map(|point| point.values.first());
-        observations.map(|count| count.max(1.0)).sum()
+        // A mobile app serves no requests. Its spans matter through the requests of the services that it calls.
+        let mut points = self.aggregates(&SERVICES, &[environment, affected.service], since_ms);
+        if points.is_empty() {
+            points = self.aggregates(&SERVICES, &[environment], since_ms);
+        }
+
+        // Losses are counted before sampling, so the weighted count of spans compares with them.
+        points.iter().filter_map(|point| point.values.get(1)).sum()
     }
 
     /// An environment's losses from `since_ms` to `now_ms` that are large enough to leave a guardrail blind.

@@ -2,6 +2,7 @@
 
 use featureops_state::guards::losses::{ANY, Affected, HELD_PERIODS, LOSSES, Loss, SUMMING, Tally};
 use featureops_state::guards::series::RANGES;
+use featureops_state::guards::services::SERVICES;
 use featureops_state::store::AggregateKind;
 
 use super::*;
@@ -140,6 +141,25 @@ fn a_full_store_blinds_without_any_report() {
         store(&mut driver, &RANGES, batch.to_vec());
     }
     assert_eq!(blinding(&driver, "db.error", 0), [Loss::StoredSeries]);
+}
+
+#[test]
+fn late_spans_of_an_app_are_compared_with_all_requests_before_sampling() {
+    for (weighted_requests, expected) in [(20.0, &[Loss::WrongTime][..]), (200.0, &[])] {
+        let mut driver = upgraded();
+        let mut values = vec![0.0; SERVICES.columns.len()];
+        values[..2].copy_from_slice(&[20.0, weighted_requests]);
+        let requests = log::AggregatePoint {
+            labels: ["production", "web", "1.0"].map(String::from).into(),
+            time_ms: driver.now_ms,
+            values,
+        };
+        store(&mut driver, &SERVICES, vec![requests]);
+
+        let late = Affected::SPANS.of_service("mobile");
+        lose(&mut driver, "production", Loss::WrongTime, late, 3);
+        assert_eq!(blinding(&driver, "server_spans.error", 0), expected);
+    }
 }
 
 /// A cluster whose node 1 is up.
