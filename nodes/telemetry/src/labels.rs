@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// A cache is emptied at this many entries.
 const MAX_CACHED: usize = 20_000;
 
-/// The same on every node.
+/// A label's number, which is equal on every node.
 pub fn id(bytes: impl AsRef<[u8]>) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes.as_ref())
 }

@@ -160,7 +160,7 @@ impl Span<'_> {
             || resource.names_flags()
     }
 
-    /// The same for a span that is sent again.
+    /// Identifies the span, also when it is sent again.
     fn id(&self, resource: &Attributes<'_>) -> u64 {
         let identity = if self.trace.is_empty() || self.span_id.is_empty() {
             [id(self.encoded), 0]

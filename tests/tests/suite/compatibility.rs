@@ -135,6 +135,9 @@ impl Release {
             if command == "incident list" {
                 check_and_remove_open_diagnosis(&mut released, &now);
             }
+            if command == "model show impact" {
+                check_and_remove_examples(&mut released, &now);
+            }
             changed.extend(differences(command, &released, &now));
             if let Some(id) = command.strip_prefix("experiment status ") {
                 assert_one_interval(&now, line, id);
@@ -200,6 +203,20 @@ impl Release {
             "on"
         );
     }
+}
+
+/// A node that has run for a while collects the fixture's last finished rollout as one more example.
+fn check_and_remove_examples(released: &mut Value, now: &Value) {
+    let count = |value: &Value| value.as_str().unwrap().parse::<u64>().unwrap();
+    let stored = released
+        .as_object_mut()
+        .unwrap()
+        .remove("availableExamples");
+    let stored = count(&stored.unwrap());
+    assert!(
+        (stored..=stored + 1).contains(&count(&now["availableExamples"])),
+        "{now}"
+    );
 }
 
 /// After a stop of over a week, a node continues at the stored time. The open incident is then recent, so the node

@@ -106,7 +106,7 @@ fn extra_variance(total: Sums, by_users: &Cell) -> f64 {
 pub struct Segmented {
     /// By labels of the form `attribute=value`.
     pub segments: BTreeMap<Vec<String>, Sums>,
-    /// The same events by groups of users. Empty if that is not known.
+    /// The segments' events by groups of users. Empty if that is not known.
     pub by_users: Cell,
 }
 
@@ -119,7 +119,7 @@ pub struct Measure {
     pub is_count: bool,
 }
 
-/// The same segment on both sides.
+/// One segment on both sides of a comparison.
 #[derive(Clone, Copy, Default)]
 struct Pair {
     reference: Sums,

@@ -36,7 +36,7 @@ const OVERALL: Slack = Slack {
     factor: 1.3,
     z: 1.0,
 };
-/// The same for any five periods, so that a long span does not hide a burst.
+/// The slack for any five periods, so that a long span does not hide a burst.
 const IN_BLOCK: Slack = Slack {
     factor: 1.5,
     z: 3.0,

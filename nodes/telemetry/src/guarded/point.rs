@@ -21,7 +21,7 @@ pub struct Served {
     /// Whether a percentage split chose the variant. Only then are the variants' users comparable, because they were
     /// assigned at random.
     pub is_split: bool,
-    /// The same as a label.
+    /// `is_split` as a label.
     pub class: Label,
     /// Whether the telemetry gave the evaluation's reason.
     pub has_reason: bool,
@@ -100,7 +100,7 @@ pub struct Watched {
     pub name: Label,
     pub sampled: Label,
     pub members: Label,
-    /// The same for all metrics whose events are chosen alike.
+    /// A number that all metrics share whose events are chosen alike.
     pub selector: u64,
     /// Whether they read every value of the metric as it is, with no filter and no conversion.
     pub is_unfiltered: bool,

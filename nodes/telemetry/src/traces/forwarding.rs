@@ -48,7 +48,7 @@ pub struct Joined {
     /// The sample to send from now on.
     #[prost(uint32, tag = "2")]
     pub one_in: u32,
-    /// The same batch has been taken before, through any node.
+    /// This batch has been taken before, through any node.
     #[prost(bool, tag = "3")]
     is_repeated: bool,
     #[prost(uint64, tag = "4")]

@@ -72,7 +72,7 @@ fn from_orders(
     [in_control, buyers_of_orders(&treated).max(by_orders)]
 }
 
-/// The same from the ledger's sums, and whether browsers have added to them. There are at least sum² / squares buyers.
+/// Each variant's buyers from the ledger's sums, and whether browsers have added to them. There are at least sum² / squares buyers.
 ///
 /// This estimate is low, but it leaves out the orders of users who never saw the flag.
 fn from_ledger(sums: &DecisionInputs, metric: &str) -> Option<([f64; 2], bool)> {
