@@ -93,6 +93,9 @@ fn compare(story: &Story, enrolled: &[User], is_split_steady: bool) -> Result<Be
     let operator = story.operator();
     let plain = operator.json("experiment analyze test");
     let analysis = operator.json("experiment analyze test --segments");
+    // A result from the live counts names segments only on request.
+    let is_from_history = plain["result"]["source"] == "HISTORY";
+    let named = &(if is_from_history { &plain } else { &analysis })["result"]["segments"];
     let row = &analysis["result"]["metrics"][0];
     let search = &analysis["segments"];
     let counted = counted_users(enrolled, row)?;
@@ -107,7 +110,7 @@ fn compare(story: &Story, enrolled: &[User], is_split_steady: bool) -> Result<Be
 
     let beside = Beside {
         is_early: row["early"] == true,
-        notable: items(&plain["result"]["segments"])
+        notable: items(named)
             .iter()
             .map(|segment| segment["attributes"].clone())
             .collect(),
@@ -147,7 +150,7 @@ fn compare(story: &Story, enrolled: &[User], is_split_steady: bool) -> Result<Be
         let effects = [&finding["effect"], &finding["othersEffect"]];
         check_segment(&counted, &finding["conditions"][0]["value"], effects)?;
     }
-    for segment in items(&plain["result"]["segments"]) {
+    for segment in items(named) {
         let effects = [&segment["difference"], &segment["othersDifference"]];
         check_segment(&counted, &segment["attributes"]["plan"], effects)?;
     }
