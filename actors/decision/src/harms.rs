@@ -391,6 +391,25 @@ pub(crate) fn in_ledger(
     Ok(found)
 }
 
+/// The trips that the live counts of all users call for, if the experiment excludes segments.
+///
+/// The history's sums are up to minutes old, and have no recent events. An exclusion must never delay a trip.
+pub(crate) fn among_everyone(
+    inputs: &v1::DecisionInputs,
+    guardrails: Guardrails,
+) -> Result<Vec<Harm>, InputError> {
+    let Some(everyone) = crate::loads::with_excluded(inputs) else {
+        return Ok(Vec::new());
+    };
+
+    let mut found = in_ledger(&everyone, guardrails)?;
+    found.retain(|harm| harm.trips() && !crate::loads::reads_history(&everyone, &harm.metric));
+    for harm in &mut found {
+        harm.text.push_str(" This counts the excluded users too.");
+    }
+    Ok(found)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

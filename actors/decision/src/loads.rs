@@ -28,6 +28,16 @@ pub fn without_excluded(inputs: &v1::DecisionInputs, metric: &str) -> Option<v1:
     lacks_excluded_users(inputs, metric).then(|| as_ledger(inputs, metric))
 }
 
+/// The inputs as they would be if the experiment excluded nobody. `None` if guardrails read the ledger anyway.
+pub(crate) fn with_excluded(inputs: &v1::DecisionInputs) -> Option<v1::DecisionInputs> {
+    crate::result::excluded::applied(inputs).first()?;
+
+    let mut everyone = inputs.clone();
+    let result = everyone.optimizer.as_mut()?.result.as_mut()?;
+    result.excluded_segments.clear();
+    Some(everyone)
+}
+
 /// Whether replacing loads bring a metric's events.
 fn is_replaced(inputs: &v1::DecisionInputs, metric: &str) -> bool {
     result_inputs(inputs).is_some_and(|result| {

@@ -2,7 +2,7 @@
 
 use featureops_proto::v1;
 
-use crate::harms::{ALPHA, Guardrails, Harm, in_ledger};
+use crate::harms::{ALPHA, Guardrails, Harm, among_everyone, in_ledger};
 use crate::inputs::{is_from_history, variant};
 use crate::loads::reads_history;
 use crate::number::{number, ten_digits};
@@ -67,15 +67,18 @@ pub(crate) fn decide(
     if trusted.is_none() && !is_from_history(inputs) {
         return Some(proposal);
     }
-    let mut trusted_harms =
-        in_ledger(trusted.as_ref().unwrap_or(inputs), guardrails).unwrap_or_default();
+    let trusted = trusted.as_ref().unwrap_or(inputs);
+    let mut trusted_harms = in_ledger(trusted, guardrails).unwrap_or_default();
 
     // The history's sums cannot be taken apart by sender.
     trusted_harms.retain(|harm| {
         !(reads_history(inputs, &harm.metric) && has_untrusted_events(inputs, &harm.metric))
     });
+    trusted_harms.extend(among_everyone(trusted, guardrails).unwrap_or_default());
+
     record(inputs, &trusted_harms, guardrails).or_else(|| {
-        let text = if in_ledger(inputs, guardrails).unwrap_or_default().iter().any(Harm::trips) {
+        let found = [in_ledger(inputs, guardrails), among_everyone(inputs, guardrails)];
+        let text = if found.iter().flatten().flatten().any(Harm::trips) {
             "It shows only with events from a browser's token, or from one that is limited to other flags, so a \
              person must approve the rollback. The guardrail option trust-browsers makes it automatic."
         } else {

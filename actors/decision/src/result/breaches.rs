@@ -8,7 +8,7 @@ use super::text::harm_text;
 use super::users::{least_minutes, tuned_users};
 use crate::error::InputError;
 use crate::estimator::interval::Test;
-use crate::harms::{ALPHA, Guardrails, Harm, in_ledger};
+use crate::harms::{ALPHA, Guardrails, Harm, among_everyone, in_ledger};
 use crate::inputs::{holdout_arm, is_from_history, is_retired, result_inputs};
 
 /// Everything that puts an arm under suspicion, closest to a trip first.
@@ -22,6 +22,13 @@ pub(crate) fn harms(
     let mut found = in_ledger(inputs, guardrails)?;
     let unseen = only_in_history(inputs, &found);
     found.splice(0..0, unseen);
+
+    let mut live = among_everyone(inputs, guardrails)?;
+    live.retain(|harm| {
+        let mut trips = found.iter().filter(|known| known.trips());
+        trips.all(|known| (known.arm, &known.metric) != (harm.arm, &harm.metric))
+    });
+    found.splice(0..0, live);
     Ok(found)
 }
 

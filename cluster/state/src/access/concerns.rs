@@ -164,10 +164,22 @@ impl State {
             })
     }
 
-    /// Also those whose experiment has it as its audience, or that will use it by a schedule.
+    /// The flags with an experiment that excludes the segment itself, and whose result can still change.
+    pub(crate) fn flags_excluding(&self, environment: &str, segment: &str) -> BTreeSet<String> {
+        self.live_experiments(environment)
+            .filter(|experiment| experiment.excluded_segments.iter().any(|id| id == segment))
+            .map(|experiment| experiment.flag.clone())
+            .filter(|flag| !flag.is_empty())
+            .collect()
+    }
+
+    /// Also those whose experiment has it as its audience or excludes it, or that will use it by a schedule.
     fn flags_with_segment(&self, environment: &str, segment: &str) -> BTreeSet<String> {
         let audiences = self.segments_including(environment, segment);
-        let asks = |experiment: &&Experiment| audiences.contains(&experiment.audience);
+        let asks = |experiment: &&Experiment| {
+            let mut excluded = experiment.excluded_segments.iter();
+            audiences.contains(&experiment.audience) || excluded.any(|id| audiences.contains(id))
+        };
         let mut flags = self.flags_asking(environment, segment);
         flags.extend(
             self.live_experiments(environment)

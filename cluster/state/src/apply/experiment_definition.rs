@@ -216,7 +216,7 @@ pub(super) fn loosened(given: &Experiment) -> Option<&'static str> {
         return Some("a cap on new arms above 2,000 basis points");
     }
     if !given.excluded_segments.is_empty() {
-        return Some("leaving a segment out of a result and its guardrails");
+        return Some("leaving a segment out of a result");
     }
     if ramps::is_loose(given) {
         return Some("a ramp beyond 2,000 basis points to an arm that is not established");

@@ -353,6 +353,7 @@ fn told(
             .into(),
         primary_metric: metric.metric.clone(),
         guardrails: experiment.guardrails.clone(),
+        excluded_segments: experiment.excluded_segments.clone(),
         policy: Policy::Fixed.into(),
         planned_units: units,
         hypothesis: format!(

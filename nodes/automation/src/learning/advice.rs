@@ -1,11 +1,15 @@
 //! Holds an uplift model's advice to the experiment's result. The model sees one metric, and cannot know what else a variant does.
 
 use featureops_proto::internal::words::VerdictWord;
+use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{ExperimentResult, ExperimentSummary, Uplift, UpliftReport};
 use featureops_state::State;
 use featureops_text::internal::effects::difference_text;
+
+const OUTDATED: &str = "This model learned from other users than the result counts now, because the excluded segments have \
+                        changed. Train it again.";
 
 /// What to say instead of the model's advice, if the result disagrees with it, and whether its rules may stay.
 fn objection(
@@ -64,12 +68,58 @@ pub(super) fn result_of(
     }
 }
 
+/// Whether the experiment's exclusions, or an excluded segment, have changed since the last run began.
+fn is_outdated(state: &State, environment: &str, experiment: &str, uplift: &Uplift) -> bool {
+    let Some(start) = uplift.run.as_ref().and_then(|run| run.start_time) else {
+        return false;
+    };
+
+    let definition = state
+        .experiment(environment, experiment)
+        .unwrap_or_default();
+    let changes = definition
+        .excluded_segment_changes
+        .iter()
+        .filter_map(|change| change.time.as_ref().map(unix_ms));
+    let edits = definition
+        .excluded_segments
+        .first()
+        .and_then(|_| result_of(state, environment, experiment))
+        .into_iter()
+        .flat_map(|result| result.excluded_segments)
+        .map(|segment| segment.edit_ms);
+
+    changes.chain(edits).any(|ms| ms > unix_ms(&start))
+}
+
+/// The stored report that stays until a new run succeeds. One about other users does not.
+#[doc(hidden)]
+#[must_use]
+pub fn kept_report(state: &State, environment: &str, experiment: &str) -> Option<UpliftReport> {
+    let uplift = state.stored::<Uplift>(environment, experiment)?.value;
+    if is_outdated(state, environment, experiment, &uplift) {
+        return None;
+    }
+    uplift.report
+}
+
 /// The stored model, with advice that agrees with the current result.
 #[must_use]
 pub fn stored(state: &State, environment: &str, experiment: &str) -> Option<Uplift> {
     let mut uplift = state.stored::<Uplift>(environment, experiment)?.value;
-    let result = result_of(state, environment, experiment);
+    if is_outdated(state, environment, experiment, &uplift) {
+        if let Some(report) = &mut uplift.report {
+            OUTDATED.clone_into(&mut report.summary);
+            report.rules.clear();
+        }
+        let runs = uplift.run.iter_mut();
+        for run in runs.filter(|run| run.state() == RunState::Promoted) {
+            OUTDATED.clone_into(&mut run.message);
+        }
+        return Some(uplift);
+    }
 
+    let result = result_of(state, environment, experiment);
     let is_plain = uplift
         .options
         .as_ref()

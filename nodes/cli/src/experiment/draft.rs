@@ -277,7 +277,7 @@ fn show_exclusions(
         );
         page.line(
             Tone::Plain,
-            "that applies to earlier users and to its guardrails too, and the result says what changed after the start",
+            "that applies to earlier users too, and the result says what changed after the start; harm to anyone still trips a guardrail",
         );
         page.line(
             Tone::Plain,

@@ -35,12 +35,7 @@ impl UpliftService for Uplifts {
             Box::pin(freshen(&self.0.automation, name.environment, name.id)).await;
         }
 
-        let read = |state: &State| {
-            state
-                .stored::<Uplift>(name.environment, name.id)
-                .map(|stored| stored.value)
-        };
-
+        let read = |state: &State| advice::kept_report(state, name.environment, name.id);
         let record = Uplift {
             name: request.name.clone(),
             options: Some(options),
@@ -48,11 +43,7 @@ impl UpliftService for Uplifts {
                 state: RunState::Queued.into(),
                 ..TrainingRun::default()
             }),
-            report: self
-                .0
-                .replica
-                .read(read)
-                .and_then(|previous| previous.report),
+            report: self.0.replica.read(read),
             flag: plan.experiment.flag,
         };
 

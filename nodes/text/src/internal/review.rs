@@ -206,6 +206,10 @@ pub fn plan(review: &ExperimentReview) -> Vec<(&'static str, String)> {
             ),
         ),
         ("Other metrics", experiment.secondary_metrics.join(", ")),
+        (
+            "Left out of the result",
+            experiment.excluded_segments.join(", "),
+        ),
     ]);
 
     facts.retain(|(_, value)| !value.is_empty());

@@ -107,14 +107,21 @@ pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
             .map(|arm| format!("--arm {0} --established {0}", shell_word(&arm.variant)))
             .collect();
 
+        let exclusions: Vec<String> = experiment
+            .excluded_segments
+            .iter()
+            .map(|segment| format!(" --exclude-segment {}", shell_word(segment)))
+            .collect();
+
         page.line(
             Tone::Plain,
             format!(
-                "featureops experiment create {} --flag {flag} {} --primary-metric {} --policy fixed --planned-units {}",
+                "featureops experiment create {} --flag {flag} {} --primary-metric {} --policy fixed --planned-units {}{}",
                 shell_word(key_of(&experiment.name)),
                 arms.join(" "),
                 shell_word(&experiment.primary_metric),
-                experiment.planned_units
+                experiment.planned_units,
+                exclusions.concat()
             ),
         );
 

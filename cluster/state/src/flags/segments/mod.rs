@@ -414,6 +414,10 @@ impl State {
             }
         }
 
+        let mut flags = self.flags_excluding(&record.environment, &record.segment);
+        flags.extend(std::mem::take(&mut segment.used_by_flags));
+        segment.used_by_flags = flags.into_iter().take(MAX_USERS_TOLD).collect();
+
         segment
     }
 }

@@ -144,7 +144,7 @@ fn difference(row: &MetricResult, scanned: &MetricSums, counted: &Counted) -> Op
         (users != shown.users || !is_close).then(|| {
             let text = format!(
                 "{}: {} has {} and a total of {} in the rows, but {} and {} in the result. The result is final, and since it \
-                 was recorded, users were erased, events arrived or the metric changed.",
+                 was recorded, users were erased, events arrived, or the metric or an excluded segment changed.",
                 counted.metric,
                 shown.variant,
                 plural(users, "user"),

@@ -687,6 +687,14 @@ impl Plan<'_> {
             page.line(Tone::Plain, format!("Only users with {conditions} take part (the segment {segment}). Others keep {control}, also after a ship."));
         }
 
+        if !self.experiment.excluded_segments.is_empty() {
+            let segments = self.experiment.excluded_segments.join(", ");
+            page.line(
+                Tone::Plain,
+                format!("The result leaves out the users of {segments}."),
+            );
+        }
+
         share::describe(page, &self.experiment, control);
         if !self.flag.rules.is_empty() {
             let rules = plural(self.flag.rules.len() as u64, "rule");

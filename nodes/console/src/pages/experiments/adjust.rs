@@ -35,7 +35,7 @@ pub fn exclusion_dialog(
             (hidden("flag", &experiment.flag))
             (hidden("etag", &experiment.etag))
             (excluded_segments(cx, experiment, segments))
-            p { "These users keep their variants, but count neither in the result nor in its guardrails. The result will say that this was chosen after the start." }
+            p { "These users keep their variants, but do not count in the result. Harm to them still trips a guardrail. The result will say that this was chosen after the start." }
         })) }
     } }
 }

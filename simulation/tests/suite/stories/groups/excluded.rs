@@ -1,6 +1,7 @@
 //! A result leaves out a segment, and so does everything that is computed or decided from it.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use featureops_proto::v1;
 use featureops_proto::v1::experiment::State;
@@ -186,31 +187,143 @@ fn the_autopilot_does_not_ship_for_excluded_users() {
     assert_eq!(shipped("--exclude-segment staff"), "");
 }
 
+/// The experiment's state ten seconds after the users of `on` whom `fails` picks have failed. They enrolled `age` before.
+fn state_after_failures(options: &'static str, age: Duration, fails: fn(usize) -> bool) -> State {
+    Story::play(4, move |story| {
+        let story = &Team::new(story);
+        prepare(story);
+        start(story, &format!("--guardrail failed {options}"));
+        let variants = visit(story, "checkout", 0..USERS);
+        story.skip(age);
+        story.wait(10 * SECOND);
+        status(story);
+
+        let failing = (0..USERS).filter(|user| variants[*user] && fails(*user));
+        track(story, "failed", failing);
+        let name = EXPERIMENT.to_owned();
+        let experiment = story.admin.call(v1::GetExperimentRequest { name });
+        experiment.unwrap().state()
+    })
+}
+
 #[test]
-fn a_guardrail_stops_for_customers_and_not_for_excluded_users() {
-    let states = |options: &'static str| {
-        Story::play(4, move |story| {
+fn an_exclusion_never_delays_a_guardrail() {
+    let customers: fn(usize) -> bool = |user| user % 10 == 1;
+
+    // At 50 minutes the history is read every 30 seconds. At two days all windows have ended.
+    for age in [50 * MINUTE, 2 * DAY] {
+        for fails in [customers, is_staff] {
+            for options in ["", "--exclude-segment staff"] {
+                let state = state_after_failures(options, age, fails);
+                assert_eq!(state, State::Tripped, "{age:?}, '{options}'");
+            }
+        }
+    }
+    let harmless = state_after_failures("--exclude-segment staff", 50 * MINUTE, |_| false);
+    assert_eq!(harmless, State::Running);
+}
+
+#[test]
+fn a_guardrail_finds_harm_that_excluded_users_hide() {
+    let state = |options: &'static str| {
+        Story::play(6, move |story| {
             let story = &Team::new(story);
             prepare(story);
             start(story, &format!("--guardrail failed {options}"));
             let variants = visit(story, "checkout", 0..USERS);
-            let treated = || (0..USERS).filter(|user| variants[*user]);
 
-            [true, false].map(|of_staff| {
-                let fails = |user: &usize| is_staff(*user) == of_staff && user.is_multiple_of(5);
-                track(story, "failed", treated().filter(fails));
-                story.wait(MINUTE);
-                let name = EXPERIMENT.to_owned();
-                let experiment = story.admin.call(v1::GetExperimentRequest { name });
-                experiment.unwrap().state()
-            })
+            // Staff fail under control as often as customers do under the variant.
+            let fails = |user: &usize| user % 10 == usize::from(variants[*user]);
+            track(story, "failed", (0..USERS).filter(fails));
+            story.wait(MINUTE);
+            status(story).experiment.unwrap().state()
         })
     };
-    assert_eq!(states(""), [State::Tripped; 2]);
-    assert_eq!(
-        states("--exclude-segment staff"),
-        [State::Running, State::Tripped]
-    );
+    assert_eq!(state(""), State::Running);
+    assert_eq!(state("--exclude-segment staff"), State::Tripped);
+}
+
+#[test]
+fn an_uplift_model_from_before_an_exclusion_gives_no_rules() {
+    Story::play(7, |story| {
+        let story = &Team::new(story);
+        let ada = &story.admin;
+        prepare(story);
+        start(story, "");
+        shop(story, 0..USERS);
+        assert_says(
+            &ada.run("experiment uplift test"),
+            r#"role = "staff" -> on"#,
+        );
+
+        story.wait(2 * SECOND);
+        ada.run("experiment edit test --exclude-segment staff");
+        ada.run("experiment stop test");
+        assert_says(&ada.run("experiment uplift test --last"), "Train it again");
+        assert_says(
+            &refusal(story, "experiment uplift test --apply"),
+            "no rule to apply",
+        );
+
+        let report = &ada.json("experiment uplift test")["report"];
+        assert_eq!(report["users"], 1_800);
+        assert!(!report.to_string().contains("Train it again"), "{report}");
+    });
+}
+
+#[test]
+fn the_test_that_confirms_a_segment_keeps_the_exclusion() {
+    Story::play(8, |story| {
+        let story = &Team::new(story);
+        prepare(story);
+        start(story, "--exclude-segment staff");
+        let variants = visit(story, "checkout", 0..USERS);
+        let buys = |user: &usize| user.is_multiple_of(7) || (variants[*user] && user % 6 == 3);
+        track(story, "bought", (0..USERS).filter(buys));
+        story.skip(2 * HOUR);
+        story.wait(10 * SECOND);
+
+        let ada = &story.admin;
+        let text = ada.run("experiment analyze test --segments");
+        assert_says(&text, " --exclude-segment staff");
+        let text = ada.run("experiment run checkout --confirm test --dry-run");
+        assert_says(&text, "leaves out the users of staff");
+    });
+}
+
+#[test]
+fn an_excluded_segment_is_in_use_by_the_experiments_flag() {
+    Story::play(9, |story| {
+        let story = &Team::new(story);
+        let ada = &story.admin;
+        prepare(story);
+        ada.run("team set payments --member anna");
+        ada.run("team set search --member ben");
+        ada.run("team assign payments --flag checkout");
+        let ben = ada.invite("ben", "--role member --role edit/teams");
+        ben.run("segment add staff --unit 1");
+
+        start(story, "--exclude-segment staff");
+        assert_eq!(ada.json("segment get staff")["usedByFlags"][0], "checkout");
+        assert_ne!(ben.attempt("segment add staff --unit 2").exit_code, 0);
+    });
+}
+
+#[test]
+fn the_reviewer_of_a_start_sees_its_exclusions() {
+    Story::play(10, |story| {
+        let story = &Team::new(story);
+        let ada = &story.admin;
+        prepare(story);
+        ada.run("change policy --require-approval");
+        ada.attempt("experiment run checkout --name test --metric bought --exclude-segment staff");
+
+        let changes = ada.json("change list");
+        let name = changes["changes"][0]["name"].as_str().unwrap();
+        let (_, id) = name.rsplit_once('/').unwrap();
+        let text = ada.run(&format!("change show {id}"));
+        assert_says(&text.to_lowercase(), "left out of the result");
+    });
 }
 
 #[test]
