@@ -367,6 +367,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("name", experiment.name.clone()),
         ("flag", experiment.flag.clone()),
         ("hypothesis", experiment.hypothesis.clone()),
+        ("audience", experiment.audience.clone()),
         ("primary metric", experiment.primary_metric.clone()),
         ("secondary", experiment.secondary_metrics.join(", ")),
         ("added later", experiment.added_metrics.join(", ")),

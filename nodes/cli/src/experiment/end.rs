@@ -98,6 +98,13 @@ pub async fn run(
             ),
         );
 
+        if let (Some(variant), share @ 1..10_000) = (&ship, stopped.layer_share_basis_points) {
+            let share = featureops_text::format::share_text(share);
+            page.line(
+                Tone::Plain,
+                format!("the test enrolled {share} of its audience, and {variant} goes to the rest of it too"),
+            );
+        }
         crate::layer::describe_held(page, &flag.held_variants);
     })?;
 

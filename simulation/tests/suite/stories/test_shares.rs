@@ -225,3 +225,31 @@ fn a_share_below_level_10_is_refused_whole() {
         assert_says(&person.run("experiment list"), "no experiments");
     });
 }
+
+#[test]
+fn a_confirming_test_keeps_the_audience_and_a_ship_says_whom_it_reaches() {
+    Story::play(6, |story| {
+        let person = story.operator();
+        person.run("flag create cart");
+        assert_says(
+            &person.attempt(&format!("{RUN} --share 20")).stderr,
+            "as in 20%",
+        );
+        person.run(&format!("{RUN} --share 20%"));
+
+        let confirm = "experiment run cart --confirm cart-test";
+        let elsewhere = person.attempt(&format!(r#"{confirm} --for 'plan = "pro"' --dry-run"#));
+        assert_says(&elsewhere.stderr, "only users of the segment country-de");
+        assert_says(&person.run(confirm), "segment country-de take part");
+        assert_says(&person.run("experiment get cart-test-2"), "country-de");
+        assert_percent(users_in_country_with(&person, "DE", "cart", USERS), 10);
+        assert_eq!(users_in_country_with(&person, "FR", "cart", 200), 0);
+
+        assert_says(
+            &person.run("experiment stop cart-test-2 --ship on"),
+            "enrolled 20% of its audience, and on goes to the rest",
+        );
+        assert_eq!(users_in_country_with(&person, "DE", "cart", 200), 200);
+        assert_eq!(users_in_country_with(&person, "FR", "cart", 200), 0);
+    });
+}

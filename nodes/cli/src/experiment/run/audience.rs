@@ -40,6 +40,17 @@ pub async fn segment(session: &Session, conditions: &str) -> Result<(Segment, bo
     ))
 }
 
+/// Makes the segment the audience. It takes the place of a repeated test's audience, and may reach users outside that.
+pub fn choose(experiment: &mut Experiment, segment: &Segment) {
+    let chosen = key_of(&segment.name);
+    let earlier = std::mem::replace(&mut experiment.audience, chosen.to_owned());
+    if !earlier.is_empty() && earlier != chosen {
+        progress(&format!(
+            "warning: the earlier test took only users of the segment {earlier}, but --for replaces that limit; to keep it, add its conditions to --for"
+        ));
+    }
+}
+
 /// Keeps control and the named variants. A confirming test also keeps the earlier control, which a ship may have replaced.
 /// It leaves out the variants that the earlier test had excluded, unless they are named.
 pub fn keep_variants(

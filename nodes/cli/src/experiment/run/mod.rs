@@ -163,7 +163,7 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
 
     audience::keep_variants(&mut experiment, &args.variant, earlier)?;
     if let Some((segment, _)) = &segment {
-        key_of(&segment.name).clone_into(&mut experiment.audience);
+        audience::choose(&mut experiment, segment);
     }
     let new_layer = Box::pin(share::place(session, &mut experiment, args.share, earlier)).await?;
     let new_segment = segment.and_then(|(segment, is_new)| is_new.then_some(segment));
@@ -316,6 +316,7 @@ fn definition(
             .as_ref()
             .unwrap_or(&earlier.unit_attribute)
             .clone(),
+        audience: earlier.audience.clone(),
         covariates: earlier.covariates.clone(),
         excluded_segments: super::definition::given(&args.exclude_segment)
             .unwrap_or_else(|| earlier.excluded_segments.clone()),
@@ -682,9 +683,16 @@ impl Plan<'_> {
             );
         }
 
-        if let Some(conditions) = &self.args.audience {
-            let segment = &self.experiment.audience;
-            page.line(Tone::Plain, format!("Only users with {conditions} take part (the segment {segment}). Others keep {control}, also after a ship."));
+        let segment = &self.experiment.audience;
+        if !segment.is_empty() {
+            let who = match &self.args.audience {
+                Some(conditions) => format!("with {conditions} take part (the segment {segment})"),
+                None => format!("of the segment {segment} take part, as in the earlier test"),
+            };
+            page.line(
+                Tone::Plain,
+                format!("Only users {who}. Others keep {control}, also after a ship."),
+            );
         }
 
         if !self.experiment.excluded_segments.is_empty() {

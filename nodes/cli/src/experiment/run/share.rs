@@ -13,6 +13,10 @@ use featureops_text::format::{key_of, share_text};
 use crate::listing::{MAX_LISTED, read_pages};
 
 pub fn parse(text: &str) -> Result<u32, String> {
+    // A plain number is in basis points, so 20 would enroll 0.2%.
+    if let Ok(number @ 1..=100) = text.parse::<u32>() {
+        return Err(format!("needs a percent sign, as in {number}%"));
+    }
     match crate::layer::parse_share(text)? {
         0 => Err("must be above 0%, or no user would take part".to_owned()),
         basis_points => Ok(basis_points),
