@@ -8,10 +8,12 @@ pub mod analyze;
 pub mod bandit;
 pub mod bench;
 pub mod context_table;
+#[doc(hidden)]
 pub mod counts;
 pub mod detection;
 pub mod facts;
 pub mod impact_users;
+#[doc(hidden)]
 pub mod past_events;
 pub mod replay;
 pub mod segment_units;

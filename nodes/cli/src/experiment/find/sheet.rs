@@ -2,7 +2,7 @@
 
 use featureops_proto::v1::ExperimentOutcome;
 use featureops_text::internal::outcome::result_text;
-use featureops_text::internal::sheet::needs_escape;
+use featureops_text::internal::sheet::{number, text};
 use prost_types::Timestamp;
 
 /// One row for each experiment, with the result that a list shows for it.
@@ -62,14 +62,4 @@ pub fn of_experiments(experiments: &[ExperimentOutcome]) -> String {
 
     let lines = std::iter::once(header.join(",")).chain(rows.map(|row| row.join(",")));
     lines.map(|line| line + "\n").collect()
-}
-
-fn text(cell: &str) -> String {
-    let escape = if needs_escape(cell) { "'" } else { "" };
-    format!("\"{escape}{}\"", cell.replace('"', "\"\""))
-}
-
-fn number(value: Option<f64>) -> String {
-    let finite = value.filter(|number| number.is_finite());
-    finite.map(|number| number.to_string()).unwrap_or_default()
 }
