@@ -11,7 +11,7 @@ use featureops_text::format::{plural, shell_word};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The usual names of a column that identifies the user, the likeliest first.
-const USER_COLUMNS: [&str; 14] = [
+const USER_COLUMNS: [&str; 21] = [
     "user_id",
     "user",
     "unit",
@@ -19,13 +19,20 @@ const USER_COLUMNS: [&str; 14] = [
     "customer_id",
     "visitor_id",
     "anonymous_id",
+    "user_pseudo_id",
+    "person_id",
+    "player_id",
+    "subscriber_id",
     "member_id",
     "account_id",
     "client_id",
     "distinct_id",
     "device_id",
+    "cookie_id",
     "uid",
     "id",
+    "user_email",
+    "email",
 ];
 /// The last word in the name of a column of ids.
 const ID_WORDS: [&str; 4] = ["id", "uuid", "guid", "key"];
@@ -115,7 +122,9 @@ impl Repeats {
             .map(|rows| (*rows as f64 / self.rows as f64).powi(2))
             .sum();
 
+        // A column with one value for each variant, such as `email` with yes and no, names no users.
         self.repeated > 0
+            && self.first_variants.len() > self.rows_by_variant.len()
             && self.crossed as f64 <= 0.5 * (1.0 - same_by_chance) * self.repeated as f64
     }
 

@@ -279,6 +279,11 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
     let assumed = args.metrics.assumed_directions()?;
     let mut report = Report::of(&read, &layout, &args.options())?;
     if layout.unit.is_none() {
+        if !crate::user_rows::can_be_read_again(file) {
+            progress_line(
+                "note: a pipe is not checked for repeated users; if a user can have several rows, add --user-column",
+            );
+        }
         let finding = crate::user_rows::check(file, &layout.arm, args.table.options())
             .map_err(|message| Failure::usage(format!("{}: {message}", shown(file))))?;
         report.hygiene.extend(finding);

@@ -47,15 +47,19 @@ struct Cells {
 }
 
 impl Cells {
-    fn push_text(&mut self, text: &str) {
+    fn code(&mut self, text: &str) -> u32 {
         let known = self.levels.get(text).copied();
-        let code = known.unwrap_or_else(|| {
+        known.unwrap_or_else(|| {
             let next = self.levels.len();
             *self
                 .levels
                 .entry(if next < MAX_LEVELS { text } else { "" }.to_owned())
                 .or_insert(next as u32)
-        });
+        })
+    }
+
+    fn push_text(&mut self, text: &str) {
+        let code = self.code(text);
         self.codes.push(code);
     }
 
@@ -357,10 +361,24 @@ impl Users {
     }
 
     fn add_later_row(&mut self, position: usize, arm: &str, outcome: Option<f64>) {
-        if !arm.is_empty() && self.arms.levels.get(arm) != self.arms.codes.get(position) {
+        // As in `analyze`, a row without a variant counts for nobody.
+        if arm.is_empty() {
+            return;
+        }
+        let code = self.arms.code(arm);
+        let no_variant = self.arms.levels.get("").copied();
+        let user = self.arms.codes.get_mut(position);
+        let Some((known, total)) = user.zip(self.outcomes.get_mut(position)) else {
+            return;
+        };
+
+        if Some(*known) == no_variant {
+            *known = code;
+            *total = f64::NAN;
+        } else if *known != code {
             self.crossed.insert(position);
         }
-        if let Some((total, value)) = self.outcomes.get_mut(position).zip(outcome) {
+        if let Some(value) = outcome {
             *total = if total.is_nan() {
                 value
             } else {

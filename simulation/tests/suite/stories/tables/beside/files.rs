@@ -110,6 +110,53 @@ fn a_few_repeated_buyers_block_both_commands_until_the_users_are_named() {
 }
 
 #[test]
+fn repeats_are_found_under_other_usual_names() {
+    Story::play(1, |story| {
+        let row = |user: usize| {
+            let paid = u8::from((user / 2).is_multiple_of(10));
+            format!("u{user},{},{},{paid}", VARIANTS[user % 2], user / 20 % 3)
+        };
+        for name in ["user_pseudo_id", "Email"] {
+            let header = format!("{name},variant,tier,paid");
+            let file = csv(story, &header, (0..1_000).chain(0..20).map(row));
+            assert_eq!(
+                analyze(story, &file, "")["decisions"][0]["decision"],
+                "blocked"
+            );
+            assert_eq!(uplift(story, &file, "")["blocked"], true);
+        }
+
+        // Here, the column says who got an e-mail.
+        let rows = (0..1_000).map(|user| format!("{},{}", user % 2, row(user)));
+        let file = csv(story, "email,name,variant,tier,paid", rows);
+        assert_ne!(
+            analyze(story, &file, "")["decisions"][0]["decision"],
+            "blocked"
+        );
+    });
+}
+
+#[test]
+fn a_row_without_a_variant_counts_in_neither_command() {
+    Story::play(1, |story| {
+        let tested = (0..2_000).map(|user: usize| {
+            let paid = u8::from(user / 2 % 10 <= user % 2);
+            format!("u{user},{},{},{paid}", VARIANTS[user % 2], user / 20 % 3)
+        });
+        let untested = |user: usize| format!("u{user},,{},1", user / 20 % 3);
+        let before = (0..600).map(untested);
+        let after = (1_001..2_000).step_by(2).map(untested);
+        let rows = before.chain(tested).chain(after);
+        let file = csv(story, "user_id,variant,tier,paid", rows);
+
+        let named = "--user-column user_id";
+        let report = uplift(story, &file, named);
+        assert_eq!(report["blocked"], false);
+        assert_same_effect(&analyze(story, &file, named), &report);
+    });
+}
+
+#[test]
 fn uplift_learns_from_no_id_and_gives_none_an_order() {
     Story::play(1, |story| {
         // The variant helps in the stores from 3 up.
