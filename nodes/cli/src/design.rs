@@ -1,5 +1,6 @@
 //! `design`: how many units an experiment takes, how much power it has, how long it runs. Only `goal` and `sample-size --metric` ask a server.
 
+mod daily;
 mod duration;
 mod source;
 
@@ -21,12 +22,10 @@ use featureops_text::span::parse_span;
 use featureops_tools::analyze::print_value;
 use serde_json::json;
 
+use self::daily::Day;
 use self::duration::Forecast;
 use self::source::{Source, SourceArgs};
 use super::memory;
-
-/// Days of traffic that are looked at.
-const DAYS_MAX: usize = 3_660;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
@@ -115,8 +114,8 @@ pub struct DurationArgs {
     #[arg(long, value_name = "USERS")]
     units: u64,
     /// New users on each recent day, oldest first.
-    #[arg(long, value_name = "N,N…", value_delimiter = ',', required = true)]
-    daily: Vec<f64>,
+    #[arg(long, value_name = "N,N…", value_delimiter = ',', required = true, value_parser = Day::parse)]
+    daily: Vec<Day>,
     /// Significance level; 0.1 gives a 90% confidence interval.
     #[arg(long, default_value_t = 0.1)]
     alpha: f64,
@@ -437,17 +436,11 @@ fn power(output: Option<Output>, args: &PowerArgs) -> Result<(), Failure> {
     })
 }
 
-fn check_daily(daily: &[f64]) -> Result<(), Failure> {
-    if daily.len() > DAYS_MAX || daily.iter().any(|users| !users.is_finite() || *users < 0.0) {
-        return Err(Failure::usage(format!(
-            "--daily takes 1 to {DAYS_MAX} numbers of at least 0"
-        )));
-    }
-    Ok(())
-}
-
 fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
-    check_daily(&args.daily)?;
+    let users = daily::users(&args.daily)?;
+    if daily::has_thousands_separator(&args.daily) {
+        progress(&format!("warning: {}", daily::SEPARATOR_ADVICE));
+    }
     if !(args.alpha > 0.0 && args.alpha < 1.0) {
         return Err(Failure::usage(format!(
             "--alpha is {}; it must be between 0 and 1",
@@ -455,7 +448,7 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
         )));
     }
 
-    let forecast = Forecast::after(&args.daily, args.units, args.alpha, Some(args.window))?;
+    let forecast = Forecast::after(&users, args.units, args.alpha, Some(args.window))?;
     print_value(output, &forecast.json(), |page| forecast.describe(page))
 }
 

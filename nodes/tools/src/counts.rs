@@ -29,7 +29,7 @@ struct Count {
 }
 
 /// `2400` or `2,400`.
-fn whole_number(text: &str) -> Option<u64> {
+pub(crate) fn whole_number(text: &str) -> Option<u64> {
     let text = text.trim();
     let is_grouped = text.split(',').skip(1).all(|group| group.len() == 3);
     text.replace(',', "").parse().ok().filter(|_| is_grouped)

@@ -2,7 +2,7 @@
 //!
 //! A user joins that test with their first row, and their rows count for one window from then on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,11 +24,15 @@ const USER_COLUMNS: [&str; 7] = [
     "anonymous_id",
 ];
 const TIME_COLUMNS: [&str; 5] = ["time", "event_time", "timestamp", "created_at", "date"];
+const EVENT_COLUMNS: [&str; 3] = ["event", "event_name", "event_type"];
 /// Each takes 24 bytes of memory.
 const MAX_ROWS: usize = 50_000_000;
 const MAX_DAYS: i64 = 3_660;
 /// With fewer users who have a value, the variance is a guess.
 const ENOUGH_CONVERTERS: u64 = 100;
+/// A period without rows is named if it lasts this many days, and the file's average would have put so many rows into it.
+const GAP_DAYS: i64 = 7;
+const GAP_ROWS: i64 = 20;
 
 #[derive(Debug, Args)]
 pub struct PastArgs {
@@ -45,10 +49,14 @@ pub struct PastArgs {
     #[arg(long)]
     conversion: bool,
     /// All users in the period of --file, if only some have a row. For a file of orders, these are the visitors.
-    #[arg(long, value_name = "USERS")]
+    #[arg(long, value_name = "USERS", value_parser = parse_users)]
     visitors: Option<u64>,
     #[command(flatten)]
     table: TableArgs,
+}
+
+fn parse_users(text: &str) -> Result<u64, &'static str> {
+    crate::counts::whole_number(text).ok_or("must be a whole number, such as 250000")
 }
 
 /// What a file says about a future test.
@@ -76,6 +84,8 @@ struct Columns {
     user: usize,
     time: Option<usize>,
     value: Option<usize>,
+    /// The names of events, if every row counts as a conversion.
+    event: Option<usize>,
 }
 
 impl Columns {
@@ -95,7 +105,36 @@ impl Columns {
             user,
             time: find(args.time_column.as_deref(), &TIME_COLUMNS)?,
             value: find(args.value.as_deref(), &[])?,
+            event: find(None, &EVENT_COLUMNS)?.filter(|_| args.value.is_none()),
         })
+    }
+
+    /// Says which columns were read, because most are chosen by their names.
+    fn note(&self, table: &Table) -> String {
+        let name = |column: usize| table.columns().get(column).map_or("", String::as_str);
+        let times = self
+            .time
+            .map(|column| format!(", and times from {}", name(column)))
+            .unwrap_or_default();
+        let counted = match self.value {
+            Some(_) => "",
+            None => " Every row counts as a conversion.",
+        };
+        format!("Users are read from {}{times}.{counted}", name(self.user))
+    }
+
+    /// Refuses a row whose event is not that of the earlier rows.
+    fn check_event(&self, row: Row<'_>, first: &mut Option<String>) -> Result<(), String> {
+        let Some(event) = self.event.and_then(|column| row.text(column)) else {
+            return Ok(());
+        };
+        let first = first.get_or_insert_with(|| event.to_owned());
+        if first.as_str() == event {
+            return Ok(());
+        }
+        Err(row.error(&format!(
+            "has the event '{event:.40}' after '{first:.40}', and both would count as conversions; keep only the rows of one event, or name a column with --value"
+        )))
     }
 
     /// `None` for a row without a user.
@@ -122,6 +161,31 @@ impl Columns {
             value,
         }))
     }
+}
+
+fn date_text(seconds: i64) -> String {
+    let time = featureops_proto::timestamp(seconds * 1_000);
+    format!("{:.10}", time.to_string())
+}
+
+/// Names the longest period without rows, unless chance explains it. One stray row would otherwise thin the traffic unnoticed.
+fn gap_note(events: &[Event], days: i64) -> Option<String> {
+    let with_rows: BTreeSet<i64> = events
+        .iter()
+        .map(|event| event.seconds.div_euclid(DAY_SECONDS))
+        .collect();
+    let neighbors = with_rows.iter().zip(with_rows.iter().skip(1));
+    let (before, after) = neighbors.max_by_key(|(before, after)| **after - **before)?;
+    let empty_days = after - before - 1;
+    let rows = i64::try_from(events.len()).ok()?;
+
+    (empty_days >= GAP_DAYS && empty_days * rows >= GAP_ROWS * days).then(|| {
+        format!(
+            "The file has no row between {} and {}, and these {empty_days} days count as days without users. If that is wrong, remove the rows before or after them.",
+            date_text(before * DAY_SECONDS),
+            date_text(after * DAY_SECONDS)
+        )
+    })
 }
 
 /// Sums over the users who have a row.
@@ -176,7 +240,9 @@ impl PastArgs {
         let columns = Columns::of(&table, self)?;
         let mut events = Vec::new();
         let mut without_user = 0;
+        let mut first_event = None;
         while let Some(row) = table.next_row()? {
+            columns.check_event(row, &mut first_event)?;
             match columns.event(row)? {
                 Some(event) => events.push(event),
                 None => without_user += 1,
@@ -191,6 +257,7 @@ impl PastArgs {
         if events.is_empty() {
             return Err("has no row with a user".to_owned());
         }
+        notes.push(columns.note(&table));
         if without_user > 0 {
             notes.push(format!(
                 "Left out: {} without a user.",
@@ -237,6 +304,8 @@ impl PastArgs {
                 plural(days.unsigned_abs(), "day")
             ));
         }
+
+        notes.extend(gap_note(&events, days));
 
         let window = i64::try_from(window.as_secs()).unwrap_or(i64::MAX);
         let is_rate = self.conversion || self.value.is_none();

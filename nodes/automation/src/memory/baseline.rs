@@ -5,10 +5,11 @@ use std::sync::Arc;
 use featureops_core::{offload, refusal};
 use featureops_evaluation::BUCKETS;
 use featureops_memory::design::{FROM_HISTORY, Observed};
-use featureops_proto::internal::units::DAY_MS;
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1::measured_baseline::Group;
 use featureops_proto::v1::{
-    DesignExperimentRequest, GoalDesign, MeasuredBaseline, SegmentBaseline,
+    AuditRecord, DesignExperimentRequest, Experiment, GoalDesign, MeasuredBaseline, SegmentBaseline,
 };
 use featureops_proto::{environment_of, unix_ms};
 use featureops_state::State;
@@ -18,6 +19,8 @@ use tonic::Status;
 use super::design::findings;
 use crate::Automation;
 use crate::insights::traffic::Traffic;
+
+const AUDIT_PAGE: usize = 1_000;
 
 pub(super) async fn measure(
     automation: &Arc<Automation>,
@@ -36,12 +39,13 @@ pub(super) async fn measure(
 
         let found = findings(automation, &state, &environment, metric, &request);
         let mut notes = found.notes;
+        let sampled_users = found.sampled_users;
         let measured = found.observed.and_then(|observed| {
             let (mean, variance) = *observed.baselines.get(metric)?;
             let mut measured = MeasuredBaseline {
                 mean,
                 variance,
-                groups: observed.segments.iter().map(group).collect(),
+                groups: observed.segments.iter().map(|segment| group(segment, sampled_users)).collect(),
                 ..MeasuredBaseline::default()
             };
 
@@ -66,15 +70,39 @@ pub(super) async fn measure(
     offload(automation, run).await
 }
 
-fn group(segment: &SegmentBaseline) -> Group {
+fn group(segment: &SegmentBaseline, sampled_users: Option<usize>) -> Group {
     let users = f64::from(segment.users);
+    let with_attribute = users + f64::from(segment.other_users);
     Group {
         attribute: segment.attribute.clone(),
         value: segment.value.clone(),
-        share: users / (users + f64::from(segment.other_users)),
+        share: users / sampled_users.map_or(with_attribute, |all| all as f64),
         mean: segment.mean,
         variance: segment.variance,
     }
+}
+
+/// When the experiment's share was last changed after its start.
+fn share_change_ms(state: &State, experiment: &Experiment) -> Option<i64> {
+    if experiment.layer.is_empty() {
+        return None;
+    }
+    let start_ms = unix_ms(experiment.start_time.as_ref()?);
+    let time_ms = |record: &AuditRecord| record.time.as_ref().map_or(0, unix_ms);
+    let is_change = |record: &AuditRecord| {
+        record.action == AuditAction::ExperimentSetLayerShare.as_str()
+            && record.resource == experiment.name
+            && record.refused.is_empty()
+    };
+
+    let pages = std::iter::successors(Some(state.audit(0, AUDIT_PAGE)), |page| {
+        Some(state.audit(page.last()?.number, AUDIT_PAGE))
+    });
+    pages
+        .flatten()
+        .take_while(|record| time_ms(record) > start_ms)
+        .find(is_change)
+        .map(|record| time_ms(&record))
 }
 
 /// The new users that the observed experiment's whole audience brought on each day of its enrollment.
@@ -94,7 +122,21 @@ fn arrivals(
 
     // A thinned ledger's series holds only a part of the traffic.
     let mut daily = Traffic::until(state, environment, key, &view, end_ms).daily();
-    if daily.is_empty() || view.kept < 1.0 {
+    if let Some(change_ms) = share_change_ms(state, experiment) {
+        // The series' days end with its last whole hour.
+        let whole_days = (end_ms - end_ms % HOUR_MS - change_ms) / DAY_MS;
+        let usable_days = usize::try_from(whole_days).unwrap_or(0);
+        daily = daily.split_off(daily.len().saturating_sub(usable_days));
+        if daily.is_empty() || view.kept < 1.0 {
+            notes.push(format!(
+                "The share of {key} was changed, and its traffic since then is not known by the day."
+            ));
+            return Vec::new();
+        }
+        notes.push(format!(
+            "The daily users are those since the share of {key} was last changed."
+        ));
+    } else if daily.is_empty() || view.kept < 1.0 {
         let start_ms = experiment.start_time.as_ref().map_or(end_ms, unix_ms);
         let days = (end_ms - start_ms) as f64 / DAY_MS as f64;
         if days < 1.0 {

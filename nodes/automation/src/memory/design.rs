@@ -205,6 +205,8 @@ async fn ideas(
 #[derive(Default)]
 pub(super) struct Findings {
     pub observed: Option<Observed>,
+    /// The users among whom the segments were measured, if known. Some may lack a segment's attribute.
+    pub sampled_users: Option<usize>,
     funnel: Vec<(String, f64)>,
     pub notes: Vec<String>,
 }
@@ -265,8 +267,13 @@ pub(super) fn findings(
             continue;
         };
 
+        // A plan needs each segment's share of all users, which only this sample gives.
+        let replaces_segments = request.measure_only && !observed.segments.is_empty();
+        found.sampled_users = replaces_segments.then_some(sample.users.len());
         match &mut found.observed {
-            Some(known) if known.segments.is_empty() => known.segments = observed.segments,
+            Some(known) if replaces_segments || known.segments.is_empty() => {
+                known.segments = observed.segments;
+            }
             Some(_) => {}
             None => {
                 found.observed = Some(observed);

@@ -16,6 +16,7 @@ use featureops_text::span::parse_span;
 use featureops_text::window::window_seconds;
 use featureops_tools::past_events::PastArgs;
 
+use super::daily::{self, Day};
 use crate::metric;
 
 const DEFAULT_WINDOW: Duration = Duration::from_secs(7 * 86_400);
@@ -32,8 +33,8 @@ pub struct SourceArgs {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["baseline", "mean", "sd"])]
     file: Option<PathBuf>,
     /// New users on each recent day, oldest first, or their average [default: as --metric or --file shows them].
-    #[arg(long, value_name = "N,N…", value_delimiter = ',')]
-    daily: Vec<f64>,
+    #[arg(long, value_name = "N,N…", value_delimiter = ',', value_parser = Day::parse)]
+    daily: Vec<Day>,
     /// The share of those users that the test enrolls, as in 'experiment run --share'.
     #[arg(long, value_parser = crate::experiment::parse_enrolled_share)]
     share: Option<u32>,
@@ -116,13 +117,17 @@ impl SourceArgs {
         };
 
         if !self.daily.is_empty() {
-            super::check_daily(&self.daily)?;
-            source.daily.clone_from(&self.daily);
+            if daily::has_thousands_separator(&self.daily) {
+                return Err(Failure::usage(daily::SEPARATOR_ADVICE));
+            }
+            source.daily = daily::users(&self.daily)?;
             source.is_from_start = false;
         }
         if let Some(basis_points) = self.share {
             if source.daily.is_empty() {
-                return Err(Failure::usage("--share needs the traffic; add --daily"));
+                let mut failure = Failure::usage("--share needs the traffic; add --daily");
+                failure.notes.extend(source.notes);
+                return Err(failure);
             }
             let share = f64::from(basis_points) / 10_000.0;
             source.daily.iter_mut().for_each(|users| *users *= share);

@@ -137,6 +137,100 @@ fn a_test_on_a_share_gives_the_traffic_of_its_whole_audience() {
 }
 
 #[test]
+fn the_days_before_a_raise_do_not_count_as_traffic() {
+    Story::play(7, |story| {
+        let person = story.operator();
+        let command = "design sample-size --metric order --lift 20%";
+        person.run("flag create menu");
+        person.run("experiment run menu --metric order --window 1h --share 25%");
+        for day in 0..6 {
+            if day == 3 {
+                person.run("experiment layer-share menu-test 100%");
+                assert_says(&person.run(command), "not known by the day");
+                story.skip(2 * HOUR);
+            }
+            let users = day * 400..(day + 1) * 400;
+            visit(story, users.clone());
+            let orders = users.step_by(5).map(|user| event("order", user));
+            report(story, Vec::new(), orders.collect());
+            story.skip(DAY);
+        }
+
+        let plan = person.json(command);
+        assert_near(
+            &plan["duration"]["days"],
+            plan["users"].as_f64().unwrap() / 400.0,
+            0.1,
+        );
+    });
+}
+
+#[test]
+fn users_without_the_attribute_are_outside_the_audience() {
+    Story::play(8, |story| {
+        let person = story.operator();
+        person.run("flag create menu");
+        person.run("metric set order --kind proportion --window 2d");
+
+        // Only a fifth of the users have a plan, and half of those have the plan pro.
+        let read = |user: usize| match user % 10 {
+            0 => evaluation("menu", user, &[("plan", "pro")]),
+            1 => evaluation("menu", user, &[("plan", "free")]),
+            _ => evaluation("menu", user, &[]),
+        };
+        let orders = (0..2_000).step_by(50).map(|user| event("order", user));
+        report(story, (0..2_000).map(read).collect(), Vec::new());
+        report(story, Vec::new(), orders.collect());
+
+        let plan =
+            person.json(r#"design sample-size --metric order --lift 20% --for 'plan = "pro"'"#);
+        let days = plan["users"].as_f64().unwrap() / 200.0;
+        assert_near(&plan["duration"]["days"], days, 0.1);
+    });
+}
+
+#[test]
+fn a_plan_names_separators_stray_rows_and_mixed_events() {
+    Story::play(9, |story| {
+        let person = story.operator();
+        let typed = "design sample-size --lift 10% --baseline 5% --daily";
+        for daily in ["4,000", "12,500", "4,100,3,050"] {
+            let refused = person.attempt(&format!("{typed} {daily}"));
+            assert_eq!(refused.exit_code, 2);
+            assert_says(&refused.stderr, "thousands separator");
+        }
+        for daily in ["4100,3900", "50,60", "900,810,730,655", "99,101,98,103"] {
+            person.run(&format!("{typed} {daily}"));
+        }
+        let warned = person.attempt("design duration --units 9000 --daily 12,500");
+        assert_eq!(warned.exit_code, 0);
+        assert_says(&warned.stderr, "thousands separator");
+
+        let plan = |name: &str, last_row: &str| {
+            let mut rows = "user_id,date,event\n".to_owned();
+            for user in 0..200 {
+                writeln!(rows, "u{user},2026-03-{:02},order", 1 + user / 10).unwrap();
+            }
+            let file = story.file(name, rows + last_row);
+            person.attempt(&format!(
+                "design sample-size --lift 10% --file {file} --visitors 20,000"
+            ))
+        };
+        let plain = plan("plain.csv", "").stdout;
+        assert_says(&plain, "from user_id, and times from date");
+        assert!(!plain.contains("no row between"), "{plain}");
+        assert_says(
+            &plan("stray.csv", "tester,2025-11-01,order\n").stdout,
+            "no row between 2025-11-01 and 2026-03-01",
+        );
+        assert_says(
+            &plan("mixed.csv", "u1,2026-03-02,view\n").stderr,
+            "'view' after 'order'",
+        );
+    });
+}
+
+#[test]
 fn four_counts_give_the_answer_of_a_file_of_sums() {
     Story::play(4, |story| {
         let person = story.operator();
