@@ -142,16 +142,17 @@ impl Columns {
         let Some(user) = row.text(self.user) else {
             return Ok(None);
         };
+        let in_row = |message: String| row.error(&message);
         let seconds = match self.time {
             Some(column) => {
-                let time = row.event_time(column)?;
+                let time = row.event_time(column).map_err(in_row)?;
                 time.ok_or_else(|| row.error("has no time; fill it in, or remove the row"))?
                     .seconds
             }
             None => 0,
         };
         let value = match self.value {
-            Some(column) => row.number(column)?.unwrap_or(0.0),
+            Some(column) => row.number(column).map_err(in_row)?.unwrap_or(0.0),
             None => 1.0,
         };
 

@@ -227,6 +227,7 @@ fn a_plan_names_separators_stray_rows_and_mixed_events() {
             &plan("mixed.csv", "u1,2026-03-02,view\n").stderr,
             "'view' after 'order'",
         );
+        assert_says(&plan("slip.csv", "u1,soon,order\n").stderr, "line 202");
     });
 }
 
