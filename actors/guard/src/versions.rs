@@ -118,6 +118,8 @@ pub struct Policy {
     pub compares_other_users: bool,
     /// Without user ids, a higher failure rate reduces no traffic while the total has not risen.
     pub excuses_moved_failures: bool,
+    /// Slowness that begins with a rollout's increase only pauses it for three periods, whatever earlier stages showed.
+    pub waits_out_cold_starts: bool,
 }
 
 impl Policy {
@@ -162,6 +164,7 @@ impl Policy {
         waits_out_outages: true,
         compares_other_users: true,
         excuses_moved_failures: true,
+        waits_out_cold_starts: true,
     };
 
     /// The policy of feature level 9.
@@ -175,6 +178,7 @@ impl Policy {
         waits_out_outages: false,
         compares_other_users: false,
         excuses_moved_failures: false,
+        waits_out_cold_starts: false,
         ..Self::LIVE
     };
 

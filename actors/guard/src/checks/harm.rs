@@ -113,3 +113,46 @@ pub(crate) fn has_lasted(harm: &[f64], failed: Option<f64>, gross: bool, is_prom
         }
     }
 }
+
+/// Whether the latest harm began with the traffic increase in the period `grown`, and is too young to outlast a cold start.
+///
+/// `harm` has a value for each of `periods`, in units of the limit. It may include the cold starts of earlier stages.
+pub(crate) fn may_be_cold_start(periods: &[i64], harm: &[f64], grown: i64) -> bool {
+    let cold_periods = grown..grown + BLIP_PERIODS as i64;
+    let is_young = periods
+        .last()
+        .is_some_and(|last| cold_periods.contains(last));
+    let mut by_period = periods.iter().zip(harm);
+    let before = by_period.rfind(|(period, _)| **period < grown);
+
+    is_young && before.is_none_or(|(_, period_harm)| *period_harm <= 1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether harm lasts, and may be a cold start, after an increase in period 7.
+    fn judged(harm: &[f64]) -> [bool; 2] {
+        let periods: Vec<i64> = (0..).take(harm.len()).collect();
+        [
+            has_lasted(harm, None, true, false),
+            may_be_cold_start(&periods, harm, 7),
+        ]
+    }
+
+    #[test]
+    fn two_cold_starts_add_up_but_the_second_is_recognized() {
+        let two_blips = [9.0, 9.0, 9.0, 0.0, 0.0, 0.0, 0.0, 9.0, 9.0, 9.0];
+        assert_eq!(judged(&two_blips), [true, true]);
+    }
+
+    #[test]
+    fn harm_that_precedes_the_increase_or_outlasts_three_periods_is_no_cold_start() {
+        let earlier = [0.0, 0.0, 0.0, 0.0, 0.0, 9.0, 9.0, 9.0, 9.0];
+        assert_eq!(judged(&earlier), [true, false]);
+
+        let longer = [0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 9.0, 9.0, 9.0, 9.0];
+        assert_eq!(judged(&longer), [true, false]);
+    }
+}

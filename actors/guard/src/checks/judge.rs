@@ -10,7 +10,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{timestamp, unix_ms};
 
-use crate::checks::harm::{GROSS_MARGIN, has_lasted, is_gross};
+use crate::checks::harm::{GROSS_MARGIN, has_lasted, is_gross, may_be_cold_start};
 pub use crate::checks::harm::{Harm, Verdict};
 use crate::checks::{exact, query, slope};
 use crate::data::compare::{excess, failure_rate, tested_as, tolerance};
@@ -288,7 +288,15 @@ fn harm_since(
 
     let failed = is_rate.then(|| failure_rate(rule, reading.value));
     let is_outcome = rule.source() == featureops_proto::v1::guard_rule::Source::Outcomes;
-    let has_lasted = is_total || has_lasted(&harm, failed, gross, is_outcome);
+    let periods = series.periods.iter().map(|period| period.period);
+    let periods: Vec<i64> = periods.filter(|period| *period >= onset).collect();
+    let can_be_cold = Policy::of(inputs).waits_out_cold_starts
+        && inputs.stage.is_some()
+        && !is_rate
+        && !rule.higher_is_better();
+    let grown = inputs.grown_ms / inputs.period_ms.max(1);
+    let is_cold = can_be_cold && may_be_cold_start(&periods, &harm, grown);
+    let has_lasted = is_total || (!is_cold && has_lasted(&harm, failed, gross, is_outcome));
 
     // Harm that has passed holds nothing.
     let threshold = (harm.iter().sum::<f64>() / (3 * harm.len()) as f64).max(1.0);
