@@ -56,6 +56,7 @@ class Rendered(unittest.TestCase):
         self.assertEqual(mounts["/history"]["persistentVolumeClaim"]["claimName"], "featureops-history")
         self.assertIn("secretKeyRef", variables["CLICKHOUSE_PASSWORD"]["valueFrom"])
         self.assertIn("configMap", mounts["/trust"])
+        self.assertEqual(variables["SSL_CERT_DIR"]["value"], "/etc/ssl/certs")
         for name in ("FEATUREOPS_OIDC_CLIENT_SECRET_FILE", "FEATUREOPS_OIDC_TOKEN_FILE"):
             folder = str(Path(variables[name]["value"]).parent)
             self.assertEqual(mounts[folder]["secret"]["secretName"], "featureops-oidc")
@@ -140,6 +141,13 @@ class Rendered(unittest.TestCase):
         node.run(f"{create} --passphrase-file {folder}/secret/passphrase")
         Client().run(shlex.join(re.sub("(^|=)/", rf"\1{folder}/", word) for word in job["containers"][0]["args"]))
         self.assertTrue((folder / "var/lib/featureops/data/unit.key").exists())
+
+    def test_a_tag_without_quotes_names_the_same_image_in_every_pod(self):
+        values = Path(self.enterContext(tempfile.TemporaryDirectory())) / "values.yaml"
+        for tag in ("20261231", "2.5", "v3"):
+            values.write_text(f"image: {{tag: {tag}}}\nrelay: {{enabled: true}}\n")
+            images = re.findall(r"image: (.*)", output("helm", "template", CHART, "-f", values))
+            self.assertEqual(images, [f'"featureops:{tag}"'] * 2)
 
     def test_an_unknown_value_is_refused(self):
         for value in ("imagePullSecret=x", "storage.sise=1Gi", "relay.token.name=x"):

@@ -50,12 +50,24 @@ jobs:
           FEATUREOPS_TOKEN: ${{ secrets.FEATUREOPS_VIEW_TOKEN }}
         run: |
           failed=0
+          environments=(staging production)
+          # GitHub refuses a comment of more than 65,536 characters.
+          max_bytes=$((60000 / ${#environments[@]}))
           echo "$MARKER" >comment.md
-          for environment in staging production; do
+          for environment in "${environments[@]}"; do
             featureops --environment "$environment" plan flags --prune --tripped --allow-changes >plan.txt 2>&1 || failed=1
-            # An indented block keeps the flags' text from being read as Markdown.
-            printf '### Flags in %s\n\n%s\n\n' "$environment" "$(head -c 30000 plan.txt | sed 's/^/    /')"
-          done >>comment.md
+            # The prefix keeps the flags' text from being read as Markdown, or as a command to the runner.
+            sed 's/^/    | /' plan.txt >block.txt
+            printf 'Flags in %s\n' "$environment"
+            cat block.txt
+            printf '\n### Flags in %s\n\n' "$environment" >>comment.md
+            if [ "$(wc -c <block.txt)" -le "$max_bytes" ]; then
+              cat block.txt
+            else
+              head -c "$max_bytes" block.txt | sed '$d'
+              printf "\n**This plan is cut.** The job's log has all %s lines.\n" "$(wc -l <block.txt)"
+            fi >>comment.md
+          done
           exit "$failed"
       - name: Comment
         if: ${{ !cancelled() }}

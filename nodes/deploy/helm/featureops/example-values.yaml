@@ -21,7 +21,9 @@ extraEnv:
   - {name: CLICKHOUSE_USER, value: featureops}
   - name: CLICKHOUSE_PASSWORD
     valueFrom: {secretKeyRef: {name: featureops-clickhouse, key: password}}
+  # The file adds your company's authority. Without the folder, it would replace the public ones.
   - {name: SSL_CERT_FILE, value: /trust/ca.pem}
+  - {name: SSL_CERT_DIR, value: /etc/ssl/certs}
 extraVolumes:
   - name: trust
     configMap: {name: trusted-authorities}

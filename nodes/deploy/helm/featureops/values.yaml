@@ -1,5 +1,6 @@
 image:
   repository: featureops
+  # In quotes, because YAML reads 1.10 as the number 1.1.
   tag: ""
   pullPolicy: IfNotPresent
 # For a private registry, as [{name: registry}].

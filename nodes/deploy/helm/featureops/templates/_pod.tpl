@@ -16,3 +16,12 @@ imagePullSecrets: {{- toYaml . | nindent 2 }}
 priorityClassName: {{ quote . }}
 {{- end }}
 {{- end }}
+
+{{- /* Helm reads an unquoted tag such as 20270104 as a float, and would print 2.0270104e+07. */}}
+{{- define "featureops.image" }}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion }}
+{{- if and (kindIs "float64" $tag) (eq (floor $tag) $tag) }}
+{{- $tag = int64 $tag }}
+{{- end }}
+{{- printf "%s:%v" .Values.image.repository $tag }}
+{{- end }}

@@ -47,7 +47,7 @@ spec:
       {{- end }}
       containers:
         - name: restore
-          image: "{{ $.Values.image.repository }}:{{ $.Values.image.tag | default $.Chart.AppVersion }}"
+          image: {{ include "featureops.image" $ | quote }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           securityContext:
             allowPrivilegeEscalation: false
