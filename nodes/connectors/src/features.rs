@@ -166,6 +166,7 @@ pub struct FeatureStore {
     in_flight: Arc<Semaphore>,
     lookups: AtomicU64,
     failed: AtomicU64,
+    unenrolled: AtomicU64,
     last_error: Mutex<Option<(String, Instant)>>,
 }
 
@@ -194,6 +195,7 @@ impl FeatureStore {
             in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             lookups: AtomicU64::new(0),
             failed: AtomicU64::new(0),
+            unenrolled: AtomicU64::new(0),
             last_error: Mutex::default(),
         })))
     }
@@ -203,6 +205,19 @@ impl FeatureStore {
             .attributes
             .iter()
             .any(|declared| declared.name == attribute)
+    }
+
+    /// The names of the attributes that it provides.
+    #[doc(hidden)]
+    pub fn attribute_names(&self) -> impl Iterator<Item = &str> {
+        let declared = self.settings.attributes.iter();
+        declared.map(|attribute| attribute.name.as_str())
+    }
+
+    /// Counts the evaluations that left a user out of an experiment, because a rule's attributes were unavailable.
+    #[doc(hidden)]
+    pub const fn unenrolled(&self) -> &AtomicU64 {
+        &self.unenrolled
     }
 
     /// Tries a read, connecting first if necessary. Call it regularly.

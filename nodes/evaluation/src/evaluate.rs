@@ -29,7 +29,7 @@ mod experiment;
 use featureops_proto::v1::{self, EvaluationError, Reason, ValueType};
 use prost_types::Value;
 
-use self::experiment::{allocate, counts, find_experiment_bucket, serve_arm};
+use self::experiment::{allocate, allocate_unchecked, counts, find_experiment_bucket, serve_arm};
 use crate::bucket::{spread, target_of};
 use crate::condition::{Condition, Test};
 use crate::context::{Context, Path, Seen};
@@ -37,6 +37,7 @@ use crate::explain::{Trace, Untraced, step};
 use crate::flag::{Allocation, CompiledFlag, Rule, Serve, State, find};
 use crate::holdout::held_variant;
 use crate::identity::Id;
+use crate::inputs::is_unchecked;
 use crate::logic::{Asked, Decision};
 use crate::prerequisite::{self, hold};
 use crate::segment::{Asking, Members, NobodyAsks};
@@ -144,7 +145,8 @@ pub fn rollout_exposure<'s>(
 ) -> Option<&'s featureops_proto::v1::RolloutMeasurement> {
     let measurement = flag.rollout_measurement.as_deref()?;
     let evaluation = evaluate_flag(snapshot, flag, context, now_ms);
-    if evaluation.reason != Reason::Split || evaluation.variant != Some(served) {
+    let is_served = evaluation.reason == Reason::Split && evaluation.variant == Some(served);
+    if !is_served || is_unchecked(snapshot, flag, context) {
         return None;
     }
 
@@ -471,6 +473,9 @@ pub(crate) fn after_prerequisites<'s>(
         return held;
     }
     match flag.allocation.as_ref().filter(|_| counts(context, trace)) {
+        Some(allocation) if is_unchecked(now.snapshot, flag, context) => {
+            allocate_unchecked(flag, allocation, context, trace)
+        }
         Some(allocation) => allocate(flag, allocation, context, trace),
         None => serve_default(flag, trace),
     }

@@ -284,6 +284,7 @@ pub fn met_after_ship<'s>(
     let has_unit =
         |held: &HeldVariant| held.holdout.attribute.is_some() || context.listable_unit().is_some();
     let has_met = flag.held_variants.iter().any(has_unit)
+        && !crate::inputs::is_unchecked(snapshot, flag, context)
         && hear(snapshot, flag, context, now_ms).met_shipped;
     let mut holding = flag
         .holdouts()

@@ -2,10 +2,26 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::value::string_of;
+
 use crate::condition::{Condition, Test};
-use crate::context::Path;
+use crate::context::{Context, Path};
 use crate::flag::{Serve, State};
 use crate::{CompiledFlag, Snapshot};
+
+/// Names the attributes whose lookup failed, separated by commas. They are unknown, which is not the same as missing.
+pub const UNAVAILABLE_ATTRIBUTE: &str = "$unavailable";
+
+/// Whether the flag's rules read an attribute whose lookup failed. Such an evaluation enrolls nobody.
+#[inline]
+#[must_use]
+pub fn is_unchecked(snapshot: &Snapshot, flag: &CompiledFlag, context: &Context<'_>) -> bool {
+    let Some(names) = context.attribute(UNAVAILABLE_ATTRIBUTE).and_then(string_of) else {
+        return false;
+    };
+    let is_unavailable = |attribute: &str| names.split(',').any(|name| name == attribute);
+    snapshot.depends_on(flag, &is_unavailable, &|_| false)
+}
 
 impl Snapshot {
     /// Whether the flag, its segments or its prerequisites may read a top-level attribute that `attribute` accepts, or run an

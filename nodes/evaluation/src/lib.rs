@@ -76,6 +76,7 @@ pub use unit::UnitKey;
 pub mod internal {
     pub use crate::evaluate::{counts_users, rollout_exposure};
     pub use crate::holdout::{met_after_ship, shipped_experiments, slots_to_remember};
+    pub use crate::inputs::{UNAVAILABLE_ATTRIBUTE, is_unchecked};
     pub use crate::local::{LocalLimits, local_limits};
     pub use crate::offline::{
         Audience, Need, StaleLimit, audience, evaluate_alone, may_need_node, stale_limit,

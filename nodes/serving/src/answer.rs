@@ -6,6 +6,7 @@ use featureops_core::publish::view::View;
 use featureops_evaluation::{CompiledFlag, Context, Evaluation, Snapshot, evaluate_flag};
 use prost_types::Struct;
 
+use crate::connectors::features;
 use crate::host::Host;
 use crate::relay::answers::Kept;
 
@@ -29,10 +30,17 @@ impl<'a> Question<'a> {
     #[inline]
     pub fn answer(&self, flag: &'a CompiledFlag) -> Answer<'a> {
         match self.host.connectors.relay() {
-            None => Answer {
-                evaluation: evaluate_flag(self.snapshot, flag, self.context, self.view.now_ms()),
-                kept: None,
-            },
+            None => {
+                let evaluation =
+                    evaluate_flag(self.snapshot, flag, self.context, self.view.now_ms());
+                if evaluation.assignment.is_none() {
+                    features::count_unenrolled(self.host, self.snapshot, flag, self.context);
+                }
+                Answer {
+                    evaluation,
+                    kept: None,
+                }
+            }
             Some(relay) => relay.answer(self, flag),
         }
     }

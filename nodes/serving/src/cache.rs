@@ -4,19 +4,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_core::limits::SYNC_SCOPES_MAX;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tonic::Status;
 
-type Slot<V> = Arc<Mutex<Option<(u64, Arc<V>)>>>;
+/// A value for each key. Each has a lock, so that a thousand streams wait for one computation.
+pub struct Slots<K, V>(parking_lot::Mutex<BTreeMap<K, Arc<Mutex<V>>>>);
 
-/// The latest value for each key. Each has a lock, so that a thousand streams wait for one computation.
-pub struct Latest<K, V>(parking_lot::Mutex<BTreeMap<K, Slot<V>>>);
-
-impl<K, V> Default for Latest<K, V> {
+impl<K, V> Default for Slots<K, V> {
     fn default() -> Self {
         Self(parking_lot::Mutex::default())
     }
 }
+
+impl<K: Ord + Clone, V: Default> Slots<K, V> {
+    pub async fn lock(&self, key: &K) -> OwnedMutexGuard<V> {
+        let slot = {
+            let mut all = self.0.lock();
+            if all.len() >= SYNC_SCOPES_MAX && !all.contains_key(key) {
+                all.pop_first();
+            }
+            Arc::clone(all.entry(key.clone()).or_default())
+        };
+        slot.lock_owned().await
+    }
+}
+
+/// The latest value for each key, with its revision.
+pub type Latest<K, V> = Slots<K, Option<(u64, Arc<V>)>>;
 
 impl<K: Ord + Clone, V> Latest<K, V> {
     /// The value of this revision or a later one. `make` must read state that is at least as new.
@@ -26,15 +40,7 @@ impl<K: Ord + Clone, V> Latest<K, V> {
         revision: u64,
         make: impl Future<Output = Result<V, Status>>,
     ) -> Result<Arc<V>, Status> {
-        let slot = {
-            let mut all = self.0.lock();
-            if all.len() >= SYNC_SCOPES_MAX && !all.contains_key(key) {
-                all.pop_first();
-            }
-            Arc::clone(all.entry(key.clone()).or_default())
-        };
-
-        let mut slot = slot.lock().await;
+        let mut slot = self.lock(key).await;
         if let Some((_, value)) = slot.as_ref().filter(|(made, _)| *made >= revision) {
             return Ok(Arc::clone(value));
         }

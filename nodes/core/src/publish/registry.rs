@@ -243,6 +243,13 @@ impl Registry {
             .map(AsRef::as_ref)
     }
 
+    /// The experiments of an environment, in any state.
+    #[doc(hidden)]
+    pub fn experiments_in(&self, environment: &str) -> impl Iterator<Item = &ExperimentEntry> {
+        let by_key = self.experiments.get(environment).into_iter();
+        by_key.flat_map(|by_key| by_key.values()).map(AsRef::as_ref)
+    }
+
     pub fn experiment_key(&self, number: u32) -> Option<&str> {
         let experiments = self
             .experiments

@@ -4,7 +4,7 @@ use featureops_proto::v1::Reason;
 
 use super::{Assignment, Evaluation, bucket_step, by_bucket, serve, serve_default};
 use crate::context::Context;
-use crate::explain::{Trace, step};
+use crate::explain::{Trace, Untraced, step};
 use crate::flag::{Allocation, CompiledFlag};
 use crate::identity::Id;
 use crate::limits::MAX_UNIT_BYTES;
@@ -96,6 +96,26 @@ pub(super) fn allocate<'s>(
     }
 
     by_bucket(flag, allocation, context, trace)
+}
+
+/// Like [`allocate`], after a rule that could not be checked. That rule may exclude the user, so nobody is newly enrolled.
+#[cold]
+pub(super) fn allocate_unchecked<'s>(
+    flag: &'s CompiledFlag,
+    allocation: &Allocation,
+    context: &Context<'_>,
+    trace: &mut impl Trace,
+) -> Evaluation<'s> {
+    let has_receipt = honour_receipt(flag, allocation, context, &mut Untraced).is_some();
+    if has_receipt || context.is_enrolled(allocation.experiment, allocation.generation) {
+        return allocate(flag, allocation, context, trace);
+    }
+
+    trace.step(|| {
+        let finding = "a rule reads an attribute whose lookup failed, so the user is not enrolled";
+        step("allocation", finding, false)
+    });
+    serve_default(flag, trace)
 }
 
 pub(super) fn find_experiment_bucket(

@@ -2,8 +2,11 @@
 //!
 //! A request makes at most one lookup, and only for a declared attribute that the caller did not send. Targeting with
 //! `missing` or a computed `var` counts as reading all of them. A value of the wrong type or over 1 KiB is ignored.
+//!
+//! After a failed lookup the context names the attributes that are unknown, and a flag that reads one enrolls nobody.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::http::{Extensions, HeaderMap};
@@ -11,9 +14,11 @@ use featureops_actors::supervisor;
 use featureops_automation::guard::outcomes::{Enricher, Guarded};
 use featureops_cluster::environment::BoxFuture;
 use featureops_connectors::features::{FeatureStore, Lookup};
+use featureops_core::mirror;
 use featureops_core::publish::publisher::Published;
+use featureops_evaluation::internal::{UNAVAILABLE_ATTRIBUTE, is_unchecked};
 use featureops_evaluation::limits::MAX_UNIT_BYTES;
-use featureops_evaluation::{CompiledFlag, Context};
+use featureops_evaluation::{CompiledFlag, Context, Snapshot};
 use featureops_proto::internal::names;
 use featureops_proto::v1::Outcome;
 use featureops_text::json;
@@ -25,6 +30,8 @@ use crate::host::Host;
 
 /// Carries a failed lookup from the context to the answer's metadata.
 pub const STATUS_ATTRIBUTE: &str = "featureopsFeatureStore";
+/// The status after a failed lookup for which no cached attributes stood in.
+pub(crate) const UNAVAILABLE: &str = "UNAVAILABLE";
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn keep_connected(store: Arc<FeatureStore>) {
@@ -69,7 +76,7 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
     let (features, status) = match store.lookup(user).await {
         Lookup::Fresh(features) => (features, None),
         Lookup::Stale(features) => (features, Some("STALE")),
-        Lookup::Unavailable => (Arc::default(), Some("UNAVAILABLE")),
+        Lookup::Unavailable => (Arc::default(), Some(UNAVAILABLE)),
     };
 
     for (name, value) in features.iter() {
@@ -84,6 +91,45 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
             .fields
             .insert(STATUS_ATTRIBUTE.to_owned(), status.into());
     }
+    if status == Some(UNAVAILABLE) {
+        mark_unavailable(context, store.attribute_names());
+    }
+}
+
+/// Marks those of a store's attributes as unknown that the context lacks.
+pub(crate) fn mark_unavailable<'n>(context: &mut Struct, names: impl Iterator<Item = &'n str>) {
+    let unknown = Vec::from_iter(names.filter(|name| !context.fields.contains_key(*name)));
+    context
+        .fields
+        .insert(UNAVAILABLE_ATTRIBUTE.to_owned(), unknown.join(",").into());
+}
+
+/// Call it for a read that no experiment decided. It is counted if a failed lookup kept the user out of the flag's.
+#[inline]
+pub(crate) fn count_unenrolled(
+    host: &Host,
+    snapshot: &Snapshot,
+    flag: &CompiledFlag,
+    context: &Context<'_>,
+) {
+    if let Some(store) = &host.connectors.features
+        && flag.experiment().is_some()
+        && is_unchecked(snapshot, flag, context)
+    {
+        store.unenrolled().fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The sorted names of the attributes that nodes look up. A relay has its node's.
+pub(crate) fn store_attributes(host: &Host) -> Vec<String> {
+    if let Some(rules) = mirror::rules(host) {
+        return rules.store_attributes.clone();
+    }
+    let stores = host.connectors.features.iter();
+    let names = stores.flat_map(|store| store.attribute_names());
+    let mut names = Vec::from_iter(names.map(str::to_owned));
+    names.sort_unstable();
+    names
 }
 
 /// Like [`enrich`], for a flagd request, whose targeting key may come from a header.
@@ -155,7 +201,7 @@ pub fn degraded<'c>(
     let Some(Kind::StringValue(status)) = &context.attribute(STATUS_ATTRIBUTE)?.kind else {
         return None;
     };
-    let is_known = matches!(status.as_str(), "STALE" | "UNAVAILABLE");
+    let is_known = matches!(status.as_str(), "STALE" | UNAVAILABLE);
     let flags = Flags::Environment(environment);
     (is_known
         && any_uses(&host.publisher.load(), flags, Some(key), &|name| {

@@ -200,6 +200,9 @@ fn redis_status(store: &FeatureStore, now_ms: i64) -> Connector {
         last_error_time: age.map(|age| timestamp(now_ms - age.as_millis() as i64)),
         records: status.lookups,
         failed: status.failed,
+        skipped: store
+            .unenrolled()
+            .load(std::sync::atomic::Ordering::Relaxed),
         ..Connector::default()
     }
 }

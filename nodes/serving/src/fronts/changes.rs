@@ -30,15 +30,8 @@ const USUAL_AGE_MS: i64 = 2_000;
 /// period.
 const RECENT_MS: i64 = 24 * 60 * 60 * 1_000;
 
-/// The time between two status messages that keeps a healthy client within these flags' limits of staleness.
-pub(crate) fn heartbeat<'s>(
-    snapshot: &'s Snapshot,
-    flags: impl IntoIterator<Item = &'s CompiledFlag>,
-) -> Duration {
-    let shortest_ms = flags
-        .into_iter()
-        .filter_map(|flag| Some(stale_limit(snapshot, flag)?.after_ms))
-        .min();
+/// The time between two status messages that keeps a healthy client within its flags' shortest limit of staleness.
+pub(crate) fn heartbeat(shortest_ms: Option<i64>) -> Duration {
     shortest_ms.map_or(HEARTBEAT, |ms| {
         Duration::from_millis((ms.unsigned_abs() / 8).max(100)).min(HEARTBEAT)
     })

@@ -328,6 +328,7 @@ fn metadata(
     // A page also reports the variants of a rollout that counts its users.
     if featureops_evaluation::internal::counts_users(flag)
         && answer.evaluation.reason == featureops_proto::v1::Reason::Split
+        && !featureops_evaluation::internal::is_unchecked(question.snapshot, flag, question.context)
     {
         fields.insert("featureopsExperiment".to_owned(), Value::from(true));
     }
@@ -347,7 +348,9 @@ fn metadata(
         flag.environment(),
         flag.key(),
         question.context,
-    ) {
+    )
+    .or_else(|| answer.kept.as_ref()?.feature_store())
+    {
         fields.insert(features::STATUS_ATTRIBUTE.to_owned(), Value::from(status));
     }
 

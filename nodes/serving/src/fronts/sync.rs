@@ -8,7 +8,9 @@
 //! ahead comes again with its own publication. A client that takes 4 MiB a message, as most do by default, has to be told
 //! to take more, or to ask for a part by a selector: the node says so in its log when a document grows beyond.
 
+mod catalog;
 mod document;
+pub(crate) mod journal;
 mod provider_rules;
 mod providers;
 #[doc(hidden)]
@@ -25,22 +27,22 @@ use featureops_core::publish::publisher::Published;
 use featureops_core::request::Reply;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
-use featureops_proto::v1::RelayRules;
 use prost_types::Struct;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use self::provider_rules::Operators;
+use self::provider_rules::{Operators, Rules};
 use self::providers::Provider;
-use crate::cache::Latest;
+use crate::cache::{Latest, Slots};
 use crate::fronts::changes::Follower;
 use crate::fronts::events::{expired, expiry};
 use crate::fronts::in_process;
 use crate::fronts::outcome::bad_selector;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
+use crate::services::relay;
 
 /// What clients of gRPC take in one message by default.
 const CLIENT_BYTES_DEFAULT: usize = 4 << 20;
@@ -53,10 +55,13 @@ pub struct Sync(pub Arc<Host>);
 #[derive(Default)]
 pub struct Documents {
     made: Latest<Scope, Arc<str>>,
-    for_providers: Latest<(Scope, Operators), provider_rules::Rules>,
+    /// For the providers that know only flagd's operators.
+    for_providers: Latest<Scope, (Arc<Rules>, String)>,
+    catalogs: Slots<Scope, catalog::Catalog>,
     user_sets: user_sets::Store,
-    /// By environment, with their digest.
-    pub(crate) for_relays: Latest<String, (RelayRules, u64)>,
+    /// By environment.
+    pub(crate) for_relays: Slots<String, relay::Catalog>,
+    pub(crate) relayed_counts: relay::AddedCounts,
     pub(super) clients: in_process::Clients,
     pub(crate) mismatches: super::mismatches::Mismatches,
 }
@@ -167,7 +172,7 @@ impl FlagSyncService for Sync {
     ) -> Reply<FetchAllFlagsResponse> {
         let provider = Provider::of(&request);
         let scope = self.scope(request, |message| message.selector)?;
-        if provider.operators == Operators::Extended {
+        if provider.held.operators == Operators::Extended {
             let flag_configuration = provider.test_file(&self.0, &scope).await?;
             return Ok(Response::new(FetchAllFlagsResponse { flag_configuration }));
         }

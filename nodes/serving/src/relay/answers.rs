@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use featureops_core::publish::view::View;
 use featureops_core::{mirror, usage};
 use featureops_evaluation::internal::{
-    Need, counts_users, evaluate_alone, may_need_node, shipped_experiments, with_variant,
+    Need, counts_users, evaluate_alone, is_unchecked, may_need_node, shipped_experiments,
+    with_variant,
 };
 use featureops_evaluation::{
     ANONYMOUS_ID_ATTRIBUTE, CompiledFlag, Context, Evaluation, RECEIPT_ATTRIBUTE, Snapshot,
@@ -26,7 +27,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::{Relay, is_enriched};
 use crate::answer::{Answer, Question};
-use crate::connectors::features::Flags;
+use crate::connectors::features::{self, Flags, UNAVAILABLE};
 use crate::host::Host;
 
 /// After this time a node is asked again, and the exposure is reported again.
@@ -49,6 +50,8 @@ type Generation = HashMap<u128, Arc<Entry>, BuildHasherDefault<DefaultHasher>>;
 struct Entry {
     /// `None` for the relay's own approximation.
     of_node: Option<NodeAnswer>,
+    /// The approximation lacked attributes that only nodes can look up, so it enrolls nobody.
+    is_unchecked: bool,
     time_ms: u64,
     is_reported: AtomicBool,
 }
@@ -58,6 +61,8 @@ struct NodeAnswer {
     reason: Reason,
     receipt: String,
     propensity: Option<u32>,
+    /// Set if the node's lookup of attributes failed. The next read then asks again.
+    feature_store: String,
 }
 
 /// The cache's entry behind an answer.
@@ -75,6 +80,14 @@ impl Kept {
 
     pub fn propensity(&self) -> Option<u32> {
         self.0.of_node.as_ref()?.propensity
+    }
+
+    /// As [`features::degraded`] on a node.
+    pub fn feature_store(&self) -> Option<&str> {
+        match &self.0.of_node {
+            Some(answer) => Some(answer.feature_store.as_str()).filter(|status| !status.is_empty()),
+            None => self.0.is_unchecked.then_some(UNAVAILABLE),
+        }
     }
 }
 
@@ -189,14 +202,27 @@ impl Answers {
                 reason,
                 receipt: String::new(),
                 propensity: None,
+                feature_store: String::new(),
             };
 
             self.assignments.put(key, Some(answer), now_ms);
         }
     }
 
-    /// As on a node, a user keeps the variant that they had as a visitor, or else their own. An earlier guess about the
-    /// user does not count, because the rules may know better by now.
+    /// An earlier guess about the user does not count, because the rules may know better by now.
+    fn earlier_assignment(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<Arc<Entry>> {
+        self.visit(flag, context)
+            .or_else(|| self.assignment_by_node(flag, context))
+    }
+
+    fn assignment_by_node(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<Arc<Entry>> {
+        let key = assignment_key(flag, context.unit()?)?;
+        let entry = self.assignments.get(key)?;
+        let is_guess = entry.of_node.as_ref()?.reason == Reason::Stale;
+        (!is_guess).then_some(entry)
+    }
+
+    /// As on a node, a user keeps the variant that they had as a visitor, or else their own.
     fn keep_assignment<'a>(
         &self,
         flag: &'a CompiledFlag,
@@ -207,20 +233,10 @@ impl Answers {
         if from_rules.assignment.is_none() {
             return from_rules;
         }
-        let of_user = || {
-            let entry = self
-                .assignments
-                .get(assignment_key(flag, context.unit()?)?)?;
-            let is_guess = entry.of_node.as_ref()?.reason == Reason::Stale;
-            (!is_guess).then_some(entry)
-        };
-        let earlier = self
-            .visit(flag, context)
-            .or_else(of_user)
-            .and_then(|entry| {
-                let variant = entry.of_node.as_ref()?.variant.as_deref();
-                with_variant(flag, variant, from_rules.reason)
-            });
+        let earlier = self.earlier_assignment(flag, context).and_then(|entry| {
+            let variant = entry.of_node.as_ref()?.variant.as_deref();
+            with_variant(flag, variant, from_rules.reason)
+        });
 
         let reason = earlier.map_or(Reason::Stale, |_| Reason::Split);
         let evaluation = Evaluation {
@@ -248,11 +264,11 @@ impl Cache {
     }
 
     fn put(&self, key: u128, of_node: Option<NodeAnswer>, time_ms: u64) -> Arc<Entry> {
-        let entry = Arc::new(Entry {
-            of_node,
-            time_ms,
-            is_reported: AtomicBool::new(false),
-        });
+        self.insert(key, Entry::new(of_node, time_ms))
+    }
+
+    fn insert(&self, key: u128, entry: Entry) -> Arc<Entry> {
+        let entry = Arc::new(entry);
         if let Some(shard) = self.shards.get(key as usize % SHARDS) {
             let [young, old] = &mut *shard.lock();
             if young.len() >= GENERATION {
@@ -266,6 +282,21 @@ impl Cache {
 }
 
 impl Entry {
+    const fn new(of_node: Option<NodeAnswer>, time_ms: u64) -> Self {
+        Self {
+            of_node,
+            is_unchecked: false,
+            time_ms,
+            is_reported: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether a read can do without asking a node.
+    fn is_reusable(&self, now_ms: u64) -> bool {
+        let is_checked = |answer: &NodeAnswer| answer.feature_store.is_empty();
+        self.of_node.as_ref().is_some_and(is_checked) && self.is_fresh(now_ms)
+    }
+
     const fn is_fresh(&self, now_ms: u64) -> bool {
         now_ms < self.time_ms + FRESH_MS
     }
@@ -321,6 +352,21 @@ fn evaluate<'s>(
         _ => Some(xxh3_128_with_seed(&attributes.encode_to_vec(), seed(flag))),
     };
     (evaluation, key)
+}
+
+/// Whether a node lacked the attributes for a rule, and kept no enrollment. An earlier answer is then the better one.
+fn could_not_check(host: &Host, flag: &CompiledFlag, answer: &EvaluateResponse) -> bool {
+    answer.feature_store == UNAVAILABLE
+        && answer.propensity_basis_points.is_none()
+        && mirror::rules(host).is_some_and(|rules| is_enriched(&rules, flag))
+}
+
+/// The attributes, with a note of those that a node would have looked up.
+fn without_store(rules: &RelayRules, attributes: &Struct) -> Struct {
+    let mut marked = attributes.clone();
+    let names = rules.store_attributes.iter().map(String::as_str);
+    features::mark_unavailable(&mut marked, names);
+    marked
 }
 
 /// The flags to ask a node about: key, version and key in the cache.
@@ -417,7 +463,7 @@ impl Relay {
                 .answers
                 .cache
                 .get(key)
-                .is_some_and(|entry| entry.of_node.is_some() && entry.is_fresh(now_ms));
+                .is_some_and(|entry| entry.is_reusable(now_ms));
 
             (!is_known).then(|| (flag.key().to_owned(), flag.flag_version(), key))
         });
@@ -500,7 +546,8 @@ impl Relay {
                         .snapshot
                         .get(&self.environment, &flag)
                         .is_some_and(|flag| {
-                            self.answers.moves_visitor(flag, attributes, answer, now_ms)
+                            could_not_check(host, flag, answer)
+                                || self.answers.moves_visitor(flag, attributes, answer, now_ms)
                         })
             };
 
@@ -522,6 +569,7 @@ impl Relay {
                         reason,
                         receipt: node_answer.receipt,
                         propensity,
+                        feature_store: node_answer.feature_store,
                     }),
                     now_ms,
                 );
@@ -587,11 +635,23 @@ impl Relay {
             };
         }
 
-        let local_evaluation =
+        let unchecked = self.evaluate_unchecked(question, &rules, flag);
+        let local_evaluation = unchecked.unwrap_or_else(|| {
             self.answers
-                .keep_assignment(flag, context, local_evaluation, now_ms);
-        let entry = entry.filter(|entry| entry.of_node.is_none() && entry.is_fresh(now_ms));
-        let entry = entry.unwrap_or_else(|| self.answers.cache.put(key, None, now_ms));
+                .keep_assignment(flag, context, local_evaluation, now_ms)
+        });
+
+        let is_unchecked = unchecked.is_some();
+        let entry = entry.filter(|entry| {
+            entry.of_node.is_none() && entry.is_unchecked == is_unchecked && entry.is_fresh(now_ms)
+        });
+        let entry = entry.unwrap_or_else(|| {
+            let approximation = Entry {
+                is_unchecked,
+                ..Entry::new(None, now_ms)
+            };
+            self.answers.cache.insert(key, approximation)
+        });
         Answer {
             evaluation: Evaluation {
                 reason: Reason::Stale,
@@ -601,6 +661,28 @@ impl Relay {
         }
     }
 
+    /// The answer of rules that lack attributes from the feature store. `None` if they lack none, or if a node has
+    /// enrolled the user.
+    fn evaluate_unchecked<'a>(
+        &self,
+        question: &Question<'a>,
+        rules: &RelayRules,
+        flag: &'a CompiledFlag,
+    ) -> Option<Evaluation<'a>> {
+        let enrollment = || self.answers.assignment_by_node(flag, question.context);
+        if !is_enriched(rules, flag) || enrollment().is_some() {
+            return None;
+        }
+
+        let attributes = without_store(rules, question.attributes);
+        let context = question.view.context(&attributes);
+        if !is_unchecked(question.snapshot, flag, &context) {
+            return None;
+        }
+        let now_ms = question.view.now_ms();
+        Some(evaluate_alone(question.snapshot, flag, &context, now_ms).0)
+    }
+
     fn queue_read(
         &self,
         question: &Question<'_>,
@@ -608,7 +690,11 @@ impl Relay {
         answer: &Answer<'_>,
         no_exposure: bool,
     ) {
-        let mut context = question.attributes.clone();
+        let is_unchecked = answer.kept.as_ref().is_some_and(|kept| kept.0.is_unchecked);
+        let mut context = match is_unchecked.then(|| mirror::rules(question.host)) {
+            Some(Some(rules)) => without_store(&rules, question.attributes),
+            _ => question.attributes.clone(),
+        };
         context.fields.remove(RECEIPT_ATTRIBUTE);
         context
             .fields
@@ -623,7 +709,7 @@ impl Relay {
             flag: flag.to_owned(),
             variant: answer.evaluation.variant.unwrap_or_default().to_owned(),
             context: Some(context),
-            no_exposure,
+            no_exposure: no_exposure || is_unchecked,
             event_time: Some(timestamp(question.view.now_ms())),
             ..LocalEvaluation::default()
         });

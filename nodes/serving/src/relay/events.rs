@@ -18,6 +18,7 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::Relay;
+use super::gateway::is_too_large;
 use super::upstream::describe;
 use crate::host::Host;
 use crate::services::relay::MAX_BATCHES;
@@ -194,6 +195,35 @@ pub(super) async fn keep_saving(relay: Arc<Relay>, host: Arc<Host>) {
     }
 }
 
+/// Sends batches in one report, or in several if a gateway refuses its size.
+///
+/// Each batch has an id, so it counts once if all are sent again after a failure.
+async fn send_batches(relay: &Relay, host: &Host, all: &[RelayedBatch]) -> Result<(), Status> {
+    let mut waiting = vec![all];
+    while let Some(batches) = waiting.pop() {
+        let report = ReportRelayRequest {
+            parent: relay.parent(),
+            batches: batches.to_vec(),
+            send_time: Some(timestamp(host.clock.unix_ms())),
+            sender: relay.name.clone(),
+            ..Default::default()
+        };
+
+        match relay.upstream.report(report).await {
+            Ok(answer) if answer.rejected_events > 0 => {
+                relay.drop_events(answer.rejected_events, &answer.problem)
+            }
+            Ok(_) => {}
+            Err(status) if is_too_large(&status) && batches.len() > 1 => {
+                let (older, newer) = batches.split_at(batches.len() / 2);
+                waiting.extend([newer, older]);
+            }
+            Err(status) => return Err(status),
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether there was something to send, or why it stays in the queue.
 pub(super) async fn send_oldest(relay: &Relay, host: &Host) -> Result<bool, String> {
     // After a refusal the first file is sent alone, so that nothing else is dropped with it.
@@ -211,24 +241,13 @@ pub(super) async fn send_oldest(relay: &Relay, host: &Host) -> Result<bool, Stri
         let events: usize = activities
             .map(|activity| activity.outcomes.len() + activity.evaluations.len())
             .sum();
-        let send_time = Some(timestamp(host.clock.unix_ms()));
-        let report = ReportRelayRequest {
-            parent: relay.parent(),
-            batches: oldest.batches,
-            send_time,
-            sender: relay.name.clone(),
-            ..Default::default()
-        };
 
-        match relay.upstream.report(report).await {
-            Ok(_) if oldest.is_damaged => relay.drop_events(
+        match send_batches(relay, host, &oldest.batches).await {
+            Ok(()) if oldest.is_damaged => relay.drop_events(
                 1,
                 "a file of the queue is damaged, so their number is not known",
             ),
-            Ok(answer) if answer.rejected_events > 0 => {
-                relay.drop_events(answer.rejected_events, &answer.problem)
-            }
-            Ok(_) => {}
+            Ok(()) => {}
             Err(status) if !matches!(status.code(), Code::InvalidArgument | Code::OutOfRange) => {
                 return Err(describe(&status));
             }
@@ -249,9 +268,9 @@ pub(super) async fn keep_sending(relay: Arc<Relay>, host: Arc<Host>) {
         idle(relay.queue.filled()).await;
         let sent = idle(send_oldest(&relay, &host)).await;
         match (std::mem::replace(&mut is_failing, sent.is_err()), &sent) {
-            (false, Err(problem)) => {
-                tracing::warn!("cannot send events, so they stay in the queue: {problem}")
-            }
+            (_, Err(problem)) => relay.upstream.warn(format!(
+                "cannot send events, so they stay in the queue: {problem}"
+            )),
             (true, Ok(_)) => {
                 tracing::info!(bytes = relay.queued_bytes(), "sending the queue again")
             }

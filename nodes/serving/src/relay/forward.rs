@@ -10,7 +10,7 @@ use prost::Message as _;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::Relay;
-use super::upstream::within;
+use super::upstream::{describe, within};
 use crate::services::relay::MAX_READS;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,6 +77,12 @@ pub(super) async fn keep_forwarding(relay: Arc<Relay>) {
             });
             let answers = idle(answered)
                 .await
+                .inspect_err(|status| {
+                    let problem = describe(status);
+                    relay.upstream.warn(format!(
+                        "cannot ask a node, so the rules alone decide: {problem}"
+                    ));
+                })
                 .map(|response| response.into_inner().answers)
                 .unwrap_or_default();
 

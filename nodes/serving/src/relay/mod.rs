@@ -7,9 +7,11 @@
 //! ```
 
 pub(crate) mod answers;
+mod difference;
 mod events;
 mod folder;
 mod forward;
+mod gateway;
 mod queue;
 mod rules;
 mod status;
@@ -42,6 +44,7 @@ pub struct Relay {
     forwarder: forward::Forwarder,
     queue: queue::Queue,
     reads: events::Reads,
+    unsent_counts: parking_lot::Mutex<Option<status::Counts>>,
     pub counters: Counters,
     #[doc(hidden)]
     pub health: parking_lot::Mutex<Health>,
@@ -93,6 +96,7 @@ impl Relay {
             forwarder,
             queue,
             reads,
+            unsent_counts: parking_lot::Mutex::default(),
             counters,
             health,
         }))

@@ -17,7 +17,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::folder::{Folder, RULES, USER_SETS, blocking, seal, unseal};
 use super::upstream::{describe, within};
-use super::{Relay, Upstream};
+use super::{Relay, Upstream, difference};
 use crate::host::Host;
 
 /// A node's heartbeats come every second.
@@ -41,6 +41,7 @@ async fn open(
         parent: parent.to_owned(),
         digest,
         sets_digest: Some(sets_digest),
+        takes_differences: true,
     });
     let mut stream = within(SILENCE, client.watch_rules(request))
         .await?
@@ -248,6 +249,22 @@ impl Follower {
         Ok(())
     }
 
+    /// Replaces an update's difference by the rules that result from it.
+    fn complete(&self, update: &mut RulesUpdate) -> Result<(), Status> {
+        let Some(changes) = update.difference.take() else {
+            return Ok(());
+        };
+        if changes.base != self.digest.swap(0, Ordering::Relaxed) {
+            return Err(Status::unavailable(
+                "it sent changes to other rules than this relay has; asking for all rules",
+            ));
+        }
+
+        let held = mirror::rules(&self.host).unwrap_or_default();
+        update.rules = Some(difference::applied(&held, &changes));
+        Ok(())
+    }
+
     /// Returns why it left the node, or nothing once the relay has another token.
     async fn follow_node(&mut self) -> Result<(), Status> {
         let key_id = self.relay.upstream.key_id();
@@ -274,7 +291,10 @@ impl Follower {
                 relay.answers.begin_recovery(host.clock.monotonic_ms());
             }
 
+            self.complete(&mut update)?;
             if update.rules.is_some() {
+                // Until they are served, the relay may hold either rules, so no difference fits.
+                self.digest.store(0, Ordering::Relaxed);
                 self.unsaved = Some(sealed_rules(&mut update).into());
             }
             self.save_rules().await?;
@@ -351,7 +371,10 @@ pub(super) async fn follow(relay: Arc<Relay>, host: Arc<Host>, digest: Arc<Atomi
             tracing::warn!("cannot follow {url}: {problem}");
         }
 
-        relay.upstream.move_on();
+        // Leaving a node also ends the calls to it. Those to the only node may still succeed, unless it is silent.
+        if relay.upstream.len() > 1 || status.code() == Code::DeadlineExceeded {
+            relay.upstream.move_on();
+        }
 
         // The first attempt on each other node is made at once.
         if follower.problems.len() >= relay.upstream.len() {

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use featureops_actors::supervisor;
-use featureops_core::publish::view::View;
 use featureops_core::{mirror, usage};
-use featureops_proto::v1::{RelayStatus, ReportRelayRequest};
+use featureops_proto::v1::{RelayStatus, RelayedCount, ReportRelayRequest};
 use featureops_proto::{Collection, id_of, unix_ms};
 use featureops_state::relays::MAX_TRIPS;
 use tokio::time::Instant;
 
 use super::Relay;
+use super::upstream::describe;
 use crate::host::Host;
 
 const COUNTS_INTERVAL: Duration = Duration::from_secs(10);
@@ -51,29 +51,42 @@ fn status(relay: &Relay, host: &Host) -> RelayStatus {
     }
 }
 
+/// Usage counts that no node has acknowledged. A node may have added them all the same, so they are sent again unchanged.
+#[derive(Clone)]
+pub(super) struct Counts {
+    id: u64,
+    counts: Vec<RelayedCount>,
+}
+
 /// Returns whether a node took it. Otherwise the counts are kept for the next report.
 async fn send(relay: &Relay, host: &Host, status: Option<RelayStatus>, leaving: bool) -> bool {
-    let counts = usage::relayed::take(host);
-    if status.is_none() && counts.is_empty() {
-        return true;
-    }
-    let report = ReportRelayRequest {
-        parent: relay.parent(),
-        status,
-        leaving,
-        counts: counts.clone(),
-        ..Default::default()
+    let take = || Counts {
+        id: host.entropy.next_u64(),
+        counts: usage::relayed::take(host),
     };
+    let Counts { id, counts } = relay.unsent_counts.lock().get_or_insert_with(take).clone();
 
-    let is_taken = relay.upstream.report(report).await.is_ok();
-    if !is_taken {
-        usage::relayed::add(
-            &View::new(host, &host.publisher.load(), &relay.environment),
-            &counts,
-        );
+    if status.is_some() || !counts.is_empty() {
+        let report = ReportRelayRequest {
+            parent: relay.parent(),
+            status,
+            leaving,
+            counts,
+            counts_id: id,
+            ..Default::default()
+        };
+
+        if let Err(failure) = relay.upstream.report(report).await {
+            let problem = describe(&failure);
+            relay.upstream.warn(format!(
+                "cannot report this relay's status and usage: {problem}"
+            ));
+            return false;
+        }
     }
 
-    is_taken
+    *relay.unsent_counts.lock() = None;
+    true
 }
 
 pub(super) async fn keep_reporting(relay: Arc<Relay>, host: Arc<Host>) {
@@ -112,5 +125,9 @@ pub(super) async fn keep_reporting(relay: Arc<Relay>, host: Arc<Host>) {
 }
 
 pub(super) async fn leave(relay: &Relay, host: &Host) {
+    let has_unsent_counts = relay.unsent_counts.lock().is_some();
+    if has_unsent_counts {
+        send(relay, host, None, false).await;
+    }
     send(relay, host, Some(status(relay, host)), true).await;
 }

@@ -1,19 +1,27 @@
 //! The nodes that a relay follows. All its calls go to the one whose rules it is following.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_actors::supervisor::idle;
 use featureops_api::rpc::relay_service_client::RelayServiceClient;
 use featureops_proto::v1::{ReportRelayRequest, ReportRelayResponse};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use super::gateway::ToNode;
+
 const MAX_RULES_BYTES: usize = 256 << 20;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A lasting problem is logged this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// At most this many different problems are logged in that time.
+const MAX_WARNINGS: usize = 64;
 
 type TokenSource = Arc<dyn Fn() -> Option<MetadataValue<Ascii>> + Send + Sync>;
 
@@ -23,6 +31,8 @@ pub struct Upstream {
     token_source: Option<TokenSource>,
     /// How often the relay has moved to the next node.
     moves: watch::Sender<usize>,
+    /// The recent warnings, with their times.
+    warnings: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Upstream {
@@ -34,6 +44,7 @@ impl Upstream {
             bearer: RwLock::new(bearer),
             token_source: None,
             moves: watch::Sender::new(0),
+            warnings: Mutex::default(),
         }
     }
 
@@ -91,11 +102,22 @@ impl Upstream {
         self.moves.send_modify(|moves| *moves += 1);
     }
 
-    pub(super) fn client(&self) -> Result<RelayServiceClient<Channel>, Status> {
+    pub(super) fn client(&self) -> Result<RelayServiceClient<ToNode>, Status> {
         let (_, channel) = self
             .node()
             .ok_or_else(|| Status::invalid_argument("the relay has no upstream address"))?;
-        Ok(RelayServiceClient::new(channel.clone()).max_decoding_message_size(MAX_RULES_BYTES))
+        let client = RelayServiceClient::new(ToNode(channel.clone()));
+        Ok(client.max_decoding_message_size(MAX_RULES_BYTES))
+    }
+
+    /// Logs a failed call, unless the same words were logged lately.
+    pub(super) fn warn(&self, problem: String) {
+        let mut recent = self.warnings.lock();
+        recent.retain(|_, time| time.elapsed() < WARNING_INTERVAL);
+        if recent.len() < MAX_WARNINGS && !recent.contains_key(&problem) {
+            tracing::warn!("{problem}");
+            recent.insert(problem, Instant::now());
+        }
     }
 
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
@@ -118,7 +140,7 @@ impl Upstream {
         let answered = async {
             tokio::select! {
                 answer = client.report_relay(self.request(report)) => answer.map(tonic::Response::into_inner),
-                _ = moves.changed() => Err(Status::unavailable("the relay has moved to another node")),
+                _ = moves.changed() => Err(Status::unavailable("no answer came before the relay lost contact with the node")),
             }
         };
         idle(within(REPORT_TIMEOUT, answered)).await

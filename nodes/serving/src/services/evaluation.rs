@@ -79,6 +79,7 @@ fn response_to(question: &Question<'_>, flag: &str, answer: &Answer<'_>) -> Eval
     if let Some(kept) = &answer.kept {
         response.receipt = kept.receipt().unwrap_or_default();
         response.propensity_basis_points = kept.propensity();
+        response.feature_store = kept.feature_store().unwrap_or_default().to_owned();
     }
     response
 }

@@ -2,6 +2,7 @@
 
 mod rules;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,9 +33,9 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
+pub(crate) use self::rules::Catalog;
 use super::evaluation::{Evaluations, response};
 use super::tracking::{Tracking, default_environment};
-use crate::fronts::changes::heartbeat;
 use crate::fronts::sync::user_sets::{self, REFRESH_MS, Receiver};
 use crate::host::Host;
 use crate::transport::slice::Walk;
@@ -56,6 +57,28 @@ const MISTAKES: [Verdict; 7] = [
     Verdict::NoRoom,
     Verdict::MissingValue,
 ];
+
+/// Covers ten minutes of retries, if a thousand relays report every ten seconds.
+const MAX_COUNTS_IDS: usize = 60_000;
+
+/// The ids of the usage counts that this node has added lately.
+#[derive(Default)]
+pub(crate) struct AddedCounts(parking_lot::Mutex<VecDeque<u64>>);
+
+impl AddedCounts {
+    /// Whether these counts are no retry of added ones. They are noted as added.
+    fn are_new(&self, id: u64) -> bool {
+        let mut ids = self.0.lock();
+        if id != 0 && ids.contains(&id) {
+            return false;
+        }
+        if ids.len() >= MAX_COUNTS_IDS {
+            ids.pop_front();
+        }
+        ids.push_back(id);
+        true
+    }
+}
 
 pub struct Relays(pub Arc<Host>);
 
@@ -232,10 +255,11 @@ fn exposures_first(batches: Vec<RelayedBatch>) -> [Vec<RelayedBatch>; 3] {
 async fn send_rules(
     host: &Arc<Host>,
     environment: String,
-    mut digest: u64,
-    mut receiver: Option<Receiver>,
+    asked: WatchRulesRequest,
     sender: &Sender<Result<RulesUpdate, Status>>,
 ) -> Result<(), Status> {
+    let mut digest = asked.digest;
+    let mut receiver = asked.sets_digest.map(Receiver::new);
     let mut revisions = host.publisher.revisions();
     loop {
         revisions.borrow_and_update();
@@ -244,26 +268,18 @@ async fn send_rules(
             (
                 published.snapshot.position(),
                 published.snapshot.log_time_ms(),
-                published.registry.revision(),
+                rules::revision(host, &published),
             )
         };
 
-        let made = async {
-            let reader = Arc::clone(host);
-            let environment = environment.clone();
-            host.beside(move || rules::read(&reader, &environment))
-                .await
-        };
+        let catalog = Catalog::current(host, &environment, revision).await?;
+        let held = std::mem::replace(&mut digest, catalog.digest());
+        let base = Some(held).filter(|held| asked.takes_differences && *held != digest);
+        let difference = base.and_then(|base| catalog.difference(base));
+        let rules = (held != digest && difference.is_none()).then(|| catalog.whole());
+        let heartbeat = catalog.heartbeat();
+        drop(catalog);
 
-        let latest = host
-            .fronts
-            .documents
-            .for_relays
-            .get(&environment, revision + host.access.revision(), made)
-            .await?;
-
-        let rules =
-            (std::mem::replace(&mut digest, latest.1) != latest.1).then(|| latest.0.clone());
         let mut sets = None;
         let mut has_links = false;
         if let Some(receiver) = &mut receiver {
@@ -280,23 +296,20 @@ async fn send_rules(
             digest,
             rules,
             sets,
+            difference,
         };
 
         if sender.send(Ok(update)).await.is_err() {
             return Ok(());
         }
         let next = tokio::time::Instant::now() + PACE;
-        let heartbeat = {
-            let snapshot = &host.publisher.load().snapshot;
-            let longest = if has_links {
-                Duration::from_millis(REFRESH_MS)
-            } else {
-                HEARTBEAT
-            };
-            heartbeat(snapshot, snapshot.flags(&environment)).min(longest)
+        let longest = if has_links {
+            Duration::from_millis(REFRESH_MS)
+        } else {
+            HEARTBEAT
         };
 
-        if tokio::time::timeout(heartbeat, revisions.changed())
+        if tokio::time::timeout(heartbeat.min(longest), revisions.changed())
             .await
             .is_ok()
         {
@@ -315,11 +328,10 @@ impl RelayService for Relays {
     ) -> Reply<Self::WatchRulesStream> {
         let environment = self.environment(&request.get_ref().parent, request.extensions())?;
         let host = Arc::clone(&self.0);
-        let digest = request.get_ref().digest;
-        let sets = request.get_ref().sets_digest.map(Receiver::new);
+        let asked = request.into_inner();
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
-            if let Err(status) = send_rules(&host, environment, digest, sets, &sender).await {
+            if let Err(status) = send_rules(&host, environment, asked, &sender).await {
                 let _ = sender.send(Err(status)).await;
             }
         });
@@ -409,10 +421,13 @@ impl RelayService for Relays {
             .reach(self.0.replica.read(featureops_state::State::position), PACE)
             .await;
 
-        usage::relayed::add(
-            &View::new(&self.0, &self.0.publisher.load(), &environment),
-            &report.counts,
-        );
+        let added = &self.0.fronts.documents.relayed_counts;
+        if !report.counts.is_empty() && added.are_new(report.counts_id) {
+            usage::relayed::add(
+                &View::new(&self.0, &self.0.publisher.load(), &environment),
+                &report.counts,
+            );
+        }
 
         Ok(Response::new(total))
     }

@@ -349,6 +349,9 @@ impl Tracking {
         // Last, so that the retry of a failed batch does not count its usage again.
         for (local, is_in_process) in evaluations.iter().zip(in_process) {
             let context = view.context(local.context.as_ref().unwrap_or(&empty));
+            if let Some(flag) = view.flag(&local.flag).filter(|_| local.no_exposure) {
+                features::count_unenrolled(&self.0, &published.snapshot, flag, &context);
+            }
             if is_counted {
                 usage::relayed::sample(&view, &local.flag, &context);
                 continue;

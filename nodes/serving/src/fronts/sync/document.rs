@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::mirror;
 use featureops_core::publish::publisher::{Published, READ_MAX};
-use featureops_evaluation::flagd::extension::{self, References, shared_name};
 use featureops_evaluation::flagd::{LIST_ATTRIBUTE_PREFIX, SyncForm, What, left_out_of};
-use featureops_proto::v1::{Environment, Flag, Segment};
+use featureops_proto::v1::{Environment, Flag, RelayRules, Segment};
 use featureops_proto::{Collection, Name};
 use featureops_state::MAX_SEGMENTS;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::fronts::selector::{Scope, Selection};
 use crate::host::Host;
@@ -154,72 +153,57 @@ fn selected_id<'f>(
     })
 }
 
-/// The rules of a scope with the operators of the featureops providers.
-#[derive(Default)]
-pub struct Extended {
-    /// A flagd document.
-    pub document: String,
-    /// What the rules refer to, by name.
-    pub segments: Map<String, Value>,
-    pub prerequisites: Map<String, Value>,
-    pub user_sets: BTreeSet<String>,
+/// Some flags of one environment, with all that their rules refer to.
+pub struct Page {
+    pub environment: Environment,
+    /// By key, with their prerequisites.
+    pub flags: BTreeMap<String, Flag>,
+    pub segments: Vec<Segment>,
 }
 
-impl Extended {
-    pub fn of(host: &Host, scope: &Scope, published: &Published) -> Self {
-        let selection = scope.select(published);
-        let mut extended = Self::default();
-        let mut entries = Vec::new();
-        for environment in selection.environments() {
-            let (shared, segments) = shared(host, environment);
-            let form = SyncForm::of(&shared)
-                .with_segments(&segments)
-                .with_extension(environment);
-
-            each_page(host, environment, |page, below| {
-                let mut references = References::default();
-                for flag in page {
-                    let id = selected_id(&selection, environment, flag);
-                    let written = id.and_then(|_| form.flag(flag, &|_| None));
-                    if let Some((id, written)) = id.zip(written) {
-                        references.add(written.get("targeting").unwrap_or(&Value::Null));
-                        entries.push(format!("{}:{written}", Value::from(id)));
-                    }
-                }
-                extended.add_referenced(&form, environment, below, references);
-            });
+impl Page {
+    pub fn read(host: &Host, environment: &str, keys: &[&str]) -> Self {
+        if let Some(rules) = mirror::rules(host) {
+            return Self::of_relay(&rules, keys);
         }
 
-        extended.document = format!("{{\"flags\":{{{}}}}}", entries.join(","));
-        extended
+        host.replica.read(|state| {
+            let named = Vec::from_iter(keys.iter().filter_map(|key| state.flag(environment, key)));
+            let mut flags = state.rested_on(environment, &named);
+            let with_key = |flag: Flag| Some((id(&flag)?.to_owned(), flag));
+            flags.extend(named.into_iter().filter_map(with_key));
+
+            let asked = state.segments_asked(environment, flags.values());
+            let segments = asked.iter().filter_map(|id| state.segment(environment, id));
+            Self {
+                environment: state.environment(environment),
+                segments: segments.collect(),
+                flags,
+            }
+        })
     }
 
-    /// Adds the prerequisites and segments that rules refer to, and those that these refer to.
-    fn add_referenced(
-        &mut self,
-        form: &SyncForm<'_>,
-        environment: &str,
-        flags: &BTreeMap<String, Flag>,
-        mut waiting: References,
-    ) {
-        while let Some(key) = waiting.prerequisites.pop_first() {
-            let entry = self.prerequisites.entry(shared_name(environment, &key));
-            entry.or_insert_with(|| {
-                let written = extension::prerequisite(form, flags.get(&key));
-                waiting.add(&written);
-                written
-            });
+    fn of_relay(rules: &RelayRules, keys: &[&str]) -> Self {
+        let find = |key: &str| {
+            let place = rules.flags.binary_search_by_key(&Some(key), id).ok()?;
+            rules.flags.get(place)
+        };
+
+        let mut flags = BTreeMap::new();
+        let mut waiting = keys.to_vec();
+        while let Some(key) = waiting.pop() {
+            if let Some(flag) = find(key).filter(|_| !flags.contains_key(key)) {
+                let required = flag.prerequisites.iter();
+                waiting.extend(required.map(|prerequisite| prerequisite.flag.as_str()));
+                flags.insert(key.to_owned(), flag.clone());
+            }
         }
 
-        while let Some(id) = waiting.segments.pop_first() {
-            let entry = self.segments.entry(shared_name(environment, &id));
-            entry.or_insert_with(|| {
-                let written = extension::segment(form, environment, &id);
-                waiting.add(&written);
-                written
-            });
+        Self {
+            environment: rules.environment.clone().unwrap_or_default(),
+            flags,
+            segments: rules.segments.clone(),
         }
-        self.user_sets.append(&mut waiting.user_sets);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | Field of `featureops` | Content |
 //! |---|---|
-//! | `limits` | By flag: its hash version, and when a provider must ask a node |
+//! | `limits` | By flag: its hash version, when a provider must ask a node, and which attributes nodes look up |
 //! | `stale` | By flag: the age from which the rules are too old for it |
 //! | `segments`, `prerequisites` | By name: what rules refer to. Only with the extended operators |
 //! | `clientFlags` | The keys of the flags that are marked for clients. Only with the extended operators |
@@ -12,22 +12,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_core::publish::publisher::Published;
-use featureops_evaluation::internal::{LocalLimits, local_limits, stale_limit};
+use featureops_evaluation::internal::{LocalLimits, StaleLimit, local_limits, stale_limit};
 use featureops_evaluation::{CompiledFlag, TARGETING_KEY_ATTRIBUTE};
 use prost::Message as _;
 use prost_types::Struct;
 use serde_json::{Map, Value, json};
 use tonic::Status;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::document::{Extended, Lists, export};
+use super::catalog::Catalog;
+use super::document::{Lists, export};
 use crate::connectors::features;
 use crate::fronts::changes::heartbeat;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
 /// The operators that a provider knows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operators {
     /// Those of flagd, as in providers up to 0.1.3.
     Flagd,
@@ -35,8 +36,9 @@ pub enum Operators {
     Extended,
 }
 
+/// What a stream must know of a version of the rules.
+#[derive(Default)]
 pub struct Rules {
-    pub document: String,
     pub context: Struct,
     /// A provider that has rules with this digest needs no others.
     pub digest: String,
@@ -47,37 +49,56 @@ pub struct Rules {
     pub heartbeat: Duration,
 }
 
+/// The rules that a provider has, and the forms in which it takes others.
+pub struct Held {
+    pub operators: Operators,
+    pub takes_differences: bool,
+    /// Empty if it has none.
+    pub digest: String,
+}
+
 impl Rules {
-    /// The rules of this publication or a later one.
+    /// The rules of this publication or a later one, and the message that brings a provider to them unless it has them.
     pub async fn get(
         host: &Arc<Host>,
         scope: &Scope,
-        operators: Operators,
         published: &Published,
-    ) -> Result<Arc<Self>, Status> {
+        held: &Held,
+    ) -> Result<(Arc<Self>, Option<String>), Status> {
+        if held.operators == Operators::Extended {
+            let mut catalog = Catalog::current(host, scope, published).await?;
+            let rules = catalog.rules();
+            if rules.digest == held.digest {
+                return Ok((rules, None));
+            }
+
+            let base = held.takes_differences.then_some(&held.digest);
+            let difference = base.and_then(|base| catalog.difference(base));
+            let message = difference.unwrap_or_else(|| catalog.document());
+            return Ok((rules, Some(message)));
+        }
+
         let made = async {
             let exporter = Arc::clone(host);
             let scope = scope.clone();
-            host.beside(move || Self::make(&exporter, &scope, operators))
+            host.beside(move || Self::with_flagd_operators(&exporter, &scope))
                 .await
         };
 
-        let key = (scope.clone(), operators);
+        let revision = published.registry.revision();
         let cache = &host.fronts.documents.for_providers;
-        cache.get(&key, published.registry.revision(), made).await
+        let latest = cache.get(scope, revision, made).await?;
+        let (rules, document) = &*latest;
+        let message = (rules.digest != held.digest).then(|| document.clone());
+        Ok((Arc::clone(rules), message))
     }
 
-    fn make(host: &Host, scope: &Scope, operators: Operators) -> Self {
+    /// The rules and their whole document.
+    fn with_flagd_operators(host: &Host, scope: &Scope) -> (Arc<Self>, String) {
         let published = Arc::clone(&host.publisher.load());
-        let (document, user_sets) = match operators {
-            Operators::Extended => extended_document(host, scope, &published),
-            Operators::Flagd => {
-                let mut lists = Lists::new();
-                let document = export(host, scope, &published, Some(&mut lists));
-                let document = with_limits(host, scope, &published, &document, &lists);
-                (document, BTreeSet::new())
-            }
-        };
+        let mut lists = Lists::new();
+        let document = export(host, scope, &published, Some(&mut lists));
+        let document = with_limits(host, scope, &published, &document, &lists);
 
         let context = super::static_context(host);
         let selection = scope.select(&published);
@@ -85,50 +106,49 @@ impl Rules {
         let faces = flags
             .iter()
             .fold(0_u64, |all, flag| all.rotate_left(1) ^ flag.face());
+        let stale_limits = flags
+            .iter()
+            .filter_map(|flag| stale_limit(&published.snapshot, flag));
 
         let content = [document.as_bytes(), &context.encode_to_vec()].concat();
-        let answers_digest = format!("{:032x}", xxh3_128_with_seed(&content, faces));
-        Self {
-            digest: match operators {
-                Operators::Flagd => answers_digest.clone(),
-                Operators::Extended => format!("{:016x}", xxh3_64(&content)),
-            },
-            answers_digest,
-            heartbeat: heartbeat(&published.snapshot, flags),
-            document,
+        let digest = format!("{:032x}", xxh3_128_with_seed(&content, faces));
+        let rules = Self {
+            answers_digest: digest.clone(),
+            digest,
+            heartbeat: heartbeat(stale_limits.map(|limit| limit.after_ms).min()),
             context,
-            user_sets,
-        }
+            user_sets: BTreeSet::new(),
+        };
+        (Arc::new(rules), document)
     }
 }
 
-/// The document, and the names of the user sets that it uses.
-fn extended_document(
+/// A flag's limits for a provider with the extended operators.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ExtendedLimits<'p> {
+    #[serde(flatten)]
+    pub local: LocalLimits<'p>,
+    /// What its rules read from the feature store. Without these attributes, a provider enrolls nobody.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    store_attributes: Vec<&'p String>,
+}
+
+pub fn extended_limits<'p>(
     host: &Host,
-    scope: &Scope,
-    published: &Published,
-) -> (String, BTreeSet<String>) {
-    let extended = Extended::of(host, scope, published);
-    let selection = scope.select(published);
-    let flags = selection.sorted();
+    published: &'p Published,
+    flag: &'p CompiledFlag,
+    store_attributes: &'p [String],
+) -> Option<ExtendedLimits<'p>> {
+    let is_read = |attribute: &&String| {
+        let is_this = |name: &str| name == attribute.as_str();
+        published.snapshot.depends_on(flag, &is_this, &|_| false)
+    };
 
-    let limits: BTreeMap<&str, LocalLimits<'_>> = flags
-        .iter()
-        .filter_map(|flag| Some((flag.key(), limits_of(host, published, flag)?)))
-        .collect();
-    let for_clients = flags.iter().filter(|flag| flag.is_for_clients());
-    let extension = json!({
-        "limits": limits,
-        "stale": stale_limits(published, &flags),
-        "segments": extended.segments,
-        "prerequisites": extended.prerequisites,
-        "clientFlags": Vec::from_iter(for_clients.map(|flag| flag.key())),
-    });
-
-    (
-        with_extension(&extended.document, &extension),
-        extended.user_sets,
-    )
+    Some(ExtendedLimits {
+        local: limits_of(host, published, flag)?,
+        store_attributes: store_attributes.iter().filter(is_read).collect(),
+    })
 }
 
 /// Adds `featureops` for a provider that knows only flagd's operators, and gets no user sets.
@@ -198,14 +218,18 @@ fn limits_of<'p>(
 fn stale_limits(published: &Published, flags: &[&CompiledFlag]) -> Map<String, Value> {
     let written = |flag: &&CompiledFlag| {
         let limit = stale_limit(&published.snapshot, flag)?;
-        let mut fields = Map::from_iter([("afterMs".to_owned(), limit.after_ms.into())]);
-        if let Some((variant, _)) = limit.safe {
-            fields.insert("variant".to_owned(), variant.into());
-        }
-        if limit.is_inherited {
-            fields.insert("inherited".to_owned(), true.into());
-        }
-        Some((flag.key().to_owned(), fields.into()))
+        Some((flag.key().to_owned(), written_stale_limit(&limit)))
     };
     flags.iter().filter_map(written).collect()
+}
+
+pub fn written_stale_limit(limit: &StaleLimit<'_>) -> Value {
+    let mut fields = Map::from_iter([("afterMs".to_owned(), limit.after_ms.into())]);
+    if let Some((variant, _)) = limit.safe {
+        fields.insert("variant".to_owned(), variant.into());
+    }
+    if limit.is_inherited {
+        fields.insert("inherited".to_owned(), true.into());
+    }
+    fields.into()
 }

@@ -3,11 +3,13 @@
 //! ```text
 //!   {"status":{"position":123,"current":true,"ageMs":210,"rules":"<digest>","answers":"<digest>","sets":"<digest>"}}
 //!   {"flags":{...},"featureops":{...}}                                    after a status with other rules
+//!   {"difference":{"base":"<digest>","flags":{...},"dropped":{...},...}}  or this, in its place
 //!   {"sets":{"key":"<base64>","base":"<digest>","changes":{...},...}}     after a status with other user sets
 //! ```
 //!
 //! A provider says in headers what it knows and holds. `featureops-operators: 1` asks for the extended operators.
 //! `featureops-rules` and `featureops-sets` name its digests. Without the latter it gets no user sets, and `0` asks for all.
+//! With `featureops-differences: 1` it gets only what has changed, as long as the server remembers the rules that it holds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +28,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::mpsc::Sender;
 use tonic::{Request, Status};
 
-use super::provider_rules::{Operators, Rules};
+use super::provider_rules::{Held, Operators, Rules};
 use super::user_sets::{self, REFRESH_MS, Receiver};
 use crate::fronts::selector::Scope;
 use crate::host::Host;
@@ -37,9 +39,7 @@ const TEST_FILE_FORMAT: &str = "featureops-test-rules-1";
 
 /// What a provider has said of itself.
 pub struct Provider {
-    pub operators: Operators,
-    /// Of the rules that it has.
-    digest: String,
+    pub held: Held,
     /// `None` if it takes no user sets, or may not have them.
     sets: Option<Receiver>,
 }
@@ -59,11 +59,12 @@ impl Provider {
             .filter(|_| may_have_sets)
             .map(|digest| Receiver::new(u64::from_str_radix(digest, 16).unwrap_or(0)));
 
-        Self {
+        let held = Held {
             operators,
+            takes_differences: header("featureops-differences") == Some("1"),
             digest: header("featureops-rules").unwrap_or_default().to_owned(),
-            sets,
-        }
+        };
+        Self { held, sets }
     }
 
     /// The messages that bring the provider up to date, and the time until the next status.
@@ -74,13 +75,13 @@ impl Provider {
     ) -> Result<(Vec<SyncFlagsResponse>, Duration), Status> {
         let published = Arc::clone(&host.publisher.load());
         usage::synced(host, scope.select(&published).environments());
-        let rules = Rules::get(host, scope, self.operators, &published).await?;
+        let (rules, update) = Rules::get(host, scope, &published, &self.held).await?;
         let mut heartbeat = rules.heartbeat;
         let mut messages = Vec::new();
-        if self.digest != rules.digest {
-            self.digest.clone_from(&rules.digest);
+        if let Some(flag_configuration) = update {
+            self.held.digest.clone_from(&rules.digest);
             messages.push(SyncFlagsResponse {
-                flag_configuration: rules.document.clone(),
+                flag_configuration,
                 sync_context: Some(rules.context.clone()),
             });
         }
@@ -137,7 +138,12 @@ impl Provider {
     /// The file from which an application's tests read the rules and lists. It has no links, which change with every sign-in.
     pub async fn test_file(&self, host: &Arc<Host>, scope: &Scope) -> Result<String, Status> {
         let published = Arc::clone(&host.publisher.load());
-        let rules = Rules::get(host, scope, Operators::Extended, &published).await?;
+        let nothing = Held {
+            operators: Operators::Extended,
+            takes_differences: false,
+            digest: String::new(),
+        };
+        let (rules, document) = Rules::get(host, scope, &published, &nothing).await?;
         let mut sets = match self.sets {
             Some(_) => sets_for(host, scope, &published, &rules).await?,
             None => UserSets::default(),
@@ -147,7 +153,7 @@ impl Provider {
 
         let used_lists = rules.user_sets.iter().filter(|name| is_list_name(name));
         let missing = used_lists.filter(|name| !sets.by_name.contains_key(*name));
-        let document: Value = serde_json::from_str(&rules.document)
+        let document: Value = serde_json::from_str(&document.unwrap_or_default())
             .map_err(|error| Status::internal(error.to_string()))?;
         let file = json!({
             "format": TEST_FILE_FORMAT,

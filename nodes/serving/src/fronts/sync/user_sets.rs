@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use featureops_core::mirror;
 use featureops_core::publish::publisher::Published;
+use featureops_core::publish::registry::ExperimentEntry;
 use featureops_core::publish::user_sets::{UserSet, UserSets};
 use featureops_evaluation::flagd::extension::{links_name, list_name};
 use featureops_proto::v1::UserSetsUpdate;
@@ -138,10 +139,14 @@ fn sources(
         .map(|(segment, shards)| (Owner::Segment(segment), Source::List(shards)));
 
     let identities = published.registry.intake().identities();
-    let flags = published.snapshot.flags(environment);
-    let links = flags.filter_map(|flag| flag.experiment()).map(|number| {
-        let version = identities.links_version(number);
-        (Owner::Experiment(number), Source::Links(version))
+    let is_served = |experiment: &&ExperimentEntry| {
+        let flag = published.snapshot.get(environment, &experiment.flag);
+        flag.is_some_and(|flag| !flag.is_archived() && flag.experiment() == Some(experiment.number))
+    };
+    let experiments = published.registry.experiments_in(environment);
+    let links = experiments.filter(is_served).map(|experiment| {
+        let version = identities.links_version(experiment.number);
+        (Owner::Experiment(experiment.number), Source::Links(version))
     });
 
     let mut all = Vec::from_iter(lists.chain(links));
