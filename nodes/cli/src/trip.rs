@@ -23,6 +23,7 @@ pub struct TripArgs {
 }
 
 pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
+    let session = &session.urgent();
     let writer = session.writer(&args.write)?;
     let request = v1::TripFlagRequest {
         name: session.name(Flags, &args.key)?,

@@ -19,6 +19,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::consequences::{self, Warnings};
 use super::failure::{Exit, Failure};
+use super::overlap;
 use super::secrets::Token;
 use super::servers::Servers;
 use super::session::progress;
@@ -33,8 +34,11 @@ const WAITED: Duration = Duration::from_secs(2);
 /// How long to wait beyond the deadline the server was given: its answer at the last moment still arrives.
 const GRACE: Duration = Duration::from_millis(500);
 
+/// Our nginx configuration sets this header if it gave up on a node before another one answered.
+const UNANSWERED: &str = "featureops-unanswered";
+
 type Answer = Box<dyn Any + Send>;
-type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type Attempt<'a> = Box<
     dyn FnMut(Channel, Request<()>) -> Pending<'a, Result<Response<Answer>, Status>> + Send + 'a,
 >;
@@ -56,6 +60,8 @@ pub struct Client {
     principal: MetadataValue<Ascii>,
     token: Option<MetadataValue<Ascii>>,
     timeout: Duration,
+    /// Whether a request is sent again while it has no answer.
+    is_urgent: bool,
     server: String,
     /// Whether it was said that the node may lack what is acknowledged.
     has_warned: Arc<AtomicBool>,
@@ -82,6 +88,7 @@ impl Client {
             principal,
             token: settings.token.as_ref().map(Token::bearer).transpose()?,
             timeout: settings.request_timeout,
+            is_urgent: false,
             server: settings.server.clone(),
             has_warned: Arc::default(),
             has_answered: Arc::default(),
@@ -119,6 +126,15 @@ impl Client {
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
             timeout,
+            ..self.clone()
+        }
+    }
+
+    /// This client, for requests that must get past a node that hangs.
+    /// Several nodes may work on such a request at once, so it must be cheap, and a write needs a request id.
+    pub(crate) fn urgent(&self) -> Self {
+        Self {
+            is_urgent: true,
             ..self.clone()
         }
     }
@@ -268,17 +284,22 @@ impl Client {
         let mut attempt = 1;
         loop {
             self.server().await;
-            let (_, channel) = self.servers.current();
             let began = tokio::time::Instant::now();
             let left = deadline.saturating_duration_since(began);
-            let mut request = self.request(());
-            request.set_timeout(left.max(Duration::from_millis(1)));
-            if asks {
-                let which = MetadataValue::from_static(CONFIRM_DESTRUCTIVE);
-                request.metadata_mut().insert(CONFIRM, which);
-            }
+            let mut send = |channel: Channel| call(channel, self.request_until(deadline, asks));
+            let is_final = |status: &Status| {
+                may_have_arrived |= is_in_doubt(status);
+                !can_repeat(status)
+            };
+            let answered = async {
+                if self.is_urgent {
+                    overlap::first_answer(&self.servers, send, is_final).await
+                } else {
+                    send(self.servers.current().1.clone()).await
+                }
+            };
 
-            let answer = tokio::time::timeout(left + GRACE, call(channel.clone(), request)).await;
+            let answer = tokio::time::timeout(left + GRACE, answered).await;
             let status = match answer {
                 Ok(Ok(response)) => {
                     self.has_answered.store(true, Ordering::Relaxed);
@@ -311,7 +332,7 @@ impl Client {
             self.warn_if_stale(status.metadata());
             self.has_answered
                 .fetch_or(status.code() == Code::NotFound, Ordering::Relaxed);
-            may_have_arrived |= !never_connected(&status) && !nothing_written(&status);
+            may_have_arrived |= is_in_doubt(&status);
 
             // A node that refuses after so long has waited for a leader on our behalf: what it says is worth more than another wait.
             let has_waited = nothing_written(&status)
@@ -364,6 +385,18 @@ impl Client {
     #[must_use]
     pub fn stream_failure(&self, status: &Status) -> Failure {
         self.failure(Intent::Read, status, false)
+    }
+
+    /// An attempt's request. With `asks`, the node holds a destructive write back until it is confirmed.
+    fn request_until(&self, deadline: tokio::time::Instant, asks: bool) -> Request<()> {
+        let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+        let mut request = self.request(());
+        request.set_timeout(left.max(Duration::from_millis(1)));
+        if asks {
+            let which = MetadataValue::from_static(CONFIRM_DESTRUCTIVE);
+            request.metadata_mut().insert(CONFIRM, which);
+        }
+        request
     }
 
     fn request<M>(&self, message: M) -> Request<M> {
@@ -513,6 +546,12 @@ fn reason(status: &Status) -> String {
         .get_details_error_info()
         .map(|info| info.reason)
         .unwrap_or_default()
+}
+
+/// Whether a write that failed in this way may still take effect.
+fn is_in_doubt(status: &Status) -> bool {
+    status.metadata().contains_key(UNANSWERED)
+        || (!never_connected(status) && !nothing_written(status))
 }
 
 /// Whether the server says that it proposed nothing.

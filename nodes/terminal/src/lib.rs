@@ -7,6 +7,7 @@ pub mod client;
 #[doc(hidden)]
 pub mod consequences;
 pub mod failure;
+mod overlap;
 pub mod page;
 pub mod recording;
 pub mod render;

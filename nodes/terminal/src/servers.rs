@@ -25,6 +25,7 @@ pub struct Servers {
     first: Server,
     others: Vec<Server>,
     chosen: AtomicUsize,
+    settings: Settings,
 }
 
 fn connect(settings: &Settings, url: &str) -> Result<Server, Failure> {
@@ -67,6 +68,7 @@ impl Servers {
             first,
             others: Vec::new(),
             chosen: AtomicUsize::new(UNCHOSEN),
+            settings: settings.clone(),
         };
         for url in urls {
             if servers.all().all(|(known, _)| known != url) {
@@ -84,6 +86,29 @@ impl Servers {
         self.all()
             .nth(self.chosen.load(Ordering::Relaxed))
             .unwrap_or(&self.first)
+    }
+
+    /// The index of the server that is `steps` after the current one, in a circle.
+    fn index_ahead(&self, steps: usize) -> usize {
+        let current = match self.chosen.load(Ordering::Relaxed) {
+            UNCHOSEN => 0,
+            chosen => chosen,
+        };
+        (current + steps) % self.all().count()
+    }
+
+    /// A new connection to the server that is `steps` after the current one.
+    /// A load balancer may lead it to another node, even if the address is the same.
+    pub fn connect_ahead(&self, steps: usize) -> Option<Channel> {
+        let (url, _) = self.all().nth(self.index_ahead(steps))?;
+        let (_, channel) = connect(&self.settings, url).ok()?;
+        Some(channel)
+    }
+
+    /// Makes the server that is `steps` after the current one current.
+    pub fn advance(&self, steps: usize) {
+        self.chosen
+            .store(self.index_ahead(steps), Ordering::Relaxed);
     }
 
     /// Makes the next request choose again.

@@ -137,6 +137,16 @@ impl Session {
         session
     }
 
+    /// A copy of this session whose requests get past a node that hangs, because they also go to other nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn urgent(&self) -> Self {
+        Self {
+            client: self.client.urgent(),
+            ..self.clone()
+        }
+    }
+
     /// `environments/{environment}`.
     #[must_use]
     pub fn parent(&self) -> String {

@@ -1,12 +1,12 @@
 //! A gRPC status as a Connect error.
 
-use axum::http::Response;
+use axum::http::{Response, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message as _;
 use serde_json::{Value, json};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use crate::fronts::connect;
@@ -26,8 +26,16 @@ pub fn to_json(status: &Status) -> Value {
     })
 }
 
+/// A write that timed out inside the cluster gets 504, as a sign to repeat it. Connect would give its code 500.
+fn http_status(status: &Status) -> StatusCode {
+    match status.code() {
+        Code::Unknown if status.get_details_error_info().is_some() => StatusCode::GATEWAY_TIMEOUT,
+        code => connect::said(code).0,
+    }
+}
+
 pub fn response(status: &Status) -> Response<Body> {
-    let mut response = reply::json(connect::said(status.code()).0, &to_json(status));
+    let mut response = reply::json(http_status(status), &to_json(status));
     reply::add_error_headers(response.headers_mut(), status);
     response.map(Body::new)
 }
