@@ -414,6 +414,32 @@ impl<F: Fold> Cluster<F> {
         )
     }
 
+    pub(crate) fn set_question_handler(&self, topic: &'static str, handler: RelayHandler) {
+        self.proposer.peers().set_question_handler(topic, handler);
+    }
+
+    pub(crate) fn ask_others(
+        &self,
+        topic: &str,
+        message: &[u8],
+        within: std::time::Duration,
+    ) -> Vec<(u64, RelayReply)> {
+        let own_node = self.proposer.options().node;
+        let nodes = self.proposer.members().into_iter().map(|(node, _)| node);
+        let targets = nodes
+            .filter(|node| *node != own_node)
+            .filter_map(|node| self.proposer.target(node));
+
+        let peers = self.proposer.peers();
+        let asked = targets.map(|target| {
+            (
+                target.node,
+                peers.ask(&target, topic, message.to_vec(), within),
+            )
+        });
+        asked.collect()
+    }
+
     /// Queries every member for its reachability, release, feature level and clock.
     pub async fn survey(&self) -> Vec<Surveyed> {
         survey(&self.proposer).await

@@ -408,6 +408,29 @@ impl<F: Fold> Member<F> {
             .map_err(|error| self.ended(error))
     }
 
+    /// Sets what answers [`Self::ask_others`] about a topic on this node, until its data folder is reopened.
+    #[doc(hidden)]
+    pub fn set_question_handler(&self, topic: &'static str, handler: RelayHandler) {
+        if let Ok(cluster) = self.opened() {
+            cluster.set_question_handler(topic, handler);
+        }
+    }
+
+    /// Prepares a question to each other member, by node. Empty while this node's disk is not open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ask_others(
+        &self,
+        topic: &str,
+        message: &[u8],
+        within: std::time::Duration,
+    ) -> Vec<(u64, RelayReply)> {
+        match self.opened() {
+            Ok(cluster) => cluster.ask_others(topic, message, within),
+            Err(_) => Vec::new(),
+        }
+    }
+
     /// As [`Cluster::committed_members`].
     #[must_use]
     pub fn committed_members(&self) -> Option<(u64, Vec<ClusterMember>)> {

@@ -35,7 +35,7 @@ class Connections(unittest.TestCase):
         return response
 
     def finding(self):
-        lines = self.node.attempt("doctor").stdout.splitlines()
+        lines = self.node.attempt("doctor --all").stdout.splitlines()
         return next(line for line in lines if "from web pages" in line)
 
     def test_pages_beyond_their_half_poll_and_services_keep_their_connections(self):

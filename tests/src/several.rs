@@ -242,7 +242,10 @@ impl Several {
 async fn digest(port: u16) -> (u64, String) {
     let mut client = ClusterServiceClient::new(Client::new(port).channel);
     let answer = client
-        .get_cluster(GetClusterRequest { digest: true })
+        .get_cluster(GetClusterRequest {
+            digest: true,
+            ask_members: false,
+        })
         .await
         .unwrap()
         .into_inner();

@@ -24,6 +24,7 @@ mod link;
 pub mod network;
 pub(crate) mod position;
 pub mod proof;
+mod question;
 pub mod relay;
 mod said;
 pub mod serve;
@@ -193,6 +194,8 @@ struct Inner {
     lane: Mutex<Option<LogLane>>,
     links: Links,
     keyring: Keyring,
+    /// What answers other members' questions, by topic.
+    questions: Mutex<BTreeMap<&'static str, relay::RelayHandler>>,
     heard: Mutex<BTreeMap<u64, Heard>>,
     acknowledged: Mutex<BTreeMap<u64, Acknowledged>>,
     /// The members as the newest membership has them.
@@ -253,6 +256,7 @@ impl Peers {
             targets: Mutex::default(),
             faults: Mutex::default(),
             said: Mutex::default(),
+            questions: Mutex::default(),
             strangers: Mutex::default(),
             began_ms,
         }))

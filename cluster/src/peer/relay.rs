@@ -19,9 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type RelayReply = BoxFuture<'static, Result<Vec<u8>, Status>>;
 pub type RelayHandler = Arc<dyn Fn(Vec<u8>) -> RelayReply + Send + Sync>;
-type Codec = ProstCodec<Vec<u8>, Vec<u8>>;
+pub(super) type Codec = ProstCodec<Vec<u8>, Vec<u8>>;
 
-struct Method(Option<RelayHandler>);
+pub(super) struct Method(pub(super) Option<RelayHandler>);
 
 impl UnaryService<Vec<u8>> for Method {
     type Response = Vec<u8>;

@@ -106,6 +106,10 @@ impl<F: Fold> tower::Service<Request<Incoming>> for Authenticator<F> {
                 let response = self.service.peers().serve_relay(request);
                 Box::pin(async move { Ok::<_, Infallible>(response.await) })
             }
+            Ok(Passed::Proven) if request.uri().path().starts_with(super::question::PREFIX) => {
+                let response = self.service.peers().serve_question(request);
+                Box::pin(async move { Ok::<_, Infallible>(response.await) })
+            }
             Ok(Passed::Proven) => Box::pin(self.inner.call(request)),
             Ok(Passed::Anybody) => Box::pin(self.open.call(request)),
             Err(status) => Box::pin(std::future::ready(Ok(status.into_http()))),

@@ -117,7 +117,7 @@ Any running node accepts this command; select one with --server.")]
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// List the nodes and relays.
+    /// List the nodes with their lag, and the relays.
     Members,
     /// Show cluster status as seen by the contacted node.
     Status {
@@ -264,7 +264,11 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             return session.show(&response, |page| moves(page, &response, request.dry_run));
         }
         ClusterCommand::Members => {
-            let cluster = fetch(session, false).await?;
+            let request = v1::GetClusterRequest {
+                digest: false,
+                ask_members: true,
+            };
+            let cluster = session.urgent().read(request).await?;
             return session.show(&cluster, |page| members(page, &cluster));
         }
         ClusterCommand::Status { digest } => fetch(session, digest).await?,
@@ -308,7 +312,11 @@ fn describe_removal(page: &mut Page, cluster: &v1::Cluster, node: u64, was_there
 }
 
 async fn fetch(session: &Session, digest: bool) -> Result<Cluster, Failure> {
-    session.read(v1::GetClusterRequest { digest }).await
+    let request = v1::GetClusterRequest {
+        digest,
+        ask_members: false,
+    };
+    session.read(request).await
 }
 
 /// Why a voter must not be stopped although it has nothing to do: the others that are up are no majority.
@@ -511,13 +519,17 @@ fn outside(page: &mut Page, cluster: &Cluster) {
     }
 }
 
-/// Whether it may own, in words.
-fn standing(member: &v1::Member) -> String {
-    let mark = match member.mark() {
-        member::Mark::Unspecified => "-",
-        member::Mark::Up => "up",
-        member::Mark::Down => "down",
-        member::Mark::Left => "stopped",
+/// Whether it runs, in words. Only a leader updates the marks, so without one they prove nothing.
+fn standing(cluster: &Cluster, member: &v1::Member) -> String {
+    let has_leader = cluster.leader != 0;
+    let mark = match (member.mark(), member.answers) {
+        (member::Mark::Unspecified | member::Mark::Up, Some(false)) => "unreachable",
+        (_, Some(true)) if !has_leader => "up",
+        (_, None) if !has_leader && member.node != cluster.node => "unknown",
+        (member::Mark::Unspecified, _) => "-",
+        (member::Mark::Up, _) => "up",
+        (member::Mark::Down, _) => "down",
+        (member::Mark::Left, _) => "stopped",
     };
     match (&member.drained_by, member.draining) {
         (Some(by), true) => format!("{mark}, draining by {}", principal_text(Some(by))),
@@ -563,7 +575,7 @@ fn members(page: &mut Page, cluster: &Cluster) {
                 )),
             ),
             ("CHANGED BY", Cell::new(or_dash(changed))),
-            ("STATUS", Cell::new(standing(member))),
+            ("STATUS", Cell::new(standing(cluster, member))),
             ("OWNERS", Cell::new(count_text(u64::from(member.owners)))),
             ("WEIGHT", Cell::new(or_dash(weight))),
             ("FAULT", Cell::new(&member.fault)),
@@ -586,13 +598,31 @@ fn members(page: &mut Page, cluster: &Cluster) {
         });
     }
 
-    if cluster.leader != 0 && cluster.leader != cluster.node && !cluster.members.is_empty() {
-        page.line(
-            Tone::Faint,
-            format!(
-                "node {} is a follower; for BEHIND, LAST SEEN and most faults, query node {}",
-                cluster.node, cluster.leader
-            ),
-        );
+    explain_lag(page, cluster);
+}
+
+/// Says what the column BEHIND means when it does not come from the leader.
+fn explain_lag(page: &mut Page, cluster: &Cluster) {
+    if cluster.members.len() < 2 || !cluster.excluded.is_empty() {
+        return;
     }
+
+    let was_asked = cluster
+        .members
+        .iter()
+        .any(|member| member.answers.is_some());
+    let leader = cluster
+        .members
+        .iter()
+        .find(|member| member.node == cluster.leader);
+    let text = match leader {
+        Some(leader) if leader.lag_entries.is_some() => return,
+        Some(leader) if was_asked => format!(
+            "for LAST SEEN and most faults, query the leader, node {}, at its own address",
+            leader.node
+        ),
+        None if was_asked => "no leader is known, so BEHIND counts from the longest log".to_owned(),
+        _ => "for each node's lag and faults: featureops cluster members".to_owned(),
+    };
+    page.line(Tone::Faint, text);
 }

@@ -261,8 +261,8 @@ enum Command {
     /// Simulate and evaluate bandit policies. Needs no server.
     #[command(subcommand)]
     Bandit(bandit::BanditCommand),
-    /// Check a node's health and suggest fixes.
-    Doctor,
+    /// Check the health of every node and suggest fixes.
+    Doctor(doctor::DoctorArgs),
     /// Run benchmarks on this machine.
     Bench(bench::BenchArgs),
     /// Print a completion script for a shell.
@@ -538,7 +538,7 @@ async fn run_command(
         Command::Restore(args) => backup::run_restore(&session()?, args).await,
         Command::Upgrade(command) => upgrade::run(&session()?, command).await,
         Command::Status => status::run(&session()?).await,
-        Command::Doctor => doctor::run(&session()?).await,
+        Command::Doctor(args) => doctor::run(&session()?, args).await,
     }
 }
 

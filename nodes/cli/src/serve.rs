@@ -21,6 +21,7 @@ use featureops_server::config::{
 };
 use featureops_server::node::Node;
 use featureops_server::observe::telemetry;
+use featureops_server::preflight;
 use featureops_serving::transport::tls::Tls;
 use featureops_serving::transport::tls::peers::PeerTls;
 use featureops_terminal::failure::{Exit, Failure};
@@ -100,6 +101,9 @@ pub struct ServeArgs {
     /// Maximum duration of an event or sync stream, e.g. 10m.
     #[arg(long, value_name = "TIME")]
     stream_deadline: Option<String>,
+    /// Check the settings and the files that they name, and exit. Safe beside a running node.
+    #[arg(long)]
+    check: bool,
     /// Override any setting by name. Repeatable.
     #[arg(long = "set", value_name = "NAME=VALUE")]
     settings: Vec<String>,
@@ -120,6 +124,7 @@ fn settings_help() -> String {
 }
 
 pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
+    let only_checks = args.check;
     let mut config = load(file, args, variables())?;
     if config.data.exists() && !config.data.is_dir() {
         return Err(Failure::usage(format!(
@@ -133,6 +138,11 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
     // Before the disk is touched: an early Ctrl-C must end a start that waits, too.
     let mut signals = Signals::install()?;
     let telemetry = telemetry::install_from_environment(&mut config).map_err(Failure::usage)?;
+    if only_checks {
+        telemetry.end().await;
+        return check(&config);
+    }
+
     let wanted = config.limits.connections;
     if let Some(room) = room_for_connections().filter(|room| *room < wanted) {
         tracing::warn!(
@@ -215,6 +225,18 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
     }
 
     Ok(())
+}
+
+/// The last step of a start that touches neither a port nor the data folder.
+fn check(config: &NodeConfig) -> Result<(), Failure> {
+    preflight::check(config).map_err(|error| Failure::usage(error.message))?;
+    print(&format!(
+        "the settings are valid: node {}, listening on {}, data in {}\n\
+         not checked: the data folder's contents, whether the ports are free, and whether other servers answer\n",
+        config.node,
+        config.listen,
+        config.data.display()
+    ))
 }
 
 /// A hangup reads the certificates again. Without certificates it ends the process, as it does by default.

@@ -20,6 +20,8 @@ mod consequences;
 pub mod node;
 pub mod observe;
 #[doc(hidden)]
+pub mod preflight;
+#[doc(hidden)]
 pub mod relay;
 mod routes;
 pub mod services;

@@ -27,7 +27,6 @@ use featureops_core::replication::replica::Replica;
 use featureops_core::replication::unit_key::{KeyFile, UnitKeyStore};
 use featureops_core::{Caches, Core, usage};
 use featureops_evaluation::UnitKey;
-use featureops_serving::connectors::Connectors;
 use featureops_serving::fronts::Fronts;
 use featureops_serving::fronts::settings::Ports;
 use featureops_serving::host::Host;
@@ -44,6 +43,7 @@ use tonic_health::server::HealthReporter;
 
 use crate::config::NodeConfig;
 use crate::observe::doctor;
+use crate::preflight::{self, Checked};
 use crate::services::cluster::follow_members;
 use crate::transport::http;
 
@@ -129,21 +129,12 @@ impl Node {
         config: NodeConfig,
         keys: Arc<dyn UnitKeyStore>,
     ) -> Result<Self, StartError> {
-        let tls = Tls::open(&config.tls)
-            .map_err(StartError::new)?
-            .map(Arc::new);
-        if !config.fronts.certificates.is_empty() && config.tls.client_ca.is_none() {
-            return Err(StartError::new(
-                "flagd_certificates: needs tls.client_ca to verify client certificates",
-            ));
-        }
-
-        let peer_tls = PeerTls::open(&config.peer_tls)
-            .map_err(StartError::new)?
-            .map(Arc::new);
-        let connectors = Connectors::open(&config.connectors)
-            .await
-            .map_err(StartError::new)?;
+        let Checked {
+            tls,
+            peer_tls,
+            connectors,
+        } = preflight::check(&config)?;
+        connectors.connect().await;
         let is_secret = tls.is_some() || config.plain_text;
 
         // Bind the ports before opening the disk, so that a second node started by mistake touches nothing.
@@ -507,12 +498,7 @@ impl Peers {
                     listen(between, config, "peer_listen", wanted, has_tls).await?;
                 (Some(PeerListener(Arc::from(listener))), Some(address))
             }
-            None if config.join.is_empty() && config.advertise.is_empty() => (None, None),
-            None => {
-                return Err(StartError::new(
-                    "join, advertise: a cluster member needs a peer address; set --peer-listen",
-                ));
-            }
+            None => (None, None),
         };
 
         // Without peers the address is unused.
@@ -521,19 +507,6 @@ impl Peers {
             Some(peers) => peers.to_string(),
             None => address.to_string(),
         };
-
-        let unspecified = advertised
-            .parse::<SocketAddr>()
-            .ok()
-            .filter(|address| address.ip().is_unspecified());
-
-        if let Some(unspecified) = unspecified.filter(|_| peer_address.is_some()) {
-            return Err(StartError::new(format!(
-                "advertise: the other nodes cannot reach this one at '{unspecified}': set a reachable \
-                 address, e.g. --advertise flags-1:{}",
-                unspecified.port()
-            )));
-        }
 
         Ok(Self {
             listener: peers,
@@ -768,23 +741,7 @@ pub(crate) async fn listen(
     wanted: SocketAddr,
     is_secret: bool,
 ) -> Result<(Box<dyn Listener>, SocketAddr), StartError> {
-    let is_beyond = config.loopback_only && !wanted.ip().is_loopback() && !is_secret;
-    if is_beyond && setting == "peer_listen" {
-        return Err(StartError::new(format!(
-            "{setting}: '{wanted}' is not a loopback address, so peer traffic, including keys, would be \
-             sent in plain text: give every node certificates (--peer-tls-cert, --peer-tls-key, \
-             --peer-tls-ca), or listen on 127.0.0.1"
-        )));
-    }
-
-    if is_beyond {
-        return Err(StartError::new(format!(
-            "{setting}: '{wanted}' is not a loopback address, so tokens would be sent in plain text: give \
-             the node certificates (--tls-cert, --tls-key), or listen on 127.0.0.1; behind a TLS proxy, \
-             use --set plain_text=true"
-        )));
-    }
-
+    preflight::check_address(config, setting, wanted, is_secret)?;
     let listener = environment
         .transport
         .listen(wanted)

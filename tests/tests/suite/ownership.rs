@@ -332,6 +332,7 @@ fn owners_spread_over_five_nodes_and_leave_a_killed_one_and_a_killed_leader() {
             let mut doctor = site.command();
             doctor.args([
                 "doctor",
+                "--all",
                 "--server",
                 &format!("http://127.0.0.1:{}", site.port),
             ]);

@@ -233,7 +233,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
             let server = format!("http://127.0.0.1:{}", site.port);
             let ended = site
                 .command()
-                .args(["doctor", "--server", &server])
+                .args(["doctor", "--all", "--server", &server])
                 .args(root)
                 .checked_output()
                 .unwrap();

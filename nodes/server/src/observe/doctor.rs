@@ -11,13 +11,16 @@ mod connections;
 mod connectors;
 mod event_history;
 mod guardrails;
-pub(crate) mod language_model;
+mod language_model;
 mod log;
+pub(crate) mod members;
 pub(crate) mod relays;
 mod tasks;
 pub(super) mod tokens;
 mod unsent_lists;
+mod voters;
 pub(super) mod webhooks;
+pub(crate) mod whole_cluster;
 
 use std::sync::atomic::Ordering;
 
@@ -54,6 +57,8 @@ struct Finding {
     detail: String,
     remedy: &'static str,
     needed: bool,
+    /// Whether its detail is worth reading even without a fault.
+    is_notable: bool,
 }
 
 impl Finding {
@@ -70,6 +75,7 @@ impl Finding {
             detail,
             remedy,
             needed,
+            is_notable: false,
         }
     }
 
@@ -85,7 +91,11 @@ impl Finding {
 
     /// One that only informs.
     fn note(name: &'static str, detail: String) -> Self {
-        Self::advice(name, None, detail, "")
+        Self::advice(name, None, detail, "").notable(true)
+    }
+
+    fn notable(self, is_notable: bool) -> Self {
+        Self { is_notable, ..self }
     }
 
     fn check(self) -> Check {
@@ -93,6 +103,7 @@ impl Finding {
         Check {
             name: self.name.to_owned(),
             ok,
+            notice: ok && self.is_notable,
             detail: self.fault.unwrap_or(self.detail),
             remedy: if ok {
                 String::new()
@@ -146,6 +157,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.extend(guardrails::findings(host));
     findings.extend(event_history::finding(host));
     findings.extend(capacity::findings(host));
+    findings.extend(voters::finding(&health));
     findings.extend(placement_finding(host));
     findings.push(access_finding(host));
     findings.push(connections::finding(host));
@@ -204,6 +216,8 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
             .chain(tasks)
             .collect(),
         ready,
+        members: Vec::new(),
+        marks_notices: true,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         node: health.node,
         position: request::position(health.applied),
@@ -401,7 +415,7 @@ fn history_finding((flags, versions): (u64, u64)) -> Finding {
             MAX_HISTORY_BYTES >> 10
         ),
     };
-    Finding::note("histories", detail)
+    Finding::note("histories", detail).notable(flags > 0)
 }
 
 /// How full the ledgers of experiments are.
@@ -520,6 +534,7 @@ fn access_finding(host: &Host) -> Finding {
         detail,
         "start the node with --recover-admin to write an admin token to the data folder",
     )
+    .notable(!host.access.has_tokens() || host.access.default_access_notice().is_some())
 }
 
 /// Whether this node is in the cluster that others expect. If not, it must get no traffic, because it would

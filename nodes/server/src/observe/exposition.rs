@@ -136,6 +136,9 @@ fn with_checks(host: &Host, checked: &NodeHealth) -> String {
         health.last_log.unwrap_or_default(),
     );
 
+    let voters = health.members.iter().filter(|member| member.voter);
+    metrics.gauge("raft_voters", "voting members", voters.count());
+    metrics.gauge("raft_members", "all members", health.members.len());
     metrics.gauge("raft_term", "current Raft term", health.term);
     metrics.gauge(
         "raft_leads",

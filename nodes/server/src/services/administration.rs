@@ -283,12 +283,11 @@ impl AdministrationService for Administration {
     }
 
     async fn get_node_health(&self, request: Request<GetNodeHealthRequest>) -> Reply<NodeHealth> {
-        let mut health = doctor::look_around(&self.0).await;
-        if request.get_ref().check_model {
-            health
-                .checks
-                .extend(doctor::language_model::check(&self.0).await);
-        }
+        let asked = request.into_inner();
+        let health = match asked.all_members {
+            true => doctor::whole_cluster::of_all_nodes(&self.0, asked.check_model).await,
+            false => doctor::whole_cluster::of_this_node(&self.0, asked.check_model).await,
+        };
         Ok(Response::new(health))
     }
 }

@@ -33,7 +33,7 @@ use tonic::{Request, Response, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::is_reachable;
-use crate::observe::doctor::relays;
+use crate::observe::doctor::{members, relays};
 use crate::services::person;
 
 /// How long a bootstrapping node waits to become leader.
@@ -43,6 +43,8 @@ const COMMIT_LOOK: Duration = Duration::from_millis(10);
 const COMMIT_LOOKS: usize = 100;
 /// How often the leader checks that the members are recorded.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a member has to say how it sees the cluster.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum owner moves listed in a response.
 const MOVES_TOLD_MAX: usize = 1_000;
 
@@ -172,11 +174,12 @@ fn told(change: &Change) -> String {
     }
 }
 
-/// Records changes that no caller recorded, such as a node joining on its own or a lost record. Runs until
-/// shutdown.
+/// Records changes that no caller recorded, such as a node joining on its own or a lost record, and keeps
+/// this node answering the other members' questions. Runs until shutdown.
 pub async fn follow_members(host: Arc<Host>) {
     let mut seen = 0;
     loop {
+        members::listen(&host);
         supervisor::sleep(NOTE_INTERVAL).await;
         if !host.replica.health().leads || !host.replica.read(State::is_initialized) {
             continue;
@@ -355,6 +358,13 @@ impl Clusters {
     }
 }
 
+/// The members as this node knows them, without asking any.
+pub(crate) fn view(host: &Host) -> Cluster {
+    let mut cluster = cluster_of(&host.replica.health());
+    host.replica.read(|state| note_of(&mut cluster, state));
+    cluster
+}
+
 /// Adds the log's records of the members.
 fn note_of(cluster: &mut Cluster, state: &State) {
     for record in state.members() {
@@ -455,8 +465,15 @@ pub fn cluster_of(health: &Health) -> Cluster {
 #[tonic::async_trait]
 impl ClusterService for Clusters {
     async fn get_cluster(&self, request: Request<GetClusterRequest>) -> Reply<Cluster> {
+        let asked = request.into_inner();
         let mut cluster = self.cluster().await;
-        if request.into_inner().digest {
+        // The members refuse a node that is excluded, which says nothing about them.
+        if asked.ask_members && cluster.excluded.is_empty() {
+            let answers = members::ask(&self.0, members::Question::default(), VIEW_TIMEOUT).await;
+            members::complete(&mut cluster, &answers);
+        }
+
+        if asked.digest {
             let replica = self.0.replica.clone();
             let digested = self.0.beside(move || {
                 let state = replica.copy();

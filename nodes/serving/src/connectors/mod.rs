@@ -76,14 +76,27 @@ pub struct Connectors {
 impl Connectors {
     /// Fails for invalid settings, but not for an unreachable server.
     pub async fn open(settings: &Settings) -> Result<Self> {
+        let connectors = Self::unconnected(settings)?;
+        connectors.connect().await;
+        Ok(connectors)
+    }
+
+    /// Tries the feature store, so that its health is known from the start.
+    #[doc(hidden)]
+    pub async fn connect(&self) {
+        if let Some(store) = &self.features {
+            store.check_connection().await;
+        }
+    }
+
+    /// As [`Self::open`], but calls no server.
+    #[doc(hidden)]
+    pub fn unconnected(settings: &Settings) -> Result<Self> {
         settings.kafka.check()?;
         check_id(&settings.kafka.environment)
             .map_err(|error| format!("kafka.environment: {error}"))?;
         let destination = Destination::new(&settings.warehouse)?;
         let features = FeatureStore::new(&settings.redis)?;
-        if let Some(store) = &features {
-            store.check_connection().await;
-        }
         Ok(Self {
             settings: settings.clone(),
             features,

@@ -31,7 +31,7 @@ fn a_quiet_week_passes_and_the_node_stays_healthy() {
         assert_eq!(users_with(&operator, "sale", 1), 0);
 
         assert_eq!((story.now_ms() - start_ms) / 1_000, 7 * 86_400);
-        let checks = operator.run("doctor");
+        let checks = operator.run("doctor --all");
         assert!(
             checks.contains("task: schedules") && !checks.contains("restart"),
             "{checks}"

@@ -22,6 +22,11 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Days after which a backup is old.
 const BACKUP_DAYS_MAX: i64 = 7;
 
+const CLOCKS: &str = "members' clocks";
+const HEARTBEATS: &str = "heartbeats";
+/// The checks that compare the other members with this node.
+pub(super) const COMPARISONS: [&str; 2] = [CLOCKS, HEARTBEATS];
+
 /// Runs these checks. `members` is empty if the peers were not queried.
 pub fn findings(
     host: &Host,
@@ -46,7 +51,7 @@ pub fn findings(
 
     if members.len() > 1 {
         all.extend([reach_finding(members), pace_finding(health.node, members)]);
-        all.extend([clock_finding(members), lag_finding(health)]);
+        all.extend([clock_finding(health.node, members), lag_finding(health)]);
     }
 
     all
@@ -113,6 +118,7 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
         detail,
         "run featureops backup create FOLDER --with-history --with-unit-key, and check your scheduled backup job",
     )
+    .notable(backup.is_none())
 }
 
 fn level_finding(level: u32, level_max: u32) -> Finding {
@@ -120,7 +126,7 @@ fn level_finding(level: u32, level_max: u32) -> Finding {
         true => format!("{level}; this build supports {level_max} (featureops upgrade plan)"),
         false => level.to_string(),
     };
-    Finding::note("feature level", detail)
+    Finding::note("feature level", detail).notable(level_max > level)
 }
 
 fn reach_finding(members: &[Surveyed]) -> Finding {
@@ -185,7 +191,7 @@ fn pace_finding(own_node: u64, members: &[Surveyed]) -> Finding {
     };
 
     Finding::advice(
-        "heartbeats",
+        HEARTBEATS,
         fault,
         match others {
             0 => format!("every {heartbeat_ms} ms; no other member answers"),
@@ -196,7 +202,7 @@ fn pace_finding(own_node: u64, members: &[Surveyed]) -> Finding {
     )
 }
 
-fn clock_finding(members: &[Surveyed]) -> Finding {
+fn clock_finding(own_node: u64, members: &[Surveyed]) -> Finding {
     let off = |member: &&Surveyed| {
         let ahead = member.clock_ahead_ms.unsigned_abs();
         member.fault.is_none() && ahead > CLOCK_MS_MAX.saturating_add(member.answer_ms / 2)
@@ -216,7 +222,19 @@ fn clock_finding(members: &[Surveyed]) -> Finding {
         )
     };
 
-    let faults: Vec<String> = members.iter().filter(off).map(told).collect();
+    let mut faults: Vec<String> = members.iter().filter(off).map(told).collect();
+    let ahead = members
+        .iter()
+        .filter(off)
+        .filter(|member| member.clock_ahead_ms > 0);
+    let is_on_one_side = [0, faults.len()].contains(&ahead.count());
+    if faults.len() >= 2 && faults.len() + 1 == members.len() && is_on_one_side {
+        faults.insert(
+            0,
+            format!("node {own_node} disagrees with all other members"),
+        );
+    }
+
     let heard = members.iter().filter(|member| member.fault.is_none());
     let most = heard
         .clone()
@@ -225,7 +243,7 @@ fn clock_finding(members: &[Surveyed]) -> Finding {
         .unwrap_or_default();
 
     Finding::advice(
-        "members' clocks",
+        CLOCKS,
         (!faults.is_empty()).then(|| faults.join("; ")),
         match heard.count() {
             0 | 1 => "no other member answers".to_owned(),
@@ -266,9 +284,7 @@ fn lag_finding(health: &Health) -> Finding {
         match health.leads {
             true => format!("no member is more than {most} entries behind"),
             false => {
-                format!(
-                    "{own_lag} local entries are not yet applied; only the leader knows the other members' lag"
-                )
+                format!("{own_lag} local entries are not yet applied")
             }
         },
         "a new or restarted member catches up automatically; otherwise check its disk, network and CPU",
@@ -352,7 +368,7 @@ mod tests {
         );
 
         assert_eq!(
-            fault(clock_finding(&three)),
+            fault(clock_finding(1, &three)),
             None,
             "nobody knows the clock of who is silent"
         );
@@ -393,10 +409,22 @@ mod tests {
             member(3, -5_000, None),
         ];
 
-        let told = fault(clock_finding(&three)).unwrap();
+        let told = fault(clock_finding(1, &three)).unwrap();
         assert!(
             told.contains("node 2's clock is 1500 ms ahead") && told.contains("5000 ms behind"),
             "{told}"
+        );
+
+        let outvoted = [
+            member(1, 0, None),
+            member(2, 5_000, None),
+            member(3, 5_010, None),
+        ];
+        assert!(!told.contains("disagrees"), "{told}");
+        assert!(
+            fault(clock_finding(1, &outvoted))
+                .unwrap()
+                .starts_with("node 1 disagrees")
         );
 
         let members =

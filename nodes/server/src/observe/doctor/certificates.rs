@@ -10,25 +10,11 @@ use super::Finding;
 /// Days that a certificate should still be good for.
 pub(super) const DAYS_MIN: i64 = 14;
 
-/// Checks that this node's certificate matches its advertised name, and when it and its peers' certificates
-/// expire.
+/// Checks that this node's certificate matches its advertised name, and when it expires.
+///
+/// Each node reports only its own. A connection outlives a renewal, so what a peer once presented may be outdated.
 pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
-    let own_expiry = ("this node's".to_owned(), tls.expires_ms());
-    let shown = tls
-        .shown()
-        .into_iter()
-        .map(|(address, end_ms)| (format!("that of {address}"), Some(end_ms)));
-
-    let all: Vec<(String, Option<i64>)> = std::iter::once(own_expiry).chain(shown).collect();
-    let told = |(whose, end_ms): &(String, Option<i64>)| match end_ms {
-        Some(end_ms) => format!("{whose} {}", ends_text(*end_ms, now_ms).1),
-        None => format!("cannot read when {whose} expires"),
-    };
-
-    let is_soon = |(_, end_ms): &&(String, Option<i64>)| {
-        end_ms.is_some_and(|end_ms| ends_text(end_ms, now_ms).0 < DAYS_MIN)
-    };
-    let soon: Vec<String> = all.iter().filter(is_soon).map(told).collect();
+    let (soon, detail) = expiry(tls.expires_ms(), now_ms);
     let unused = tls.fault().map(|why| {
         format!("the new files were rejected and the previous ones remain in use: {why}")
     });
@@ -39,8 +25,8 @@ pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
     Finding::advice(
         "peer certificate",
         (!faults.is_empty()).then(|| faults.join("; ")),
-        all.iter().map(told).collect::<Vec<_>>().join("; "),
-        "replace that node's peer_tls.cert and peer_tls.key, with its advertised host (advertise, or else \
+        detail,
+        "replace the node's peer_tls.cert and peer_tls.key, with its advertised host (advertise, or else \
          peer_listen) in subjectAltName; they are reloaded within seconds, or on SIGHUP",
     )
 }
@@ -63,20 +49,21 @@ pub(super) fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
     )
 }
 
+/// A fault if the certificate expires soon, and a description.
+fn expiry(end_ms: Option<i64>, now_ms: i64) -> (Option<String>, String) {
+    let Some(end_ms) = end_ms else {
+        return (None, "in use; its expiry date cannot be read".to_owned());
+    };
+    let (days, text) = ends_text(end_ms, now_ms);
+    ((days < DAYS_MIN).then(|| text.clone()), text)
+}
+
 /// When the listeners' certificate expires.
 pub fn of_listeners(tls: &Tls, now_ms: i64) -> Finding {
-    let ends = tls.expires_ms().map(|end_ms| ends_text(end_ms, now_ms));
+    let (soon, detail) = expiry(tls.expires_ms(), now_ms);
     let fault = tls.fault().map(|why| {
         format!("the new files were rejected and the previous ones remain in use: {why}")
     });
-    let soon = ends
-        .as_ref()
-        .filter(|(days, _)| *days < DAYS_MIN)
-        .map(|(_, text)| text.clone());
-    let detail = ends.map_or_else(
-        || "in use; its expiry date cannot be read".to_owned(),
-        |(_, text)| text,
-    );
     Finding::advice(
         "certificate",
         fault.or(soon),

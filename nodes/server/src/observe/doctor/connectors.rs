@@ -29,6 +29,7 @@ pub fn check(connector: Connector) -> Check {
     Check {
         name: id,
         ok: healthy,
+        notice: healthy && (lost > 0 || connector.pending_erasures > 0),
         detail,
         remedy: if healthy { "" } else { REMEDY }.to_owned(),
     }

@@ -71,6 +71,7 @@ fn check(kind: &str, tasks: &[&TaskHealth]) -> Check {
         return Check {
             name,
             ok: true,
+            notice: tasks.iter().any(|task| task.crashes > 0),
             detail,
             remedy: String::new(),
         };
@@ -90,6 +91,7 @@ fn check(kind: &str, tasks: &[&TaskHealth]) -> Check {
     Check {
         name,
         ok: false,
+        notice: false,
         detail: failures.join("; "),
         remedy,
     }
