@@ -195,6 +195,7 @@ class World:
             files |= Folders.files(None, folder)
         # A node that is killed while it tests a place leaves its test file, which holds no data.
         files = {name: content for name, content in files.items() if "/probe-" not in name}
+        files = {name: content for name, content in files.items() if not name.endswith("/cluster-id")}
         assert all(name.endswith(".parquet") for name in files), list(files)
         listed = [name for name in files if "/unlisted/" not in name]
         assert len(listed) == int(self.cluster.read("history status")["files"]), listed

@@ -9,6 +9,7 @@ use featureops_cluster::environment::{BoxFuture, Compute};
 use featureops_cluster::storage::memory::MemoryDisk;
 use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
+use featureops_serving::host::Host;
 use parking_lot::Mutex;
 
 use super::compute::OneAtATime;
@@ -108,6 +109,12 @@ impl<'a> Peer<'a> {
     /// A connection without a token.
     pub fn connection(&self) -> Connection {
         self.connection.clone()
+    }
+
+    /// As [`Story::host`].
+    pub fn host(&self) -> Arc<Host> {
+        let node = self.node.borrow();
+        Arc::clone(node.as_ref().expect("the node is running").host())
     }
 
     /// From now on, decoding a request takes this long.

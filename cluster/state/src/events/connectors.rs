@@ -90,6 +90,12 @@ impl Outbox {
         self.bytes
     }
 
+    #[doc(hidden)]
+    #[must_use]
+    pub fn max_bytes(&self) -> u64 {
+        self.header.max_bytes
+    }
+
     #[must_use]
     pub fn records(&self) -> u64 {
         self.records

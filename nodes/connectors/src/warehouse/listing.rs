@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{ObjectStore as _, ObjectStoreExt as _};
 
-use super::{Destination, Store, absent_is_none};
+use super::{Destination, Store, absent_is_none, explained};
 use crate::Result;
 
 const MAX_FILES: usize = 1_000_000;
@@ -74,7 +74,7 @@ impl Destination {
 
         Box::pin(async move {
             list.await
-                .map_err(|error| format!("cannot list {folder}: {error}"))
+                .map_err(|error| format!("cannot list {folder}: {}", explained(&error)))
         })
     }
 
@@ -130,7 +130,7 @@ impl Destination {
         };
         Box::pin(async move {
             let found = absent_is_none(open.await)
-                .map_err(|error| format!("cannot read {path}: {error}"))?;
+                .map_err(|error| format!("cannot read {path}: {}", explained(&error)))?;
             Ok(found.is_some())
         })
     }

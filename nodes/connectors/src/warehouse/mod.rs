@@ -3,6 +3,8 @@
 #[doc(hidden)]
 pub mod internal;
 mod listing;
+#[doc(hidden)]
+pub mod space;
 mod table;
 
 use std::path::PathBuf;
@@ -16,6 +18,7 @@ use object_store::path::Path;
 use object_store::{ObjectStoreExt as _, RetryConfig};
 pub use table::{Cell, Table};
 
+use self::space::Space;
 use crate::Result;
 use crate::settings::choice;
 
@@ -98,7 +101,7 @@ impl Destination {
         Box::pin(async move {
             self.write(path, bytes)
                 .await
-                .map_err(|error| format!("cannot write {path}: {error}"))
+                .map_err(|error| format!("cannot write {path}: {}", explained(&error)))
         })
     }
 
@@ -115,7 +118,7 @@ impl Destination {
             }
         };
         Box::pin(async move {
-            absent_is_none(read.await).map_err(|error| format!("cannot read {path}: {error}"))
+            absent_is_none(read.await).map_err(|error| format!("cannot read {path}: {}", explained(&error)))
         })
     }
 
@@ -140,23 +143,32 @@ impl Destination {
         Box::pin(async move {
             absent_is_none(delete.await)
                 .map(drop)
-                .map_err(|error| format!("cannot delete {path}: {error}"))
+                .map_err(|error| format!("cannot delete {path}: {}", explained(&error)))
         })
     }
 
     /// Whether a tenth of the disk, or 1 GiB if that is less, stays free after writing so many bytes.
     pub fn has_room(&self, bytes: u64) -> bool {
-        let Store::Folder(root) = &self.0 else {
-            return true;
-        };
-        root.ancestors()
-            .find_map(|folder| rustix::fs::statvfs(folder).ok())
-            .is_none_or(|disk| {
-                let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-                let total = disk.f_blocks.saturating_mul(disk.f_frsize);
-                // Some network file systems report no size.
-                total == 0 || free >= bytes + (total / 10).min(1 << 30)
-            })
+        match &self.0 {
+            Store::Folder(root) => fits(root, bytes),
+            Store::S3 { .. } => true,
+        }
+    }
+
+    /// As [`Self::has_room`], without blocking.
+    #[doc(hidden)]
+    pub fn check_room(&self, bytes: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Store::Folder(root) = &self.0 else {
+                return Ok(());
+            };
+            let folder = root.clone();
+            match tokio::task::spawn_blocking(move || fits(&folder, bytes)).await {
+                Ok(true) => Ok(()),
+                Ok(false) => Err(space::lacks_room(&root.display().to_string())),
+                Err(error) => Err(error.to_string()),
+            }
+        })
     }
 
     async fn write(&self, path: &str, bytes: Vec<u8>) -> std::io::Result<()> {
@@ -173,6 +185,23 @@ impl Destination {
             }
         };
         Ok(())
+    }
+}
+
+/// If the volume cannot be measured, the write itself reports what is wrong.
+fn fits(folder: &std::path::Path, bytes: u64) -> bool {
+    Space::of(folder).ok().is_none_or(|space| space.has_room(bytes))
+}
+
+/// Puts the likely fix before S3's long answer, which is often cut.
+fn explained(error: &std::io::Error) -> String {
+    let text = error.to_string();
+
+    // The client has no kind of error for this in a listing.
+    if text.contains("403 Forbidden") || text.contains("401 Unauthorized") {
+        format!("S3 refuses this node's keys or role; after changing its AWS_* variables, restart it ({text})")
+    } else {
+        text
     }
 }
 

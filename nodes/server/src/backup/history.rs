@@ -6,9 +6,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use featureops_automation::history::parts;
+use featureops_connectors::warehouse::Destination;
 use featureops_history::entries::{part_id, path};
 use featureops_history::format::Table;
 use featureops_history::internal::verify;
@@ -22,6 +24,7 @@ use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::history::{HISTORY, WRITER};
 use featureops_state::store::CLUSTER;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::PIECE_BYTES;
 use super::encryption::Passphrase;
@@ -31,6 +34,9 @@ const MAX_NAMED_FILES: usize = 20;
 const MAX_CAUSE_CHARS: usize = 600;
 /// After so many failed reads in a row the store counts as down, because each may take a timeout.
 const MAX_FAILURES: u32 = 10;
+/// A read that takes longer than this is slow, and the store is asked whether it still answers.
+const SLOW_READ: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The folder that files are unpacked into, until all are there.
 const UNPACKING: &str = "history.part";
 
@@ -38,6 +44,16 @@ struct Listed {
     part: String,
     root: String,
     path: String,
+}
+
+/// Ends once the store fails to answer a small request, which tells a store that hangs from a slow download.
+async fn silence(place: &Destination, path: &str) {
+    loop {
+        sleep(SLOW_READ).await;
+        if timeout(ANSWER_TIMEOUT, place.has(path)).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Reads the files that a state lists.
@@ -49,6 +65,8 @@ pub struct Copier {
     /// A path, and the bytes that are not sent yet.
     current: Option<(String, Bytes)>,
     failures: u32,
+    /// Their other files are not tried, because each would take as long to fail.
+    hanging_roots: BTreeSet<String>,
     summary: BackupHistory,
 }
 
@@ -75,6 +93,7 @@ impl Copier {
             listed,
             current: None,
             failures: 0,
+            hanging_roots: BTreeSet::new(),
             summary: BackupHistory::default(),
         }
     }
@@ -141,18 +160,26 @@ impl Copier {
         if self.failures >= MAX_FAILURES {
             return Err(format!("was not tried after {MAX_FAILURES} failed reads"));
         }
-        let found = async {
-            self.host
-                .history_store
-                .open(&file.root)?
-                .get(&file.path)
-                .await
+        if self.hanging_roots.contains(&file.root) {
+            return Err("was not tried, because its store does not answer".to_owned());
         }
-        .await;
 
+        let began = Instant::now();
+        let found = match self.host.history_store.open(&file.root) {
+            Ok(place) => tokio::select! {
+                found = place.get(&file.path) => found,
+                () = silence(&place, &file.path) => Err("its store does not answer".to_owned()),
+            },
+            Err(error) => Err(error),
+        };
+
+        if found.is_err() && began.elapsed() >= SLOW_READ + ANSWER_TIMEOUT {
+            self.hanging_roots.insert(file.root.clone());
+        }
         self.failures = if found.is_ok() { 0 } else { self.failures + 1 };
+        let node = self.host.replica.health().node;
         let bytes = found
-            .map_err(|error| format!("cannot be read ({error})"))?
+            .map_err(|error| format!("cannot be read by node {node} ({error})"))?
             .ok_or("is missing")?;
 
         // An empty file stands for one that is lost for good.

@@ -271,6 +271,9 @@ fn with_checks(host: &Host, checked: &NodeHealth) -> String {
     );
 
     metrics.history(host);
+    for series in super::storage::series(host) {
+        metrics.gauges(series.name, series.help, series.label, series.values);
+    }
     metrics.connectors(&connectors::status(host));
     metrics.text()
 }

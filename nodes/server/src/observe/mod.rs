@@ -4,6 +4,7 @@ pub mod doctor;
 pub mod exposition;
 mod otlp;
 mod rollouts;
+mod storage;
 pub mod telemetry;
 
 pub use featureops_core::observation;

@@ -51,8 +51,13 @@ pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
             .read(|state| entries_through(state, checkpoint.value.writing));
         let replica = host.replica.clone();
         let input = entries.clone();
+        let node = host.replica.health().node;
+        let blamed = |error| format!("node {node} cannot export: {error}");
+
+        // Checked first, so that the retries of a full volume encode nothing.
+        destination.check_room(0).await.map_err(blamed)?;
         for (path, bytes) in super::compute(move || rows::files(&replica, &input)).await? {
-            destination.put(&path, bytes).await?;
+            destination.put(&path, bytes).await.map_err(blamed)?;
         }
         checkpoint.acknowledge(&entries).await?;
     }

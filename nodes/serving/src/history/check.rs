@@ -31,7 +31,7 @@ use tonic::Status;
 
 use super::probe::{nonce, test_file};
 use super::{
-    NEEDS_URL, POLL_INTERVAL, files, home, lacks_url, problem, record, root_in, save, settings,
+    NEEDS_URL, POLL_INTERVAL, fault_of_node, files, home, lacks_url, marker, problem, record, root_in, save, settings,
     shorten,
 };
 use crate::connectors::compute;
@@ -240,7 +240,7 @@ pub(super) async fn run(host: &Host, leads: bool) -> Result<Checked> {
     };
 
     if let Err(error) = Box::pin(check.compare(&id, &before)).await {
-        check.untidy(format!("the history's files cannot be checked: {error}"));
+        check.untidy(fault_of_node(host, "check the history's files", &error));
     }
     let Check {
         mut problems,
@@ -360,6 +360,15 @@ impl Check<'_> {
 
             self.former
                 .retain(|root| *root != LOCAL && *root != self.home);
+        }
+
+        if !self.give_up {
+            marker::verify(host, &self.home).await?;
+        }
+
+        // The folder in the data folder is created and marked with its first file.
+        if self.give_up || self.leads && self.home != LOCAL {
+            marker::mark(host, &self.home).await?;
         }
 
         others.remove(&self.home);
@@ -491,12 +500,7 @@ impl Check<'_> {
     async fn put(&mut self, path: &str, bytes: Bytes) -> Result<()> {
         let home = self.host.history_store.open(&self.home)?;
         let size = bytes.len() as u64;
-        if !home.has_room(size) {
-            return Err(format!(
-                "the disk of {} is nearly full; free some space",
-                self.location(&self.home)
-            ));
-        }
+        self.host.history_store.check_room(&self.home, size).await?;
         home.put(path, bytes.into()).await?;
         self.found
             .entry(self.home.clone())

@@ -3,8 +3,11 @@
 mod check;
 pub mod clickhouse;
 mod erasure;
+mod marker;
 mod probe;
 mod upkeep;
+#[doc(hidden)]
+pub mod volumes;
 mod writer;
 
 /// Not a stable interface.
@@ -32,6 +35,7 @@ use bytes::Bytes;
 use featureops_actors::supervisor::Task;
 use featureops_automation::history::{gaps, parts, unavailable};
 use featureops_connectors::Result;
+use featureops_connectors::warehouse::space::{Space, lacks_room};
 use featureops_connectors::warehouse::{Destination, Settings};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::store;
@@ -68,6 +72,7 @@ pub struct Store {
     home: Mutex<String>,
     /// This node's number, once it has looked at the store.
     node: AtomicU64,
+    gauges: volumes::Gauges,
 }
 
 impl Store {
@@ -87,7 +92,24 @@ impl Store {
             opened: Mutex::default(),
             home: Mutex::default(),
             node: AtomicU64::new(0),
+            gauges: volumes::Gauges::default(),
         })
+    }
+
+    /// Makes the history's volume seem to have this space, so that a simulation can fill it.
+    #[doc(hidden)]
+    pub fn simulate_space(&self, space: Option<Space>) {
+        *self.gauges.simulated.lock() = space;
+    }
+
+    /// Fails if so many more bytes would leave a root's volume less than its reserve.
+    async fn check_room(&self, root: &str, bytes: u64) -> Result<()> {
+        let simulated = *self.gauges.simulated.lock();
+        match simulated {
+            None => self.open(root)?.check_room(bytes).await,
+            Some(space) if space.has_room(bytes) => Ok(()),
+            Some(_) => Err(lacks_room(&self.location(root))),
+        }
     }
 
     /// # Errors
@@ -227,6 +249,12 @@ fn record(state: &State, id: &str) -> HistoryCheck {
 /// Cuts a message to what a record holds.
 fn shorten(text: &str) -> String {
     text.chars().take(500).collect()
+}
+
+/// Every node shows the leader's faults, so each names the node that met it.
+fn fault_of_node(host: &Host, action: &str, cause: &str) -> String {
+    let node = host.replica.health().node;
+    shorten(&format!("node {node} cannot {action}: {cause}"))
 }
 
 fn lacks_url(host: &Host, state: &State) -> bool {
@@ -459,7 +487,7 @@ pub fn status(host: &Host, state: &State) -> History {
     history
 }
 
-/// Records that were lost to a full buffer or a full disk.
+/// Records that were lost to a full buffer, or that an earlier release gave up for a full disk.
 #[must_use]
 pub fn lost(state: &State) -> u64 {
     state.outbox(HISTORY).map_or(0, |outbox| outbox.lost())

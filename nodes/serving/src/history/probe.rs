@@ -17,7 +17,7 @@ use featureops_proto::log::HistoryCheck;
 use featureops_state::State;
 use featureops_state::history::CHECK_LEVEL;
 
-use super::{POLL_INTERVAL, files, home, lacks_url, record, root_in, save, shorten};
+use super::{POLL_INTERVAL, fault_of_node, files, home, lacks_url, marker, record, root_in, save, shorten, volumes};
 use crate::host::Host;
 
 /// The id of the record that asks.
@@ -181,6 +181,7 @@ fn samples(state: &State) -> Vec<(String, String)> {
 }
 
 async fn look(host: &Host, unproven: Option<&str>) -> Result<()> {
+    marker::verify(host, &host.replica.read(home)).await?;
     for (root, path) in host.replica.read(samples) {
         let location = host.history_store.location(&root);
         let found = async { host.history_store.open(&root)?.has(&path).await };
@@ -203,6 +204,7 @@ pub(super) async fn run(host: Arc<Host>) {
     let mut proven = String::new();
     loop {
         supervisor::sleep(POLL_INTERVAL).await;
+        volumes::measure_shared(&host);
         let (root, probe, asked, is_used) = host.replica.read(|state| {
             let is_used = state.history_header().is_some() && state.feature_level() >= CHECK_LEVEL;
             (
@@ -268,7 +270,7 @@ pub(super) async fn run(host: Arc<Host>) {
             }
 
             proven = if seen.is_ok() { root } else { String::new() };
-            let fault = |error| shorten(&format!("node {node} cannot use the history: {error}"));
+            let fault = |cause: String| fault_of_node(&host, "use the history", &cause);
             own_check.problems = Vec::from_iter(seen.err().map(fault));
         }
 

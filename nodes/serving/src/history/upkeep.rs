@@ -13,7 +13,7 @@ use featureops_state::history::{CHECK_LEVEL, HISTORY, MAX_PARTS, WRITER};
 use featureops_state::store::{CLUSTER, delete_record};
 
 use super::{
-    POLL_INTERVAL, check, erasure, files, home, lacks_url, record, save, settings, shorten,
+    POLL_INTERVAL, check, erasure, fault_of_node, files, home, lacks_url, record, save, settings,
 };
 use crate::host::Host;
 
@@ -165,7 +165,10 @@ async fn maintain(host: &Arc<Host>, erasures: &[HistoryErasure], obstacle: Optio
         }
     }
 
-    progress.error = shorten(&done.err().unwrap_or_default());
+    progress.error = done
+        .err()
+        .map(|cause| fault_of_node(host, "maintain the history", &cause))
+        .unwrap_or_default();
     if !progress.error.is_empty() && progress.error != before.error {
         tracing::warn!(
             error = progress.error,

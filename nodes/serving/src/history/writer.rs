@@ -1,7 +1,8 @@
 //! Moves the history's outbox into files.
 //!
 //! A part's range is committed before its files are written, and it determines their names and rows. Whoever repeats an
-//! interrupted write therefore replaces the files with the same ones.
+//! interrupted write therefore replaces the files with the same ones. While the files cannot be written, for whatever
+//! reason, their events stay in the outbox.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +10,12 @@ use std::time::Duration;
 use featureops_actors::supervisor;
 use featureops_connectors::Result;
 use featureops_history::entries::{Encoded, encode_entries, part_id, path};
-use featureops_proto::log::{HistoryPart, HistoryProgress, OutboxEntry, history_part};
+use featureops_proto::log::{HistoryPart, HistoryProgress, OutboxEntry};
 use featureops_state::State;
 use featureops_state::history::{FLUSH, HISTORY};
 use featureops_state::store::{ABSENT, CLUSTER};
 
-use super::{POLL_INTERVAL, home, lacks_url, may_run, save, shorten};
+use super::{POLL_INTERVAL, fault_of_node, home, lacks_url, marker, may_run, save};
 use crate::host::Host;
 
 /// The id of this task's [`HistoryProgress`].
@@ -23,7 +24,6 @@ const PART_BYTES: u64 = 4 << 20;
 /// Queries read the outbox too, so waiting only keeps files from being tiny.
 const PART_AGE_MS: i64 = 15 * 60_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-const DISK_FULL: &str = "the disk was nearly full";
 
 pub(super) async fn run(host: Arc<Host>) {
     loop {
@@ -37,33 +37,18 @@ pub(super) async fn run(host: Arc<Host>) {
 
         let written = write(&host, part, etag).await;
         let before = host.replica.read(|state| state.history_progress(ERRORS));
-        let (error, lost) = match &written {
-            Ok(0) => (String::new(), 0),
-            Ok(lost) => (
-                format!(
-                    "events are being lost, because {DISK_FULL}; free some space, or lower --max-size"
-                ),
-                *lost,
-            ),
-            Err(error) => (shorten(error), 0),
+        let error = match &written {
+            Ok(()) => String::new(),
+            Err(cause) => fault_of_node(&host, "write the history, so events wait", cause),
         };
 
-        if error != before.error && !error.is_empty() {
-            tracing::warn!(%error, "the event history cannot be written");
-        }
-        if error != before.error || lost > 0 {
+        if error != before.error {
+            if !error.is_empty() {
+                tracing::warn!(%error, "the event history cannot be written");
+            }
+
             // If this fails, so does the log, and the next attempt reports again.
-            let _ = save(
-                &host,
-                ERRORS,
-                &HistoryProgress {
-                    error,
-                    lost: before.lost + lost,
-                    ..before
-                },
-                "",
-            )
-            .await;
+            let _ = save(&host, ERRORS, &HistoryProgress { error, ..before }, "").await;
         }
 
         if written.is_err() {
@@ -106,8 +91,12 @@ fn due(host: &Host, state: &State) -> Option<(HistoryPart, String)> {
     Some((part, begun.etag))
 }
 
-/// Returns how many records were given up.
-async fn write(host: &Arc<Host>, begun: HistoryPart, mut etag: String) -> Result<u64> {
+async fn write(host: &Arc<Host>, begun: HistoryPart, mut etag: String) -> Result<()> {
+    let store = &host.history_store;
+    marker::verify(host, &begun.root).await?;
+    store.check_room(&begun.root, 0).await?;
+    marker::mark(host, &begun.root).await?;
+
     let id = part_id(&begun);
     if etag == ABSENT {
         etag = save(host, &id, &begun, ABSENT).await?;
@@ -123,7 +112,6 @@ async fn write(host: &Arc<Host>, begun: HistoryPart, mut etag: String) -> Result
             .collect()
     });
 
-    let records = entries.iter().map(|entry| entry.records).sum();
     let replica = host.replica.clone();
     let encode = move || {
         encode_entries(entries.iter().map(AsRef::as_ref), &|number| {
@@ -135,31 +123,19 @@ async fn write(host: &Arc<Host>, begun: HistoryPart, mut etag: String) -> Result
         files, mut part, ..
     } = crate::connectors::compute(encode).await?;
     if (part.first_sequence, part.last_sequence) != (begun.first_sequence, begun.last_sequence) {
-        return Ok(0);
+        return Ok(());
     }
     part.root = begun.root;
-    let destination = host.history_store.open(&part.root)?;
+    store
+        .check_room(&part.root, part.files.values().sum())
+        .await?;
 
-    // The log may be on the same disk, and must not be the one that finds it full.
-    let has_room = destination.has_room(part.files.values().sum());
+    let destination = store.open(&part.root)?;
     for (table, bytes) in files {
-        if has_room {
-            destination.put(&path(&part, table), bytes.into()).await?;
-        } else {
-            destination.delete(&path(&part, table)).await?;
-        }
+        destination.put(&path(&part, table), bytes.into()).await?;
     }
 
-    if !has_room {
-        (part.files, part.events) = Default::default();
-        part.gaps.push(history_part::Gap {
-            start_ms: part.first_ms,
-            end_ms: part.last_ms,
-            lost: records,
-            cause: DISK_FULL.to_owned(),
-        });
-    }
-
-    save(host, &id, &part, &etag).await?;
-    Ok(if has_room { 0 } else { records })
+    // The volume may have gone meanwhile, and saving the part drops its events from the outbox.
+    marker::verify(host, &part.root).await?;
+    save(host, &id, &part, &etag).await.map(drop)
 }

@@ -9,6 +9,7 @@ mod groups;
 mod growth;
 mod harness;
 mod history;
+mod history_volume;
 mod identities;
 mod inputs;
 mod matrix;

@@ -1,8 +1,9 @@
-//! Warns before something is full: a collection, the disk, or the history while experiments need its files.
+//! Warns before something is full: a collection, a volume, or the history while experiments need its files.
 
 use featureops_automation::history::parts;
 use featureops_automation::insights::standing_text;
 use featureops_proto::unix_ms;
+use featureops_serving::history::volumes::{DATA, Space, Volume, volumes};
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_text::format::{count_text, key_of};
@@ -11,28 +12,63 @@ use super::Finding;
 
 /// The share of a limit from which it is near.
 const NEAR: f64 = 0.8;
-/// A disk is nearly full with less than this share of it free, and fewer than these bytes.
-const FREE: (f64, u64) = (0.05, 1 << 30);
 
 /// The free and the total bytes of the data folder's disk. `None` in a simulation, or if they cannot be read.
 pub fn disk_bytes(host: &Host) -> Option<(u64, u64)> {
-    let disk = host
+    let space = host
         .observe_process
-        .then(|| rustix::fs::statvfs(host.history_store.data_folder()).ok())??;
-    Some((
-        disk.f_bavail.saturating_mul(disk.f_frsize),
-        disk.f_blocks.saturating_mul(disk.f_frsize),
+        .then(|| Space::of(host.history_store.data_folder()).ok())??;
+    Some((space.free, space.total))
+}
+
+fn space_text(volume: &Volume) -> String {
+    match &volume.space {
+        Err(cause) => format!("its free space is unknown, because {cause}"),
+        Ok(Space { total: 0, .. }) => "its file system reports no size".to_owned(),
+        Ok(space) => format!(
+            "{} of {} MiB are free",
+            count_text(space.free >> 20),
+            count_text(space.total >> 20)
+        ),
+    }
+}
+
+fn volume_fault(volume: &Volume) -> Option<String> {
+    let effect = match &volume.space {
+        Ok(space) if !space.is_low() => return None,
+        Ok(space) if volume.name != DATA => format!(
+            ", and below {} MiB its events wait",
+            count_text(space.reserve() >> 20)
+        ),
+        _ => String::new(),
+    };
+
+    Some(format!(
+        "{} ({}): {}{effect}",
+        volume.name,
+        volume.folder.display(),
+        space_text(volume)
     ))
 }
 
 pub(super) fn disk(host: &Host) -> Option<Finding> {
-    disk_bytes(host).map(|(free, total)| {
-        let detail = format!("{} of {} MiB are free", count_text(free >> 20), count_text(total >> 20));
-        let is_low = free < FREE.1 && (free as f64) < FREE.0 * total as f64;
-        let remedy =
-            "free space or grow the volume; a node with a full disk takes no writes and falls behind";
-        Finding::advice("disk space", is_low.then(|| detail.clone()), detail, remedy)
-    })
+    let volumes = volumes(host);
+    let data = volumes.first()?;
+    let faults: Vec<String> = volumes.iter().filter_map(volume_fault).collect();
+
+    // Folders on the data folder's volume are not listed again.
+    let size = |volume: &Volume| volume.space.as_ref().ok().map(|space| space.total);
+    let others = volumes
+        .iter()
+        .filter(|volume| size(volume) != size(data))
+        .map(|volume| format!("; {}: {}", volume.name, space_text(volume)));
+
+    Some(Finding::advice(
+        "disk space",
+        (!faults.is_empty()).then(|| faults.join("; ")),
+        space_text(data) + &others.collect::<String>(),
+        "free space or grow the volume; a node with a full data folder takes no writes, and events that wait are lost once their buffer is full",
+    ))
 }
 
 pub(super) fn findings(host: &Host) -> Vec<Finding> {
