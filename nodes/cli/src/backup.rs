@@ -1,16 +1,19 @@
 //! `backup ...` and `restore`: a cluster's state into a file, and a file into a new cluster.
 
+mod returning;
+
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use featureops_api::internal::unary;
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
 use featureops_cluster::Environment;
+use featureops_connectors::warehouse::space::Space;
 use featureops_proto::v1::backup_frame::Frame;
 use featureops_proto::v1::{self, BackupFrame, BackupHead, BackupManifest, BackupManifests};
 use featureops_server::backup::encryption::Passphrase;
 use featureops_server::backup::file::{Draft, begins_as_backup, check_with, peek_with};
-use featureops_server::backup::restore::{Order, restore_as};
+use featureops_server::backup::restore::{Options, Order, restore_as};
 use featureops_server::backup::{Sum, hex};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -118,9 +121,10 @@ With a passphrase the file is encrypted in the age format.
 #[derive(Debug, Args)]
 #[command(
     after_help = "The restored cluster has one node and a new ID, so the original nodes cannot join it with their old data.
-Flags, experiments, counts, tokens and the audit log are as of the backup. Overdue schedules run at startup.
+Flags, experiments, counts, tokens and the audit log are as of the backup. Overdue schedules run at startup, unless you pass --hold.
 Receipts issued before the backup remain valid.
-  featureops restore NAME.fobackup --data ./new
+  featureops restore NAME.fobackup --data ./new --dry-run   # lists what would come back
+  featureops restore NAME.fobackup --data ./new --hold
   featureops serve --data ./new"
 )]
 pub struct RestoreArgs {
@@ -139,6 +143,12 @@ pub struct RestoreArgs {
     /// Only test the backup: the new cluster has no webhooks, and does not use the original one's history store.
     #[arg(long)]
     drill: bool,
+    /// Start with a freeze in every environment, so that schedules, rollouts and ramps wait until you remove it.
+    #[arg(long)]
+    hold: bool,
+    /// Check the backup and list what it would bring back, without writing anything.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     passphrase: PassphraseArgs,
 }
@@ -258,6 +268,7 @@ async fn create(
     if gap(&manifest).is_none() {
         note(session, &manifest, &request_id).await;
     }
+    warn_of_space(&path, manifest.file_bytes);
     if asked.with_unit_key && passphrase.is_none() {
         progress(
             "THIS FILE CONTAINS THE UNIT KEY: anyone who has it can check whether a given user is in it. \
@@ -283,10 +294,23 @@ async fn create(
 
     gap(&manifest).map_or(Ok(()), |gap| {
         Err(Failure::refused(format!(
-            "the backup was saved and can be restored, but {gap}. Put back a copy of each, or an empty file \
-             if it is lost for good, and back up again"
+            "the backup was saved and can be restored, but {gap}. If their store is down or not mounted, repair \
+             that. Otherwise put back a copy of each, or an empty file if it is lost for good. Then back up again"
         )))
     })
+}
+
+/// No node sees the volume of the backups, so only this command can say that it is filling.
+fn warn_of_space(backup: &Path, backup_bytes: u64) {
+    let is_short =
+        |space: &Space| space.is_low() || space.total > 0 && space.free / 2 < backup_bytes;
+    if let Some(space) = Space::of(backup).ok().filter(is_short) {
+        progress(&format!(
+            "warning: the volume of this backup has only {} of {} MiB free; delete old backups, or grow it",
+            count_text(space.free >> 20),
+            count_text(space.total >> 20)
+        ));
+    }
 }
 
 fn history_of(manifest: &BackupManifest) -> Option<&v1::BackupHistory> {
@@ -519,6 +543,8 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         node,
         unit_key,
         drill,
+        hold,
+        dry_run,
         passphrase,
     } = args;
 
@@ -533,9 +559,15 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         unit_key,
     };
 
+    let options = Options {
+        is_drill: drill,
+        holds_automation: hold,
+        is_dry_run: dry_run,
+    };
+
     let mut signals = Signals::install()?;
-    let (restored, tokens) = tokio::select! {
-        restored = restore_as(&environment, order, passphrase.as_ref(), drill) => restored.map_err(Failure::refused)?,
+    let (restored, brought_back) = tokio::select! {
+        restored = restore_as(&environment, order, passphrase.as_ref(), options) => restored.map_err(Failure::refused)?,
         () = signals.next() => {
             return Err(Failure::refused(format!("interrupted: '{}' may be half restored; run it again", data.display())));
         }
@@ -543,6 +575,7 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
 
     let head = restored.manifest.head.clone().unwrap_or_default();
     let tail = restored.manifest.tail.clone().unwrap_or_default();
+    let tokens = brought_back.tokens.len();
     if tokens == 0 {
         progress(
             "warning: this backup has no tokens, so authentication is OFF in the restored cluster. To turn it on, start the node once with --recover-admin.",
@@ -550,7 +583,7 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
     }
 
     let value = serde_json::json!({
-        "cluster": restored.cluster,
+        "cluster": (!dry_run).then_some(&restored.cluster),
         "position": restored.position,
         "fromCluster": head.cluster,
         "fromPosition": head.position,
@@ -558,6 +591,8 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         "data": data.display().to_string(),
         "node": node,
         "tokens": tokens,
+        "dryRun": dry_run,
+        "bringsBack": returning::value(&brought_back, head.log_time.as_ref()),
         "history": tail.history.as_ref().map(|history| serde_json::json!({
             "files": history.files,
             "missingFiles": history.missing_files,
@@ -566,7 +601,12 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
     });
 
     session.show_value(&value, |page| {
-        page.line(Tone::Good, format!("cluster {} restored to {}", restored.cluster, data.display()));
+        let headline = if dry_run {
+            format!("the backup can be restored to {}", data.display())
+        } else {
+            format!("cluster {} restored to {}", restored.cluster, data.display())
+        };
+        page.line(Tone::Good, headline);
         page.facts([
             ("from", format!("cluster {}, position {}", head.cluster, count_text(head.position))),
             ("cluster time", moment_text(head.log_time.as_ref())),
@@ -587,6 +627,7 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         );
 
         describe_history(page, &restored.manifest, &absent);
+        returning::describe(page, &brought_back, head.log_time.as_ref());
         if drill {
             page.line(Tone::Warn, "this is a drill: start it without the original's Kafka and warehouse settings, and delete its folder afterwards, because erasures do not reach it");
         }

@@ -249,7 +249,7 @@ fn tone(schedule: &v1::Schedule) -> Tone {
 }
 
 /// `set default_variant`, or `archive`.
-fn what(schedule: &v1::Schedule) -> String {
+pub(crate) fn what(schedule: &v1::Schedule) -> String {
     if let Some(intent) = &schedule.intent {
         return featureops_core::targeting::intent::title(intent, &schedule.flag);
     }

@@ -77,6 +77,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Campaign => ("waits", "campaign status"),
         item::Kind::Schedule => ("waits", "schedule get"),
         item::Kind::Release => ("waits", "flag get"),
+        item::Kind::Freeze => ("waits", "freeze list"),
         item::Kind::RejectedChange => ("rejected", "change show"),
         item::Kind::FailedChange if item.name.contains("/flags/") => ("failed", "flag get"),
         item::Kind::FailedChange => ("failed", "change show"),
@@ -103,6 +104,10 @@ fn waiting(item: &Item) -> Vec<Cell> {
     };
 
     let environment = environment_of(&item.name);
+    let command = match item.kind() {
+        item::Kind::Freeze => command.to_owned(),
+        _ => format!("{command} {}", key_of(&item.name)),
+    };
     [
         environment,
         what,
@@ -111,10 +116,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         } else {
             format!("{} ({detail})", item.summary)
         },
-        &format!(
-            "featureops {command} {} --environment {environment}",
-            key_of(&item.name)
-        ),
+        &format!("featureops {command} --environment {environment}"),
     ]
     .map(Cell::new)
     .into()

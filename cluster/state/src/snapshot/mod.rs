@@ -4,6 +4,7 @@
 mod intake;
 mod ledger;
 mod ledger_parts;
+mod restore_hold;
 pub(crate) mod restored;
 mod shards;
 mod store;

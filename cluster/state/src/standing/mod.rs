@@ -154,6 +154,10 @@ pub enum Reason {
     Overdue {
         until_ms: i64,
     },
+    /// A restore added the freeze, which has this number in its environment's list.
+    Restored {
+        freeze_number: usize,
+    },
 
     Frozen {
         until_ms: i64,
@@ -209,6 +213,7 @@ impl Reason {
             Self::NoBudget => ("no_budget", Waits),
             Self::HeldByGuardrail => ("held_by_guardrail", Waits),
             Self::Overdue { .. } => ("overdue", Waits),
+            Self::Restored { .. } => ("restored", Waits),
             Self::Frozen { .. } => ("frozen", Delayed),
             Self::GuardrailPause => ("guardrail_pause", Delayed),
             Self::Spaced => ("spaced", Delayed),
@@ -398,13 +403,17 @@ impl State {
             .map(|window| window.start)
             .min();
 
+        let hold = self
+            .restore_hold_number(environment)
+            .map(|freeze_number| Reason::Restored { freeze_number });
+
         Vec::from_iter(start_ms.map(|start_ms| {
             Standing::new(
                 Subject::Freeze,
                 names::oversight(environment),
                 "",
                 start_ms,
-                Vec::from_iter(self.frozen_now(environment)),
+                Vec::from_iter(hold.or_else(|| self.frozen_now(environment))),
             )
         }))
     }

@@ -197,6 +197,9 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
             time_text(standing.time_ms),
             time_text(*until_ms)
         ),
+        Reason::Restored { .. } => {
+            "the cluster was restored from a backup, and its automation is held".to_owned()
+        }
         Reason::Frozen { until_ms } => format!("a freeze lasts until {}", time_text(*until_ms)),
         Reason::GuardrailPause => "a guardrail pauses traffic increases".to_owned(),
         Reason::FlagInUse { experiment } => format!("experiment {experiment} uses the flag"),
@@ -333,6 +336,10 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
         Reason::GuardrailsOnlyRecord => {
             format!("{} shows the level.", run(format!("autonomy get {flag}")))
         }
+        Reason::Restored { freeze_number } => format!(
+            "Repeat the kill switches and cancellations made since the backup. Then run {}.",
+            run(format!("freeze remove {freeze_number}"))
+        ),
         Reason::Frozen { .. }
         | Reason::GuardrailPause
         | Reason::Spaced

@@ -118,7 +118,8 @@ impl Destination {
             }
         };
         Box::pin(async move {
-            absent_is_none(read.await).map_err(|error| format!("cannot read {path}: {}", explained(&error)))
+            absent_is_none(read.await)
+                .map_err(|error| format!("cannot read {path}: {}", explained(&error)))
         })
     }
 
@@ -190,7 +191,9 @@ impl Destination {
 
 /// If the volume cannot be measured, the write itself reports what is wrong.
 fn fits(folder: &std::path::Path, bytes: u64) -> bool {
-    Space::of(folder).ok().is_none_or(|space| space.has_room(bytes))
+    Space::of(folder)
+        .ok()
+        .is_none_or(|space| space.has_room(bytes))
 }
 
 /// Puts the likely fix before S3's long answer, which is often cut.
@@ -199,7 +202,9 @@ fn explained(error: &std::io::Error) -> String {
 
     // The client has no kind of error for this in a listing.
     if text.contains("403 Forbidden") || text.contains("401 Unauthorized") {
-        format!("S3 refuses this node's keys or role; after changing its AWS_* variables, restart it ({text})")
+        format!(
+            "S3 refuses this node's keys or role; after changing its AWS_* variables, restart it ({text})"
+        )
     } else {
         text
     }

@@ -14,6 +14,9 @@ const ALL_TEAMS: i32 = 1;
 
 /// An item's environment, and the path of its page.
 pub fn place(item: &Item) -> Option<(&str, String)> {
+    if item.kind() == Kind::Freeze {
+        return Some((item.name.split('/').nth(1)?, "settings".to_owned()));
+    }
     let [_, environment, collection, id] = Vec::from_iter(item.name.split('/'))[..] else {
         return None;
     };
@@ -38,7 +41,7 @@ fn badge(item: &Item) -> Markup {
         _ if item.progress() == Progress::CannotFinish => (Tone::Bad, "Cannot finish"),
         _ if item.reason == "paused" && item.kind() != Kind::Rollout => (Tone::Warning, "Paused"),
         Kind::Campaign if !awaits_review(item) => (Tone::Warning, "Waits"),
-        Kind::Schedule | Kind::Release => (Tone::Warning, "Waits"),
+        Kind::Schedule | Kind::Release | Kind::Freeze => (Tone::Warning, "Waits"),
         Kind::Incident | Kind::Unspecified => (Tone::Bad, "Incident"),
         Kind::RolledBack => (Tone::Bad, "Rolled back"),
         Kind::Rollout => (Tone::Warning, "Rollout waits"),
@@ -227,6 +230,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         | Kind::Experiment
         | Kind::Schedule
         | Kind::Release
+        | Kind::Freeze
         | Kind::RejectedChange
         | Kind::FailedChange
         | Kind::WaitingEdit

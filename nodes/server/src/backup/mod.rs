@@ -16,6 +16,8 @@ pub mod encryption;
 pub mod file;
 pub(crate) mod history;
 pub mod restore;
+#[doc(hidden)]
+pub mod returning;
 
 use featureops_proto::v1::BackupFrame;
 use prost::Message as _;

@@ -22,6 +22,7 @@ use featureops_state::{Restoration, State, check_feature_level};
 use super::encryption::Passphrase;
 use super::file::check_with;
 use super::history;
+use super::returning::Returning;
 
 /// Bytes of a receipt key.
 const RECEIPT_KEY_BYTES: usize = 16;
@@ -41,6 +42,18 @@ pub struct Order {
     pub address: String,
     /// The unit key's file, for a backup without the key.
     pub unit_key: Option<PathBuf>,
+}
+
+/// How to restore.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Options {
+    /// The cluster sends no webhook, and does not use the original one's history store.
+    pub is_drill: bool,
+    /// A freeze holds automation until a person removes it.
+    pub holds_automation: bool,
+    /// Everything is checked, and nothing is written.
+    pub is_dry_run: bool,
 }
 
 /// What came of it.
@@ -74,10 +87,12 @@ pub async fn restore_with(
     order: Order,
     passphrase: Option<&Passphrase>,
 ) -> Result<(Restored, usize), String> {
-    restore_as(environment, order, passphrase, false).await
+    restore_as(environment, order, passphrase, Options::default())
+        .await
+        .map(|(restored, returning)| (restored, returning.tokens.len()))
 }
 
-/// Like [`restore_with`]. The cluster of a drill sends no webhook, and does not use the original one's history store.
+/// Like [`restore_with`]. Also returns what the backup brings back.
 ///
 /// # Errors
 /// Those of [`restore_with`].
@@ -86,8 +101,8 @@ pub async fn restore_as(
     environment: &Environment,
     order: Order,
     passphrase: Option<&Passphrase>,
-    is_drill: bool,
-) -> Result<(Restored, usize), String> {
+    options: Options,
+) -> Result<(Restored, Returning), String> {
     check_empty(&order.folder).map_err(|error| error.to_string())?;
     let (manifest, bytes, kept_key) = read(&order.file, passphrase)?;
     let (mut state, key) = judged(&manifest, &bytes, kept_key, order.unit_key.as_deref())?;
@@ -122,15 +137,34 @@ pub async fn restore_as(
     if head.has_history {
         state.hold_history_locally();
     }
-    if is_drill {
+    if options.is_drill {
         state.isolate();
     }
-    state.add_restore_gap(environment.clock.unix_ms());
+    let now_ms = environment.clock.unix_ms();
+    state.add_restore_gap(now_ms);
+    if options.holds_automation {
+        state.hold_automation(now_ms).map_err(|refusal| {
+            format!(
+                "automation cannot be held: {}; nothing was written",
+                refusal.message
+            )
+        })?;
+    }
     state
         .check()
         .map_err(|violation| format!("the restored state is inconsistent: {violation}"))?;
+
+    let returning = Returning::of(&state, now_ms);
+    let restored = Restored {
+        cluster,
+        manifest,
+        position,
+    };
+    if options.is_dry_run {
+        return Ok((restored, returning));
+    }
+
     let encoded = state.encode();
-    let tokens = state.token_records().count();
     drop(state);
     let beginning = Beginning {
         node: order.node,
@@ -144,20 +178,13 @@ pub async fn restore_as(
     let kept = || {
         keys.keep(key)?;
         keys.keep_peer_key(&peer_key)?;
-        history::unpack(&order.file, passphrase, &manifest, &order.folder)
+        history::unpack(&order.file, passphrase, &restored.manifest, &order.folder)
             .map_err(std::io::Error::other)
     };
 
     let founded = found(environment, &order.folder, beginning, kept);
     founded.await.map_err(|error| error.to_string())?;
-    Ok((
-        Restored {
-            cluster,
-            manifest,
-            position,
-        },
-        tokens,
-    ))
+    Ok((restored, returning))
 }
 
 /// A whole file: its manifest, its state's bytes, and the unit key, if it holds it.

@@ -31,15 +31,38 @@ pub(super) fn series(host: &Host) -> Vec<Series> {
         name,
         help,
         label: "buffer",
-        values: buffers.iter().map(|buffer| (buffer.name, value(buffer))).collect(),
+        values: buffers
+            .iter()
+            .map(|buffer| (buffer.name, value(buffer)))
+            .collect(),
     };
 
     let mut all = vec![
-        of_volumes("volume_free_bytes", "free space for a folder that this node writes to", |space| space.free),
-        of_volumes("volume_size_bytes", "size of that folder's volume", |space| space.total),
-        of_volumes("volume_reserve_bytes", "free space below which the history and the export wait", |space| space.reserve()),
-        of_buffers("buffer_bytes", "size of the records that wait to be written or published", |buffer| buffer.bytes),
-        of_buffers("buffer_limit_bytes", "size at which a buffer drops new records", |buffer| buffer.max_bytes),
+        of_volumes(
+            "volume_free_bytes",
+            "free space for a folder that this node writes to",
+            |space| space.free,
+        ),
+        of_volumes(
+            "volume_size_bytes",
+            "size of that folder's volume",
+            |space| space.total,
+        ),
+        of_volumes(
+            "volume_reserve_bytes",
+            "free space below which the history and the export wait",
+            |space| space.reserve(),
+        ),
+        of_buffers(
+            "buffer_bytes",
+            "size of the records that wait to be written or published",
+            |buffer| buffer.bytes,
+        ),
+        of_buffers(
+            "buffer_limit_bytes",
+            "size at which a buffer drops new records",
+            |buffer| buffer.max_bytes,
+        ),
     ];
     all.retain(|series| !series.values.is_empty());
     all

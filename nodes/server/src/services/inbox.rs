@@ -152,7 +152,7 @@ const fn progress_of(progress: Progress) -> v1::under_way::Progress {
     }
 }
 
-/// A subject's kind in the list of what is under way, and in the inbox. A freeze never waits for a person.
+/// A subject's kind in the list of what is under way, and in the inbox.
 const fn kinds_of(subject: Subject) -> (v1::under_way::Kind, Kind) {
     use v1::under_way::Kind as Listed;
     match subject {
@@ -164,7 +164,7 @@ const fn kinds_of(subject: Subject) -> (v1::under_way::Kind, Kind) {
         Subject::Campaign => (Listed::Campaign, Kind::Campaign),
         Subject::Schedule => (Listed::Schedule, Kind::Schedule),
         Subject::Request => (Listed::Request, Kind::Change),
-        Subject::Freeze => (Listed::Freeze, Kind::Unspecified),
+        Subject::Freeze => (Listed::Freeze, Kind::Freeze),
     }
 }
 

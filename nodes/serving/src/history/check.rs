@@ -31,8 +31,8 @@ use tonic::Status;
 
 use super::probe::{nonce, test_file};
 use super::{
-    NEEDS_URL, POLL_INTERVAL, fault_of_node, files, home, lacks_url, marker, problem, record, root_in, save, settings,
-    shorten,
+    NEEDS_URL, POLL_INTERVAL, fault_of_node, files, home, lacks_url, marker, problem, record,
+    root_in, save, settings, shorten,
 };
 use crate::connectors::compute;
 use crate::host::Host;

@@ -17,7 +17,10 @@ use featureops_proto::log::HistoryCheck;
 use featureops_state::State;
 use featureops_state::history::CHECK_LEVEL;
 
-use super::{POLL_INTERVAL, fault_of_node, files, home, lacks_url, marker, record, root_in, save, shorten, volumes};
+use super::{
+    POLL_INTERVAL, fault_of_node, files, home, lacks_url, marker, record, root_in, save, shorten,
+    volumes,
+};
 use crate::host::Host;
 
 /// The id of the record that asks.

@@ -88,7 +88,9 @@ impl Site<'_> {
     fn failure(&self, name: &str) -> String {
         let request = v1::GetNodeHealthRequest::default();
         let checks = self.story.operator().call(request).unwrap().checks;
-        let failed = checks.into_iter().filter(|check| check.name == name && !check.ok);
+        let failed = checks
+            .into_iter()
+            .filter(|check| check.name == name && !check.ok);
         failed.map(|check| check.detail).collect()
     }
 
@@ -144,7 +146,11 @@ impl Site<'_> {
         assert_says(&failure, &format!("node {} cannot write", self.leader));
         assert_says(
             &failure,
-            if fault == Fault::Full { "nearly full" } else { "is mounted" },
+            if fault == Fault::Full {
+                "nearly full"
+            } else {
+                "is mounted"
+            },
         );
     }
 
@@ -189,7 +195,10 @@ fn play<'a>(seed: u64, story: &'a Story, peers: &'a [Peer<'a>]) {
 
     let operator = story.operator();
     operator.run("metric set orders --event order --kind count");
-    operator.run(&format!("history set --on --url {}", site.mount_point.display()));
+    operator.run(&format!(
+        "history set --on --url {}",
+        site.mount_point.display()
+    ));
 
     // The first fault meets a history that has no file yet.
     let mut rng = StdRng::seed_from_u64(seed);

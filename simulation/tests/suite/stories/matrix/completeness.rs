@@ -31,6 +31,7 @@ const EXEMPT: [(&str, &[&str]); 8] = [
             "upgrade raise",
             "budget set",
             "backup create",
+            "restore",
             "ClusterService/",
             "ClockService/",
             "ConnectorService/",
