@@ -124,8 +124,10 @@ class Rendered(unittest.TestCase):
         self.assertEqual(set(re.findall(r"\w+", listed[1])), groups)
 
     def test_the_restore_job_fills_the_first_pods_volume_under_its_security_context(self):
-        kinds, pod, _ = self.chart("--set", "backup.existingClaim=backups,restore.file=monday.fobackup")
+        values = "backup.existingClaim=backups,restore.file=monday.fobackup,restore.hold=true"
+        kinds, pod, _ = self.chart("--set", values)
         job = kinds["Job"]["spec"]["template"]["spec"]
+        self.assertIn("--hold", job["containers"][0]["args"])
         self.assertEqual(job["securityContext"], pod["securityContext"])
         claim = kinds["PersistentVolumeClaim"]
         self.assertEqual(claim["metadata"]["name"], "data-shop-featureops-0")

@@ -87,6 +87,8 @@ backup:
 # Only for `helm template`: the name of a backup on that claim, to restore it into pod 0's volume. See the README.
 restore:
   file: ""
+  # Starts the restored cluster with a freeze, so that overdue schedules and rollouts wait for you.
+  hold: false
 
 # Relays serve one environment's flags and queue its events, also while no node answers.
 relay:

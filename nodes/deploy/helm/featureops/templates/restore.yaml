@@ -58,6 +58,9 @@ spec:
             - {{ printf "/backups/%s" . | quote }}
             - --data=/var/lib/featureops/data
             - --passphrase-file=/secret/passphrase
+            {{- if $.Values.restore.hold }}
+            - --hold
+            {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/featureops}
             - {name: tmp, mountPath: /tmp}
