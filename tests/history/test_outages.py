@@ -27,7 +27,7 @@ SMALL_DISK = """mkdir -p small && mount -t tmpfs -o size=256k small small && exe
 
 
 class Outages(NodeTest):
-    def test_a_full_disk_loses_history_and_nothing_else(self):
+    def test_events_that_do_not_fit_wait_for_another_folder(self):
         node, rng = self.node, random.Random(1)
         kill_and_restart(node, prefix=["unshare", "--map-root-user", "--mount", "sh", "-c", SMALL_DISK, "sh"])
         node.run(f"history set --url {node.folder}/small")
@@ -36,11 +36,14 @@ class Outages(NodeTest):
         node.run("history flush")
         orders = [event(ORDER, "u", value=rng.random(), weight=rng.random()) for _ in range(20_000)]
         self.assertEqual(send_events(node, events=orders), {"COUNTED": 20_000})
-        node.run("history flush")
+        node.refused("history flush --request-timeout 2s")
+        wait_for("the fault", lambda: "nearly full" in node.read("history status").get("problem", ""))
         self.assertEqual(live_totals(node), [(1, 20_000), (1, 0)])
-        self.assertEqual(node.read("history status")["lostEvents"], "20000")
-        self.assertIn("disk was nearly full", gaps(query_experiment(node)))
-        self.assertIn("featureops_history_lost_total 20000", node.get("/metrics"))
+
+        node.run(f"history set --url {node.folder}/large")
+        self.assertEqual(node.read("history status")["events"], "20000")
+        self.assertEqual(gaps(query_experiment(node)), "")
+        self.assertIn("featureops_history_lost_total 0", node.get("/metrics"))
 
     def test_s3_keeps_queries_and_erases(self):
         address = free_address()

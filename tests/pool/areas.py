@@ -73,7 +73,7 @@ AREAS = {
     "delivery": Area(scripts={"trips": ".ci/checks/delivery"}),
     "demo": Area(scripts={"texts": program("demo.texts")}),
     "deploy": Area(
-        tests=["test_anonymous", "test_audit", "test_connections", "test_operations", "test_proxy", "test_tokens"],
+        tests=[name for name in modules("tests/deploy") if name not in ("test_kubernetes", "test_rendered")],
         scripts={"files": ".ci/deploy"},
     ),
     "guardrails": Area(scripts={name: program("guardrails.evidence", name) for name in GUARDRAIL_SCENARIOS}),
@@ -89,6 +89,7 @@ AREAS = {
             "test_sequences.Folder",
             "test_snapshots",
             "test_store",
+            "test_store_faults",
             "test_tables.Folder",
             "test_user_export",
             "test_warehouse",

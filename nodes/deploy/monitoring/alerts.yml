@@ -61,6 +61,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of evaluations fail."
+      # A volume that is low already fails the check 'disk space'. This also covers a large one that fills quickly.
+      - alert: FeatureOpsVolumeFilling
+        expr: predict_linear(featureops_volume_free_bytes[6h], 86400) < featureops_volume_reserve_bytes and featureops_volume_free_bytes < featureops_volume_size_bytes / 2
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "At its present rate, the {{ $labels.volume }} volume of {{ $labels.instance }} is full within a day. Free space, or grow it."
+      - alert: FeatureOpsBufferFilling
+        expr: max by (job, buffer) (featureops_buffer_bytes / featureops_buffer_limit_bytes) > 0.5
+        labels: {severity: critical}
+        annotations:
+          summary: "The buffer of {{ $labels.buffer }} is over half full. Once it is full, new records are lost. Run featureops doctor."
       - alert: FeatureOpsHistoryDown
         expr: min by (job) (featureops_history_up) == 0
         for: 5m
