@@ -45,6 +45,8 @@ struct Function {
     origin: Origin,
     line: usize,
     acts: bool,
+    /// A call without arguments cannot mean it.
+    needs_arguments: bool,
     /// Its name asks a question, and it evidently answers with a Boolean.
     is_predicate: bool,
     /// Only for a name that suggests a flag function.
@@ -58,6 +60,7 @@ impl Function {
             origin,
             line,
             acts: false,
+            needs_arguments: false,
             is_predicate: false,
             outline: None,
             reader: None,
@@ -70,6 +73,18 @@ fn may_read_flags(name: Node<'_>) -> bool {
         name.text(),
         "flag feature toggle enabled disabled active bool gate experiment switch variation treatment",
     )
+}
+
+/// Only Java and C# choose among methods of one name by their parameters.
+fn needs_arguments(function: Node<'_>) -> bool {
+    let is_required = |parameter: Node<'_>| {
+        parameter.is("formal_parameter parameter")
+            && !contains_any(parameter.text(), "= params this")
+    };
+    function.language() == Language::Java
+        && function
+            .field("parameters")
+            .is_some_and(|list| list.children().any(is_required))
 }
 
 fn is_default_export(function: Node<'_>) -> bool {
@@ -223,6 +238,7 @@ impl Index {
                 origin: Origin::of(name),
                 line: name.line(),
                 acts: prepares_evaluation(&as_call) && acts(function),
+                needs_arguments: needs_arguments(function),
                 is_predicate: is_question(name.text()) && returns_boolean(function),
                 outline: may_read_flags(name).then(|| outline(function)),
                 reader: None,
@@ -418,6 +434,14 @@ impl Index {
         self.functions
             .get(name)
             .is_some_and(|all| all.iter().any(|function| function.acts))
+    }
+
+    /// Whether a function that this call may mean evidently has an effect.
+    pub fn call_acts(&self, call: &Call<'_>) -> bool {
+        let mut all = self.functions.get(call.name.text()).into_iter().flatten();
+        all.any(|function| {
+            function.acts && !(function.needs_arguments && call.arguments.is_empty())
+        })
     }
 
     /// Whether a name asks a question, and no function of that name may answer with something other than a Boolean.

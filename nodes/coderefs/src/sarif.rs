@@ -4,12 +4,13 @@ use serde_json::{Value, json};
 
 use crate::scan::{Kind, Scan};
 
-const RULES: [(&str, &str); 5] = [
+const RULES: [(&str, &str); 6] = [
     ("flag-reference", "A feature flag is evaluated."),
     ("flag-mention", "The text mentions a feature flag."),
     ("undefined-flag", "The flag is not among the known flags."),
     ("dynamic-key", "The flag key is only known at run time."),
     ("skipped-file", "The file was not fully scanned."),
+    ("archived-flag", "The flag is archived."),
 ];
 
 fn result(rule: &str, message: &str, path: &str, line: usize, column: usize) -> Value {
@@ -33,9 +34,15 @@ fn result(rule: &str, message: &str, path: &str, line: usize, column: usize) -> 
 
 /// Locations are relative to the scanned folder.
 pub fn sarif(scan: &Scan) -> Value {
+    sarif_with_archived(scan, &[])
+}
+
+/// As [`sarif`], and tells the `archived` keys from the other undefined ones.
+pub fn sarif_with_archived(scan: &Scan, archived: &[String]) -> Value {
     let mut results = Vec::new();
     for found in &scan.references {
         let (rule, state) = match found.kind {
+            _ if archived.contains(&found.key) => ("archived-flag", "archived"),
             _ if scan.undefined.contains(&found.key) => ("undefined-flag", "not defined"),
             Kind::Call => ("flag-reference", "evaluated here"),
             Kind::Mention => ("flag-mention", "mentioned here"),

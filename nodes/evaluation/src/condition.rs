@@ -19,6 +19,7 @@ use prost_types::value::Kind;
 
 use crate::bound::Bound;
 use crate::context::Seen;
+use crate::explain::ScalarType;
 use crate::murmur::Murmur3;
 use crate::number::long_id;
 
@@ -215,6 +216,39 @@ impl Test {
                 _,
             ) => false,
             (Self::NotInSegment(_), _) => true,
+        }
+    }
+
+    /// The one type of value that the test compares. `None` if it takes several.
+    pub(crate) fn compared_type(&self) -> Option<ScalarType> {
+        match self {
+            Self::Equals(scalar) | Self::NotEquals(scalar) => Some(match scalar {
+                Scalar::Boolean(_) => ScalarType::Boolean,
+                Scalar::Number(_) => ScalarType::Number,
+                Scalar::Text(_) => ScalarType::Text,
+            }),
+            Self::Less(_) | Self::LessOrEqual(_) | Self::Greater(_) | Self::GreaterOrEqual(_) => {
+                Some(ScalarType::Number)
+            }
+            Self::In(set) | Self::NotIn(set) => {
+                let has_booleans = set.has_true || set.has_false;
+                match (!set.texts.is_empty(), !set.numbers.is_empty(), has_booleans) {
+                    (true, false, false) => Some(ScalarType::Text),
+                    (false, true, false) => Some(ScalarType::Number),
+                    (false, false, true) => Some(ScalarType::Boolean),
+                    _ => None,
+                }
+            }
+            Self::StartsWith(_)
+            | Self::EndsWith(_)
+            | Self::Contains(Scalar::Text(_))
+            | Self::Ordered(_, Bound::Version(_)) => Some(ScalarType::Text),
+            Self::Any(tests) => {
+                let first = tests.first()?.compared_type();
+                first.filter(|_| tests.iter().all(|test| test.compared_type() == first))
+            }
+            Self::Extended(extended) => extended.compared_type(),
+            _ => None,
         }
     }
 

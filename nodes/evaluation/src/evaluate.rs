@@ -644,7 +644,7 @@ pub(crate) fn all_hold<'c>(
             let finding = format!(
                 "{} {verdict} for {}",
                 condition.test.operator(),
-                seen.describe()
+                crate::explain::tested_value(&condition.test, &seen)
             );
 
             step(

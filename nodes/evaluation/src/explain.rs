@@ -5,9 +5,11 @@
 
 use featureops_proto::v1::{EvaluationError, ExplainStep};
 
-use crate::context::Context;
+use crate::condition::Test;
+use crate::context::{Context, Seen};
 use crate::evaluate::{Evaluation, Now, walk};
 use crate::limits;
+use crate::number::long_id;
 use crate::snapshot::Snapshot;
 
 /// Hears the steps of a walk.
@@ -56,6 +58,44 @@ pub(crate) fn step(
         subject: subject.into(),
         finding: finding.into(),
         matched,
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ScalarType {
+    Boolean,
+    Number,
+    Text,
+}
+
+impl ScalarType {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Boolean => "a boolean",
+            Self::Number => "a number",
+            Self::Text => "text",
+        }
+    }
+}
+
+/// A value that a test has read. Types never convert, so it names both if they differ.
+pub(crate) fn tested_value(test: &Test, seen: &Seen<'_>) -> String {
+    let given = match seen {
+        Seen::Boolean(_) => Some(ScalarType::Boolean),
+        Seen::Number(_) => Some(ScalarType::Number),
+        // A long whole number arrives as text.
+        Seen::Text(text) if long_id(text).is_none() => Some(ScalarType::Text),
+        _ => None,
+    };
+
+    match given.zip(test.compared_type()) {
+        Some((given, compared)) if given != compared => format!(
+            "{}, which is {}; the condition expects {}",
+            seen.describe(),
+            given.name(),
+            compared.name()
+        ),
+        _ => seen.describe(),
     }
 }
 

@@ -15,6 +15,7 @@ use regex_lite::{Regex, RegexBuilder};
 use crate::bound::MAX_UNIX_SECONDS;
 use crate::condition::Test;
 use crate::context::{Context, Seen};
+use crate::explain::ScalarType;
 use crate::hashing::Hashing;
 use crate::refusal::{Outcome, refused, within};
 use crate::{as_float, compile, limits};
@@ -236,6 +237,16 @@ impl Extended {
         };
 
         holds != self.negate
+    }
+
+    /// As [`Test::compared_type`].
+    pub(crate) fn compared_type(&self) -> Option<ScalarType> {
+        match &self.check {
+            _ if self.convert => None,
+            Check::Plain(test) => test.compared_type(),
+            Check::Pattern(_) | Check::Networks(_) => Some(ScalarType::Text),
+            Check::Time(..) | Check::Buckets(..) => None,
+        }
     }
 
     fn in_any_form(&self, seen: &Seen<'_>) -> bool {

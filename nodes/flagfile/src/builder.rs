@@ -6,11 +6,11 @@ use featureops_proto::internal::units::DAY_SECONDS;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::fields::{Fields, plain};
+use crate::fields::{Fields, entries, plain};
 use crate::forms::{self, Form, both, or_impossible, view};
 use crate::import::StoredSegments;
 use crate::logic::{all, is_text, present, relation};
-use crate::{FlagFile, Note, Result, Vendor, flagd, lifecycle};
+use crate::{FlagFile, Note, Result, Vendor, flagd, lifecycle, segments};
 
 // The importer's limits. A flag beyond them is skipped here, so that it does not fail the whole import.
 const MAX_VARIANTS: usize = 64;
@@ -112,11 +112,23 @@ pub(crate) struct Builder {
     pub lacks_variant_names: bool,
     /// The ids of the segments that flags take from the environment, because the export lacks them.
     pub borrowed_segments: BTreeSet<String>,
+    /// Segments of the export that cannot be converted.
+    pub skipped_segments: Vec<Note>,
+    /// By a segment's id: the saved group of GrowthBook that it stands for.
+    pub groups: BTreeMap<String, String>,
+    /// The parts of the export that have no place here.
+    pub unread: Vec<Note>,
+    /// The environment that the export is from, if it names one.
+    pub environment: String,
     stored_segments: StoredSegments,
     keys: BTreeSet<String>,
     shared: BTreeMap<String, Shared>,
     /// By a native segment's id: its name in `shared`.
     segments: BTreeMap<String, String>,
+    /// By a segment's name in `shared`.
+    descriptions: BTreeMap<String, String>,
+    /// What is converted from now on is used by no flag, and needs no JsonLogic.
+    are_flags_done: bool,
     depth: usize,
     /// The size of the flags' rules so far, as JSON in both forms, and its limit.
     rule_bytes: usize,
@@ -284,7 +296,12 @@ impl Builder {
             self.depth -= 1;
             let notes = std::mem::replace(&mut self.pending, outer);
             let rule = rule?;
-            let logic = view(&rule, Form::Logic).and_then(|rule| within_size(rule, &name));
+            let logic = if self.are_flags_done {
+                Err("no flag uses it".to_owned())
+            } else {
+                view(&rule, Form::Logic).and_then(|rule| within_size(rule, &name))
+            };
+
             self.shared.insert(
                 name.clone(),
                 Shared {
@@ -331,6 +348,57 @@ impl Builder {
         let id = ids.into_iter().find(is_free).unwrap_or_default();
         self.segments.insert(id.clone(), name);
         Ok(both(json!({forms::SEGMENT: id}), logic))
+    }
+
+    /// Converts a segment whether or not a flag uses it, or records why that fails. It must be called after the last flag.
+    pub fn add_segment(&mut self, name: &str, convert: impl FnOnce(&mut Self) -> Result<Value>) {
+        self.are_flags_done = true;
+        if let Err(reason) = convert(self) {
+            self.skipped_segments
+                .push(segments::skipped_note(name, &reason));
+        }
+        self.pending.clear();
+    }
+
+    /// Gives a segment the description of `source`.
+    pub fn describe_segment(&mut self, key: &str, source: &Value) {
+        let description = source.text("description").to_owned();
+        self.descriptions
+            .insert(format!("segment:{key}"), description);
+    }
+
+    pub fn segment_description(&self, id: &str) -> &str {
+        let name = self.segments.get(id);
+        name.and_then(|name| self.descriptions.get(name))
+            .map_or("", String::as_str)
+    }
+
+    pub fn segment_ids(&self) -> impl Iterator<Item = &str> {
+        self.segments.keys().map(String::as_str)
+    }
+
+    /// What is to be said of a segment's native form.
+    pub fn segment_notes(&self, id: &str) -> impl Iterator<Item = String> {
+        let shared = self.segments.get(id).and_then(|name| self.shared.get(name));
+        shared
+            .into_iter()
+            .flat_map(|segment| &segment.notes)
+            .filter(|remark| !remark.is_of_logic)
+            .map(|remark| remark.text.clone())
+    }
+
+    /// Names the lists and objects at the top of an export, apart from the `known` ones.
+    pub fn name_unread(&mut self, root: &Value, known: &[&str]) {
+        for (field, content) in root.as_object().into_iter().flatten() {
+            let is_encrypted = field.starts_with("encrypted") && !plain(content).is_empty();
+            let has_content = entries(content).next().is_some() || is_encrypted;
+            if has_content && !known.contains(&field.as_str()) {
+                self.unread.push(Note {
+                    path: field.clone(),
+                    message: "this part of the file is not imported".to_owned(),
+                });
+            }
+        }
     }
 
     /// The test for a segment that an earlier import brought. Without one, `missing` is the error.

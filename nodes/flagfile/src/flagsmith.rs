@@ -5,7 +5,7 @@ use featureops_proto::v1::hashing::Function;
 use serde_json::{Value, json};
 
 use crate::builder::{Builder, Flag, on_off, timestamp};
-use crate::fields::{Fields, each, embedded, number, plain};
+use crate::fields::{Fields, each, embedded, entries, number, plain};
 use crate::forms::{self, both, impossible, is, with};
 use crate::logic::{all, any, first_match, negate_if, not, present, unsupported, var};
 use crate::{Result, choose};
@@ -25,7 +25,7 @@ fn name_of(state: &Value) -> &str {
 }
 
 pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> Result<()> {
-    choose("environment", [], select)?;
+    choose("environment", [root.text("name")], select)?.clone_into(&mut out.environment);
 
     // A project keeps its id when it is renamed.
     let project = root.at("project");
@@ -75,16 +75,38 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
                 let cases = overrides(root, key, out)?;
                 let branches = cases
                     .iter()
-                    .map(|case| Ok((case.audience.clone(), value(root, case.state, &mut flag)?)))
+                    .map(|case| {
+                        Ok((
+                            case.audience.clone(),
+                            value(root, case.state, &mut flag, out)?,
+                        ))
+                    })
                     .collect::<Result<Vec<_>>>()?;
 
-                flag.rule = only_native(first_match(branches, value(root, state, &mut flag)?));
+                let otherwise = value(root, state, &mut flag, out)?;
+                flag.rule = only_native(first_match(branches, otherwise));
                 Ok(flag)
             });
         }
     }
 
+    for (_, given) in entries(project.at("segments")) {
+        out.add_segment(given.text("name"), |out| segment(root, given, out));
+    }
+    out.name_unread(root, &["feature_states", "identity_overrides", "project"]);
     Ok(())
+}
+
+fn segment(root: &Value, source: &Value, out: &mut Builder) -> Result<Value> {
+    let id = plain(source.at("id"));
+    let rules = source.list("rules")?;
+    out.describe_segment(&id, source);
+    out.segment(&id, source.text("name"), |out| {
+        Ok(all([
+            (!rules.is_empty()).into(),
+            all(each(rules, |given| rule(root, &id, given, out))?),
+        ]))
+    })
 }
 
 /// Identities with equal states, and then segments by priority.
@@ -138,16 +160,8 @@ fn overrides<'a>(root: &'a Value, key: &str, out: &mut Builder) -> Result<Vec<Ca
             .unwrap_or(i64::MAX)
     });
 
-    for (segment, state) in segments {
-        let id = plain(segment.at("id"));
-        let rules = segment.list("rules")?;
-        let audience = out.segment(&id, segment.text("name"), |out| {
-            Ok(all([
-                (!rules.is_empty()).into(),
-                all(each(rules, |given| rule(root, &id, given, out))?),
-            ]))
-        })?;
-
+    for (source, state) in segments {
+        let audience = segment(root, source, out)?;
         cases.push(Case { audience, state });
     }
 
@@ -163,7 +177,14 @@ fn hashing(root: &Value, object: &str) -> Value {
     )
 }
 
-fn value(root: &Value, state: &Value, flag: &mut Flag) -> Result<Value> {
+/// With the older setting, only Flagsmith's local evaluation hashes the user's identifier.
+fn note_old_hashing(root: &Value, out: &mut Builder) {
+    if root.at("use_identity_composite_key_for_hashing") == false {
+        out.note("has the buckets of local evaluation; Flagsmith's API hashes its own ids, which the file lacks, so users whom the API served may get another answer");
+    }
+}
+
+fn value(root: &Value, state: &Value, flag: &mut Flag, out: &mut Builder) -> Result<Value> {
     let control = flag.variant("", state.at("feature_state_value"));
     let mut options: Vec<&Value> = state
         .list("multivariate_feature_state_values")?
@@ -188,6 +209,13 @@ fn value(root: &Value, state: &Value, flag: &mut Flag) -> Result<Value> {
     });
 
     let shares = shares.collect::<Result<Vec<_>>>()?;
+    if shares
+        .iter()
+        .any(|(_, share)| 0.0 < *share && *share < 100.0)
+    {
+        note_old_hashing(root, out);
+    }
+
     let object = plain(
         Some(state.at("django_id"))
             .filter(|id| !id.is_null())
@@ -255,9 +283,7 @@ fn condition(root: &Value, segment: &str, given: &Value, out: &mut Builder) -> R
 
     Ok(match (operator, text.strip_suffix(":semver")) {
         ("PERCENTAGE_SPLIT", _) => {
-            if root.at("use_identity_composite_key_for_hashing") == false {
-                out.note("has the buckets of local evaluation; Flagsmith's API hashes its own ids, which the file lacks");
-            }
+            note_old_hashing(root, out);
             let by_trait = forms::hashing(Function::Flagsmith, &format!("{segment},"), &[&subject]);
             forms::buckets(
                 &if name.is_empty() {

@@ -10,7 +10,7 @@ use crate::builder::{Builder, Flag, on_off, timestamp};
 use crate::fields::{Fields, each, embedded, entries, number, plain};
 use crate::forms::{self, both, is, with};
 use crate::logic::{self, all, any, first_match, negate_if, one_of, relation, var};
-use crate::{Result, Vendor, choose};
+use crate::{Note, Result, Vendor, choose};
 
 type Segments<'a> = BTreeMap<String, &'a Value>;
 
@@ -75,6 +75,21 @@ pub(crate) fn convert(documents: &[Value], select: Option<&str>, out: &mut Build
                     "serves the attachment of the variant that '{key}' serves"
                 ));
                 variants(&key, source, true, &segments, out)
+            });
+        }
+    }
+
+    for (key, given) in &segments {
+        out.add_segment(key, |out| segment(key, given, out));
+    }
+
+    for document in documents {
+        if namespace(document) == chosen {
+            out.name_unread(document, &["namespace", "flags", "segments"]);
+        } else if select.is_none() && entries(document.at("segments")).next().is_some() {
+            out.unread.push(Note {
+                path: format!("namespaces.{}", namespace(document)),
+                message: "has no flags, so its segments are not imported".to_owned(),
             });
         }
     }
@@ -204,15 +219,10 @@ fn in_segments(given: &Value, segments: &Segments<'_>, out: &mut Builder) -> Res
             .map_or(std::slice::from_ref(keys), Vec::as_slice),
         |key| {
             let key = plain(key);
-            let segment = segments
+            let found = segments
                 .get(&key)
                 .ok_or_else(|| format!("segment '{key}' is not in the file"))?;
-            out.segment(&key, &key, |out| {
-                let tests = each(segment.list("constraints")?, |given| constraint(given, out))?;
-                let one_suffices =
-                    segment.text("match_type") == "ANY_MATCH_TYPE" && !tests.is_empty();
-                Ok(if one_suffices { any(tests) } else { all(tests) })
-            })
+            segment(&key, found, out)
         },
     )?;
 
@@ -220,6 +230,15 @@ fn in_segments(given: &Value, segments: &Segments<'_>, out: &mut Builder) -> Res
         all(tests)
     } else {
         any(tests)
+    })
+}
+
+fn segment(key: &str, source: &Value, out: &mut Builder) -> Result<Value> {
+    out.describe_segment(key, source);
+    out.segment(key, key, |out| {
+        let tests = each(source.list("constraints")?, |given| constraint(given, out))?;
+        let one_suffices = source.text("match_type") == "ANY_MATCH_TYPE" && !tests.is_empty();
+        Ok(if one_suffices { any(tests) } else { all(tests) })
     })
 }
 

@@ -3,7 +3,7 @@
 //! Where the vendor's SDKs differ, this follows the current JavaScript one. Older SDKs give a rollout one more bucket, up to 0.1%
 //! of users.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::hashing::Function;
@@ -35,6 +35,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         .flat_map(|(_, feature)| entries(feature.at("environments")))
         .map(|(name, _)| name);
     let environment = choose("environment", names, select)?;
+    environment.clone_into(&mut out.environment);
     let export = Export {
         features: features(root).collect(),
         groups: root.at("savedGroups"),
@@ -50,6 +51,10 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         }
     }
 
+    if root.has("features") {
+        export.add_unused_groups(out);
+        out.name_unread(root, &["features", "savedGroups"]);
+    }
     if root.at("hasMore") == true {
         out.more_pages();
     }
@@ -255,7 +260,7 @@ impl Export<'_> {
             _ if has_operators(expected) => {
                 let tests = entries(expected).map(|(operator, value)| {
                     let logic = or_impossible(self.operator(subject, operator, value, out));
-                    let test = self.native(subject, operator, value).map_or(logic.clone(), |native| both(native, logic));
+                    let test = self.native(subject, operator, value, out).map_or(logic.clone(), |native| both(native, logic));
                     if operator.starts_with("$v") {
                         out.note("GrowthBook compares any text as a version. Here 2.1 equals 2.1.0, and 2024.01.15 or 2.1.1 (45) match nothing; send versions such as 2024.1.15");
                     }
@@ -272,16 +277,50 @@ impl Export<'_> {
         }
     }
 
-    /// The native form of an operator, unless that is an ordinary shape of JsonLogic.
-    fn native(&self, subject: &Value, operator: &str, value: &Value) -> Option<Value> {
-        let among = |values: &[Value]| {
-            with(
-                "any_item",
-                subject.at("var").get(0).is_none(),
-                is(subject, Operator::In, values),
-            )
+    /// The native test for a saved group. Only a rule says which attribute its values are of, so each attribute has a segment.
+    fn group(&self, subject: &Value, id: &str, out: &mut Builder) -> Option<Value> {
+        let test = is_among(subject, self.groups.at(id).as_array()?);
+        let read = subject.at("var");
+        let Some(name) = read
+            .get(0)
+            .unwrap_or(read)
+            .as_str()
+            .filter(|name| !name.is_empty())
+        else {
+            return Some(test);
         };
 
+        let members = both(test, impossible("JsonLogic has a copy of the group"));
+        let segment = out.segment(&format!("{id} {name}"), id, |_| Ok(members));
+        let native = segment
+            .and_then(|segment| forms::view(&segment, forms::Form::Native))
+            .ok()?;
+        out.groups
+            .insert(native.text(forms::SEGMENT).to_owned(), id.to_owned());
+        Some(native)
+    }
+
+    fn add_unused_groups(&self, out: &mut Builder) {
+        let used: BTreeSet<String> = out.groups.values().cloned().collect();
+        for (id, members) in entries(self.groups).filter(|(id, _)| !used.contains(*id)) {
+            out.add_segment(id, |out| {
+                let members = members.as_array().ok_or("it is no list of values")?;
+                out.segment(id, id, |out| {
+                    out.note("no rule says which attribute its values are of, so they are taken for users' ids");
+                    Ok(is_among(&attribute("id"), members))
+                })
+            });
+        }
+    }
+
+    /// The native form of an operator, unless that is an ordinary shape of JsonLogic.
+    fn native(
+        &self,
+        subject: &Value,
+        operator: &str,
+        value: &Value,
+        out: &mut Builder,
+    ) -> Option<Value> {
         let is_list = not(is(subject, Operator::StartsWith, &["".into()]));
         let has =
             |values: &[Value]| all([is(subject, Operator::Contains, values), is_list.clone()]);
@@ -289,12 +328,15 @@ impl Export<'_> {
         Some(match (operator, value) {
             ("$in" | "$nin" | "$ini" | "$nini", Value::Array(values)) => negate_if(
                 operator.starts_with("$n"),
-                with("ignore_case", operator.ends_with("ni"), among(values)),
+                with(
+                    "ignore_case",
+                    operator.ends_with("ni"),
+                    is_among(subject, values),
+                ),
             ),
-            ("$inGroup" | "$notInGroup", Value::String(id)) => negate_if(
-                operator == "$notInGroup",
-                among(self.groups.at(id).as_array()?),
-            ),
+            ("$inGroup" | "$notInGroup", Value::String(id)) => {
+                negate_if(operator == "$notInGroup", self.group(subject, id, out)?)
+            }
             ("$all", Value::Array(values)) if !values.is_empty() => all(values.chunks(1).map(has)),
             ("$elemMatch", Value::Object(test)) if test.len() == 1 => has(&test
                 .get("$eq")
@@ -389,6 +431,15 @@ impl Export<'_> {
             _ => return Err(logic::unsupported(operator)),
         })
     }
+}
+
+/// Holds if the attribute, or one of its items, is one of the values. A user's id is never a list.
+fn is_among(subject: &Value, values: &[Value]) -> Value {
+    with(
+        "any_item",
+        subject.at("var").get(0).is_none(),
+        is(subject, Operator::In, values),
+    )
 }
 
 /// Whether a prerequisite's value meets a condition.

@@ -2,17 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_evaluation::{check, check_segment, flagd};
+use featureops_evaluation::{check, flagd};
 use featureops_proto::internal::names;
-use featureops_proto::v1::import_flags_request::ImportedSegment;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest, Segment, SegmentClause};
-use featureops_proto::{Collection, Name, id_of};
+use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest};
+use featureops_proto::{Collection, id_of};
 use serde_json::{Value, json};
 
 use crate::builder::{Builder, Converted};
 use crate::fields::{Fields, entries};
+use crate::segments::{self, Groups};
 use crate::{FlagFile, Note, Result, rules};
+
+/// The path of the note that an export is from another environment than its target.
+pub const ENVIRONMENT_NOTE: &str = "environment";
 
 /// Where a file is imported, and how.
 #[derive(Debug, Default)]
@@ -22,7 +25,8 @@ pub struct Target<'a> {
     pub live: &'a [Flag],
     /// The cluster has the feature level for native imports.
     pub takes_rules: bool,
-    /// Also turn JsonLogic into rules: a flagd document's, and that of flags which are here already.
+    /// Also turn JsonLogic into rules: a flagd document's, and that of flags which are here already. Users whom an earlier import
+    /// wrote into conditions go on their segments' lists.
     pub convert: bool,
     /// Safe variants for flags without one; see [`FlagFile::set_safe_variants`].
     pub safe: &'a [String],
@@ -76,6 +80,8 @@ pub struct Import {
     pub flag_count: usize,
     pub notes: Vec<Note>,
     pub skipped: Vec<Note>,
+    /// The first `notes` are about this many segments that are not imported.
+    pub skipped_segment_count: usize,
     pub without_safe: Vec<String>,
 }
 
@@ -99,49 +105,6 @@ fn with_rules(mut flag: Flag, expression: &Value) -> Result<Flag> {
     flag.imported = check(&flag, &Environment::default()).is_err();
     check(&flag, &Environment::default()).map_err(|error| error.message)?;
     Ok(flag)
-}
-
-/// Adds the segments that conditions name, each after those that it names.
-fn add_segments<'c>(
-    out: &Builder,
-    environment: &str,
-    conditions: impl Iterator<Item = &'c featureops_proto::v1::Condition>,
-    found: &mut Vec<ImportedSegment>,
-) -> Result<()> {
-    for id in conditions
-        .flat_map(flagd::asked)
-        .filter(|id| !out.borrowed_segments.contains(*id))
-    {
-        let name = Name::format(environment, Collection::Segments, id);
-        if found
-            .iter()
-            .filter_map(|imported| imported.segment.as_ref())
-            .all(|segment| segment.name != name)
-        {
-            let of_segment = |reason: String| format!("segment '{id}': {reason}");
-            let (clauses, units) =
-                rules::members(&out.segment_test(id).map_err(of_segment)?).map_err(of_segment)?;
-            add_segments(out, environment, clauses.iter().flatten(), found)?;
-            let clauses = clauses
-                .into_iter()
-                .map(|conditions| SegmentClause { conditions })
-                .collect();
-
-            let segment = Segment {
-                name,
-                clauses,
-                ..Segment::default()
-            };
-
-            check_segment(&segment).map_err(|error| of_segment(error.message))?;
-            found.push(ImportedSegment {
-                segment: Some(segment),
-                units,
-            });
-        }
-    }
-
-    Ok(())
 }
 
 /// Variants without a name in the file are numbered by their place. Each takes the name that its value has here.
@@ -253,44 +216,54 @@ fn keep_names(flags: &mut [Flag], live: &[Flag], is_unnamed: bool) {
     }
 }
 
-fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
-    let has_logic: BTreeSet<&str> = target
+/// Each flag with rules, or why it has none, and whether it can be JsonLogic instead. Adds the notes on copied groups.
+fn native_flags<'b>(
+    out: &'b Builder,
+    target: &Target<'_>,
+    notes: &mut Vec<Note>,
+) -> BTreeMap<&'b str, (Result<Flag>, bool)> {
+    // An earlier import's form stays, unless the flag is to be converted.
+    let live: BTreeMap<&str, &Flag> = target
         .live
         .iter()
-        .filter(|live_flag| !live_flag.targeting.is_empty())
-        .map(|live_flag| id_of(&live_flag.name, Collection::Flags))
+        .filter(|_| !target.convert)
+        .map(|live_flag| (id_of(&live_flag.name, Collection::Flags), live_flag))
         .collect();
 
-    let mut segments = Vec::new();
+    let groups = Groups::new(out, target.environment);
+    let mut checked_segments = Vec::new();
     let mut native = |converted: &Converted| {
         if !target.takes_rules {
             return Err("rules need feature level 6".to_owned());
         }
-        if has_logic.contains(converted.key.as_str()) && converted.logic.is_ok() && !target.convert
-        {
+        let held = live.get(converted.key.as_str()).copied();
+        if held.is_some_and(|flag| !flag.targeting.is_empty()) && converted.logic.is_ok() {
             return Err(
                 "it was imported as JsonLogic before, and keeps its buckets; --convert gives it the vendor's"
                     .to_owned(),
             );
         }
 
-        let flag = with_rules(
-            flag_of(&converted.key, &converted.entry, target.environment)?,
-            converted.native.as_ref().map_err(Clone::clone)?,
-        )?;
-
-        add_segments(
+        let flag = flag_of(&converted.key, &converted.entry, target.environment)?;
+        let mut rule = converted.native.clone()?;
+        let mut copies = BTreeSet::new();
+        groups.copy_into(&mut rule, held, &mut copies);
+        let flag = with_rules(flag, &rule)?;
+        segments::add_named(
             out,
             target.environment,
             flag.rules.iter().flat_map(|rule| &rule.conditions),
-            &mut segments,
+            &mut checked_segments,
         )?;
 
+        notes.extend(copies.into_iter().map(|message| Note {
+            path: format!("flags.{}", converted.key),
+            message,
+        }));
         Ok(flag)
     };
 
-    let mut flags: BTreeMap<&str, (Result<Flag>, bool)> = out
-        .flags
+    out.flags
         .iter()
         .map(|converted| {
             (
@@ -298,8 +271,11 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
                 (native(converted), converted.logic.is_ok()),
             )
         })
-        .collect();
+        .collect()
+}
 
+fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
+    let mut flags = native_flags(out, target, &mut import.notes);
     skip_dependants(&mut flags);
 
     let mut document = serde_json::Map::new();
@@ -373,7 +349,7 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
         .flat_map(|flag| &flag.rules)
         .flat_map(|rule| &rule.conditions);
 
-    let _ = add_segments(
+    let _ = segments::add_named(
         out,
         target.environment,
         conditions,
@@ -543,5 +519,43 @@ pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<
     import.source.clone_into(&mut import.request.source);
     import.request.parent = names::environment(target.environment);
     import.request.document = file.document.to_string();
+    if let Some((_, out)) = &converted {
+        add_rest(out, select, target, &mut import);
+    }
     Ok(import)
+}
+
+/// Adds what an export has besides its flags, or notes on it.
+fn add_rest(out: &Builder, select: Option<&str>, target: &Target<'_>, import: &mut Import) {
+    import.notes.extend(out.unread.iter().cloned());
+    let exported = &out.environment;
+    if select.is_none() && is_other_environment(exported, target.environment) {
+        import.notes.push(Note {
+            path: ENVIRONMENT_NOTE.to_owned(),
+            message: format!(
+                "the file is from '{exported}', but goes into {}; choose another with --environment, or confirm it with --select '{exported}'",
+                target.environment
+            ),
+        });
+    }
+
+    if target.takes_rules {
+        segments::add_unused(out, target.environment, import);
+    }
+    if target.convert {
+        for segment in &mut import.request.segments {
+            segment.inline_clauses.clear();
+        }
+    }
+}
+
+/// `Production` and `prod` mean the same, and `default` is Unleash's name for having no environments.
+fn is_other_environment(exported: &str, target: &str) -> bool {
+    let [exported, target] = [exported, target].map(|name| match name.to_lowercase().as_str() {
+        "prod" => "production".to_owned(),
+        "dev" => "development".to_owned(),
+        "stage" => "staging".to_owned(),
+        other => other.replace([' ', '_'], "-"),
+    });
+    !matches!(exported.as_str(), "" | "default") && exported != target
 }

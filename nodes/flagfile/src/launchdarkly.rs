@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_evaluation::limits::MAX_SEGMENT_BYTES;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::hashing::Function;
 use serde_json::{Value, json};
@@ -37,6 +38,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         .map(|(name, _)| name);
 
     let environment = choose("environment", names, select)?;
+    environment.clone_into(&mut out.environment);
     out.lacks_variant_names = !flags.iter().any(|(_, flag)| is_of_rest_api(flag));
     let segments = entries(root.at("segments")).collect();
     let export = Export {
@@ -65,6 +67,18 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         out.add(key, &Value::Null, |_| Ok(flag));
     }
 
+    for (key, segment) in &export.segments {
+        if segment.at("deleted") != true {
+            out.add_segment(key, |out| export.segment(key, out));
+        }
+    }
+
+    if !root.has("variations") {
+        out.name_unread(
+            root,
+            &["flags", "items", "flagValues", "segments", "_links"],
+        );
+    }
     if root.at("_links").has("next") {
         out.more_pages();
     }
@@ -180,7 +194,9 @@ impl Export<'_> {
         }
 
         for rule in settings.list("rules")? {
-            if !rule.is("disabled")? {
+            if rule.is("disabled")? {
+                out.note("its disabled rules are left out");
+            } else {
                 branches.push((
                     self.clauses(rule, out)?,
                     serve(key, salt, rule, names, out)?,
@@ -266,6 +282,7 @@ impl Export<'_> {
             ));
         }
 
+        out.describe_segment(key, segment);
         out.segment(key, key, |out| {
             let mut members = |field: &str| -> Result<Value> {
                 let others = each(segment.list(&format!("{field}Contexts"))?, |target| {
@@ -278,7 +295,15 @@ impl Export<'_> {
             };
 
             let included = members("included")?;
-            let excluded = members("excluded")?;
+            let mut excluded = members("excluded")?;
+            if has_long_exclusions(segment)? {
+                out.note(format!(
+                    "the users whom segment '{key}' excludes are on the list of a second segment, '{key}-excluded'"
+                ));
+                let title = format!("{key}-excluded");
+                excluded = out.segment(&format!("{key}/excluded"), &title, |_| Ok(excluded))?;
+            }
+
             let rules = each(segment.list("rules")?, |rule| {
                 let share = if rule.has("weight") {
                     rule.number("weight")? / TOTAL_WEIGHT
@@ -311,6 +336,14 @@ impl Export<'_> {
             Ok(any([included, all([not(excluded), any(rules)])]))
         })
     }
+}
+
+/// Whether the excluded users, whom each of a segment's rules repeats, need more room than its conditions have.
+fn has_long_exclusions(segment: &Value) -> Result<bool> {
+    const BYTES_PER_VALUE: usize = 16;
+    let keys = segment.list("excluded")?.iter();
+    let bytes: usize = keys.map(|key| plain(key).len() + BYTES_PER_VALUE).sum();
+    Ok(bytes * segment.list("rules")?.len() > MAX_SEGMENT_BYTES)
 }
 
 /// The native form of [`matches`], for the attribute or any of its items.

@@ -16,6 +16,7 @@ mod outline;
 mod rewrite;
 mod rules;
 mod safe;
+mod segments;
 mod syntax;
 mod unleash;
 mod yaml;
@@ -27,7 +28,7 @@ pub use syntax::parse;
 
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::import::{Import, StoredSegments, Target, prepare};
+    pub use crate::import::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
     pub use crate::rewrite::rewrite;
     pub use crate::yaml::line_of;
 

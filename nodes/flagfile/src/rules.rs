@@ -1,6 +1,6 @@
 //! Turns an expression that gives a variant into a flag's rules, default and prerequisites.
 
-use featureops_evaluation::{BUCKETS, TARGETING_KEY_ATTRIBUTE, as_float};
+use featureops_evaluation::{BUCKETS, as_float};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Hashing, Prerequisite, Rule, Split, WeightedVariant};
@@ -439,45 +439,4 @@ pub(crate) fn lower(expression: &Value, flag: &mut Flag) -> Result<()> {
     flag.prerequisites = required.iter().map(prerequisite).collect::<Result<_>>()?;
     flag.targeting.clear();
     Ok(())
-}
-
-/// More keys than this go on a segment's list, which people cannot read and in-process clients cannot evaluate.
-const MAX_INLINE_KEYS: usize = 200;
-
-/// A segment's clauses, and the keys on its list.
-pub(crate) fn members(test: &Value) -> Result<(Vec<Clause>, Vec<String>)> {
-    let is_keys = |clause: &Clause| matches!(clause.as_slice(), [condition] if condition.attribute == TARGETING_KEY_ATTRIBUTE && condition.operator() == Operator::In && condition.options.is_none());
-    let mut all = clauses(test, true, &|_| false)?;
-    let values = all
-        .iter()
-        .filter(|clause| is_keys(clause))
-        .flatten()
-        .flat_map(|condition| &condition.values);
-
-    let keys: Vec<String> = values
-        .filter_map(|value| {
-            featureops_evaluation::Id::of(Some(value)).map(|id| id.as_str().to_owned())
-        })
-        .collect();
-
-    if all.iter().any(Vec::is_empty) {
-        let key = |operator: Operator| {
-            vec![Condition {
-                attribute: TARGETING_KEY_ATTRIBUTE.to_owned(),
-                operator: operator.into(),
-                ..Condition::default()
-            }]
-        };
-
-        return Ok((
-            vec![key(Operator::Exists), key(Operator::NotExists)],
-            Vec::new(),
-        ));
-    }
-
-    if keys.len() <= MAX_INLINE_KEYS {
-        return Ok((all, Vec::new()));
-    }
-    all.retain(|clause| !is_keys(clause));
-    Ok((all, keys))
 }

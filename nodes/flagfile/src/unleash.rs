@@ -14,6 +14,20 @@ use crate::logic::{
 };
 use crate::{Result, Vendor, choose};
 
+/// What is imported, or only says how the export was made.
+const KNOWN_PARTS: [&str; 10] = [
+    "features",
+    "featureStrategies",
+    "featureEnvironments",
+    "featureStrategySegments",
+    "featureTags",
+    "dependencies",
+    "segments",
+    "environments",
+    "query",
+    "meta",
+];
+
 pub(crate) fn detect(root: &Value) -> bool {
     root.at("features").is_array()
         && !root.has("flags")
@@ -46,7 +60,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         .iter()
         .map(|row| row.text("environment"));
 
-    let environment = choose("environment", names.chain(nested), select)?;
+    let environment = choose_environment(root, names.chain(nested).collect(), select, out)?;
     let states = by_feature(root.list("featureEnvironments")?, environment);
     let mut strategies = by_feature(root.list("featureStrategies")?, environment);
     let parents = by_feature(root.list("dependencies")?, environment);
@@ -159,7 +173,49 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
     }
 
     export.add_inverse_flags(out);
+    add_segments(root, out);
+    out.name_unread(root, &KNOWN_PARTS);
     Ok(())
+}
+
+/// The environment whose rows are read. It is empty for the client API's answer, which names its only one in the query.
+fn choose_environment<'a>(
+    root: &'a Value,
+    names: Vec<&'a str>,
+    select: Option<&str>,
+    out: &mut Builder,
+) -> Result<&'a str> {
+    if names.iter().all(|name| name.is_empty()) {
+        let queried = root.at("query").text("environment");
+        choose("environment", [queried], select)?.clone_into(&mut out.environment);
+        return Ok("");
+    }
+
+    let chosen = choose("environment", names, select)?;
+    chosen.clone_into(&mut out.environment);
+    Ok(chosen)
+}
+
+fn add_segments(root: &Value, out: &mut Builder) {
+    for (_, given) in entries(root.at("segments")) {
+        let id = given.at("id");
+        let name = plain(given.get("name").unwrap_or(id));
+        out.add_segment(&name, |out| segment(id, Some(given), out));
+    }
+}
+
+/// A feature export lists segments by name only, which must not be read as "everyone".
+fn segment(id: &Value, given: Option<&Value>, out: &mut Builder) -> Result<Value> {
+    let given = given
+        .filter(|given| given.has("constraints"))
+        .ok_or_else(|| {
+            format!("the file lacks the constraints of segment {id}; export /api/client/features")
+        })?;
+
+    out.describe_segment(&plain(id), given);
+    out.segment(&plain(id), given.text("name"), |out| {
+        each(given.list("constraints")?, |test| constraint(test, out)).map(all)
+    })
 }
 
 fn by_feature<'a>(rows: &'a [Value], environment: &str) -> BTreeMap<&'a str, Vec<&'a Value>> {
@@ -432,6 +488,7 @@ impl Export<'_> {
 
     fn strategy(&self, key: &str, strategy: &Value, out: &mut Builder) -> Result<Value> {
         if strategy.is("disabled")? {
+            out.note("its disabled strategies are left out");
             return Ok(false.into());
         }
         let parameters = strategy.at("parameters");
@@ -506,22 +563,9 @@ impl Export<'_> {
             .map(|link| link.at("segmentId"))
             .chain(strategy.list("segments")?)
         {
-            // A feature export lists segments by name only, which must not be read as "everyone".
-            let segment = self
-                .root
-                .list("segments")?
-                .iter()
-                .find(|segment| segment.at("id") == id && segment.has("constraints"));
-
-            let segment = segment.ok_or_else(|| {
-                format!(
-                    "the file lacks the constraints of segment {id}; export /api/client/features"
-                )
-            })?;
-
-            tests.push(out.segment(&plain(id), segment.text("name"), |out| {
-                each(segment.list("constraints")?, |given| constraint(given, out)).map(all)
-            })?);
+            let mut known = self.root.list("segments")?.iter();
+            let given = known.find(|given| given.at("id") == id && given.has("constraints"));
+            tests.push(segment(id, given, out)?);
         }
 
         tests.push(strategy_test);

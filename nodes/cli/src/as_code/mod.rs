@@ -3,6 +3,7 @@
 mod copies;
 mod drift;
 mod entry;
+pub mod exclusions;
 mod file;
 mod folder;
 mod plan;
@@ -108,7 +109,7 @@ pub struct ApplyArgs {
     write: WriteArgs,
 }
 
-fn change_of(operations: impl IntoIterator<Item = Operation>) -> ChangeRequest {
+pub fn change_of(operations: impl IntoIterator<Item = Operation>) -> ChangeRequest {
     let step = |operation| v1::AskStep {
         description: String::new(),
         request: Some(operation),
@@ -120,7 +121,7 @@ fn change_of(operations: impl IntoIterator<Item = Operation>) -> ChangeRequest {
 }
 
 /// Takes only the role `view`.
-async fn preview(session: &Session, change: ChangeRequest) -> Result<ChangeRequest, Failure> {
+pub async fn preview(session: &Session, change: ChangeRequest) -> Result<ChangeRequest, Failure> {
     let change = Some(ChangeRequest {
         name: crate::change::name(session, "plan"),
         ..change

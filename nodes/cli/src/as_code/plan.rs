@@ -273,6 +273,7 @@ impl<'a> Plan<'a> {
                     segments: vec![ImportedSegment {
                         segment: Some(segment),
                         units: users.clone(),
+                        inline_clauses: Vec::new(),
                     }],
                     conflicts: Conflicts::Overwrite.into(),
                     ..Default::default()

@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 use super::drift::{Choice, Drift};
 use super::plan::Plan;
 use super::source::Source;
-use super::{FileArgs, change_of, copies, preview};
+use super::{FileArgs, change_of, copies, exclusions, preview};
 use crate::change;
 use crate::listing::{MAX_LISTED, read_pages};
 
@@ -138,7 +138,13 @@ async fn make_plan<'a>(
         }
     }
 
+    let lost_exclusions = exclusions::lost(source, id, &file.flags);
     let mut plan = Plan::new(session, file, &live, args.prune, drift).await?;
+    for lost in lost_exclusions {
+        let note = format!("flag {} in {id}: {}", lost.flag, lost.message());
+        plan.notes.push(note);
+    }
+
     if let Some(drift) = plan
         .drift
         .as_mut()

@@ -253,6 +253,11 @@ impl Source {
             .get(*self.places.get(&(section, key.to_owned()))?)
     }
 
+    /// An entry as it is written, with its differences for every environment.
+    pub fn entry(&self, section: &'static str, key: &str) -> Option<&Json> {
+        self.file_of(section, key)?.root.get(section)?.get(key)
+    }
+
     /// Where an entry is, for a message about it.
     pub fn place(&self, section: &'static str, key: &str) -> String {
         self.file_of(section, key).map_or_else(

@@ -3,19 +3,22 @@
 use clap::Args;
 use featureops_proto::internal::flag::{FIELDS, Kind};
 use featureops_proto::v1;
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session;
 use featureops_terminal::session::{Session, WriteArgs, verb};
+use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::pages;
 
 use super::name;
+use crate::as_code;
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Copies variants, rules, targeting, prerequisites and descriptive fields. User overrides, trips, experiments
-and autonomy levels are not copied. The change is atomic.
+and autonomy levels are not copied. The change is atomic. A dry run shows what each audience gets before and after.
 
 Examples:
   featureops environment promote --from dev --to prod --dry-run
@@ -63,7 +66,7 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         ..Default::default()
     };
 
-    let done = writer.change(request).await?;
+    let done = writer.change(request.clone()).await?;
     note_replaced_labels(&done, key_of(&to));
 
     // A change request has no differences yet, and its review gives this warning.
@@ -84,9 +87,44 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         }
     }
 
+    let has_effect =
+        done.changed_count + done.archived_count > 0 || !done.copied_segments.is_empty();
+    let review = if args.write.dry_run && has_effect && session.settings.output == Output::Table {
+        review(session, request).await
+    } else {
+        None
+    };
+
     session.show(&done, |page| {
-        describe(page, &done, key_of(&to), args.write.dry_run)
+        describe(page, &done, key_of(&to), args.write.dry_run);
+        if let Some(review) = &review {
+            crate::change::describe_effect(page, review);
+        }
     })
+}
+
+/// Who would get what, as a change request of the same promotion says.
+async fn review(session: &Session, request: v1::PromoteFlagsRequest) -> Option<v1::ChangeReview> {
+    let mut target = session.clone();
+    key_of(&request.to).clone_into(&mut target.settings.environment);
+    let change = as_code::change_of([Operation::PromoteFlags(request)]);
+    match as_code::preview(&target, change).await {
+        Ok(previewed) => {
+            let mut review = previewed.review?;
+            session
+                .client
+                .warnings()
+                .remove_printed(&mut review.warnings);
+            Some(review)
+        }
+        Err(failure) => {
+            session::progress(&format!(
+                "warning: the audiences cannot be shown: {}",
+                failure.message
+            ));
+            None
+        }
+    }
 }
 
 /// Labels belong to one environment, so replacing them is easy to overlook.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use clap::Args;
 use featureops_evaluation::flagd::asked;
 use featureops_evaluation::{Snapshot, UnitKey, UnitList, compile, compile_segment, flagd};
-use featureops_flagfile::internal::{Target, is_flags_file, prepare};
+use featureops_flagfile::internal::{ENVIRONMENT_NOTE, Target, is_flags_file, prepare};
 use featureops_proto::internal::names;
 use featureops_proto::{Collection, Name, v1};
 use featureops_terminal::failure::Failure;
@@ -19,6 +19,7 @@ use featureops_text::format::key_of;
 use serde_json::Value as Json;
 
 use super::definition::easier;
+use crate::as_code::exclusions::{self, LostExclusion};
 use crate::as_code::source::Source;
 
 /// Hashes of who is on a segment's list, by the segment's name.
@@ -49,14 +50,50 @@ impl DefinitionsArgs {
         let Some(path) = &self.definitions else {
             return Ok(None);
         };
-        let mut found = read(path, environment, self.select.as_deref())?;
+        let file = File::open(path)?;
+        self.of_file(&file, path, environment).map(Some)
+    }
+
+    /// Those of each environment that flags files list, unless `is_chosen`. Empty if no files are named.
+    pub fn read_all(
+        &self,
+        environment: &str,
+        is_chosen: bool,
+    ) -> Result<Vec<Definitions>, Failure> {
+        let Some(path) = &self.definitions else {
+            return Ok(Vec::new());
+        };
+        match &File::open(path)? {
+            file @ File::Flags(source)
+                if !is_chosen && self.select.is_none() && !source.environments.is_empty() =>
+            {
+                let listed = source.environments.iter();
+                listed.map(|id| self.of_file(file, path, id)).collect()
+            }
+            file => Ok(vec![self.of_file(file, path, environment)?]),
+        }
+    }
+
+    fn of_file(&self, file: &File, path: &Path, environment: &str) -> Result<Definitions, Failure> {
+        let select = self.select.as_deref();
+        let mut found = match (file, select.filter(|selected| *selected != environment)) {
+            (File::Flags(_), Some(selected)) => {
+                return Err(Failure::usage(format!(
+                    "--select does not apply to flags files; use --environment {selected}"
+                )));
+            }
+            (File::Flags(source), None) => of_flags_files(source, environment)?,
+            (File::Other(text), _) => parse(text, environment, select)
+                .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))?,
+        };
+
         if let Some(path) = &self.segments {
             let parsed = parse_segments(&render::read_text(path)?, environment);
             found.unknown_lists.clear();
             (found.segments, found.units) = parsed
                 .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))?;
         }
-        Ok(Some(found))
+        Ok(found)
     }
 }
 
@@ -70,6 +107,8 @@ pub struct Definitions {
     units: Units,
     /// The segments of a flags file that have a list, and do not name its file.
     unknown_lists: Vec<String>,
+    /// The shared exclusions of flags files that this environment's own rules leave out.
+    pub lost_exclusions: Vec<LostExclusion>,
 }
 
 /// Those of the server.
@@ -85,32 +124,29 @@ pub async fn fetch(session: &Session) -> Result<Definitions, Failure> {
     })
 }
 
-/// Those of a file: a flagd document, a flag, or a list of flags as `flag list -o yaml` prints it.
-///
-/// # Errors
-/// Names the file and the place in it.
-fn read(path: &Path, environment: &str, select: Option<&str>) -> Result<Definitions, Failure> {
-    let of_source = |source: Source| match select
-        .filter(|selected_environment| *selected_environment != environment)
-    {
-        Some(selected_environment) => Err(Failure::usage(format!(
-            "--select does not apply to flags files; use --environment {selected_environment}"
-        ))),
-        None => of_flags_files(&source, environment),
-    };
-    if path.is_dir() {
-        return of_source(Source::open(path)?);
+/// What `--definitions` names.
+enum File {
+    Flags(Source),
+    /// A flagd document, a vendor's export, a flag, or a list of flags as `flag list -o yaml` prints it.
+    Other(String),
+}
+
+impl File {
+    fn open(path: &Path) -> Result<Self, Failure> {
+        if path.is_dir() {
+            return Source::open(path).map(Self::Flags);
+        }
+        let text = render::read_text(path)?;
+        if render::parse_object(&text).is_ok_and(|document| is_flags_file(&document)) {
+            return Source::of_text(path, text).map(Self::Flags);
+        }
+        Ok(Self::Other(text))
     }
-    let text = render::read_text(path)?;
-    if render::parse_object(&text).is_ok_and(|document| is_flags_file(&document)) {
-        return of_source(Source::of_text(path, text)?);
-    }
-    parse(&text, environment, select)
-        .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))
 }
 
 fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
     let mut file = source.read(id)?;
+    let lost_exclusions = exclusions::lost(source, id, &file.flags);
     let mut units = Units::new();
     for (key, segment) in &mut file.segments {
         let Some(users) = file.lists.get(key) else {
@@ -135,6 +171,7 @@ fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
     let has_no_users =
         |segment: &&v1::Segment| segment.unit_count > 0 && !units.contains_key(&segment.name);
     Ok(Definitions {
+        lost_exclusions,
         unknown_lists: file
             .segments
             .values()
@@ -176,7 +213,8 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
     };
 
     if is_document {
-        for note in file.skipped.iter().chain(&file.notes) {
+        let notes = file.skipped.iter().chain(&file.notes);
+        for note in notes.filter(|note| note.path != ENVIRONMENT_NOTE) {
             progress(&format!("warning: {}: {}", note.path, note.message));
         }
         let read = flagd::import(&file.request.document, id, &environment)
@@ -206,7 +244,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
             flags: [read.flags, file.request.flags].concat(),
             segments,
             units,
-            unknown_lists: Vec::new(),
+            ..Definitions::default()
         });
     }
 

@@ -26,6 +26,8 @@ const EXPORT_BYTES_MAX: usize = 256 << 20;
 const VENDOR_BYTES_MAX: u64 = 32 << 20;
 /// Names on a line of the table; `-o json` has all.
 const NAMES_SHOWN: usize = 20;
+/// A feature level at which every node knows `inline_clauses`.
+const INLINE_LEVEL: u32 = featureops_proto::internal::levels::MERGED_LISTS;
 
 #[derive(Debug, Args)]
 #[command(
@@ -56,7 +58,7 @@ pub struct ImportArgs {
     /// Archive flags that are not in the file, unless they are tripped or used by an experiment. A named project prunes only its own.
     #[arg(long)]
     prune: bool,
-    /// Convert JsonLogic targeting to native rules wherever they behave the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets.
+    /// Convert JsonLogic targeting to native rules wherever they behave the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets, and users whom an earlier import wrote into conditions go on their segments' lists.
     #[arg(long)]
     convert: bool,
     /// Where the file and this environment both changed a flag or segment, keep it as it is here.
@@ -178,9 +180,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         ..file.request
     };
 
-    if let Some(prefix) = &args.segment_prefix {
-        rename_segments(&mut request, prefix);
-    }
+    adapt_segments(&mut request, args.segment_prefix.as_deref(), level);
     let mut done = session
         .client
         .change(&id, request, |channel, request| async move {
@@ -191,7 +191,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         })
         .await?;
 
-    let skipped = file.skipped.len();
+    let skipped = file.skipped.len() + file.skipped_segment_count;
     let notes = file.skipped.into_iter().chain(file.notes);
     done.warnings.splice(
         ..0,
@@ -293,6 +293,22 @@ fn describe_import(page: &mut Page, done: &v1::ImportFlagsResponse, skipped: usi
         .for_each(|line| page.line(Tone::Warn, line));
 }
 
+fn adapt_segments(request: &mut v1::ImportFlagsRequest, prefix: Option<&str>, level: u32) {
+    // A node of release 0.1.4 would ignore `inline_clauses`, and so change the form of the segments that it has imported.
+    for imported in request.segments.iter_mut().filter(|_| level < INLINE_LEVEL) {
+        if let Some(segment) = &mut imported.segment
+            && !imported.inline_clauses.is_empty()
+        {
+            segment.clauses = std::mem::take(&mut imported.inline_clauses);
+            imported.units.clear();
+        }
+    }
+
+    if let Some(prefix) = prefix {
+        rename_segments(request, prefix);
+    }
+}
+
 fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
     let mut conditions: Vec<_> = request
         .flags
@@ -301,11 +317,10 @@ fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
         .flat_map(|rule| &mut rule.conditions)
         .collect();
 
-    for segment in request
-        .segments
-        .iter_mut()
-        .flat_map(|imported| &mut imported.segment)
-    {
+    for imported in &mut request.segments {
+        let Some(segment) = &mut imported.segment else {
+            continue;
+        };
         segment.name = names::child(
             &request.parent,
             "segments",
@@ -316,6 +331,7 @@ fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
             segment
                 .clauses
                 .iter_mut()
+                .chain(&mut imported.inline_clauses)
                 .flat_map(|clause| &mut clause.conditions),
         );
     }

@@ -5,12 +5,15 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use featureops_coderefs::{Kind, Note, Progress, Reference, Removal, Repository, Survey, Wrapper};
+use featureops_coderefs::{
+    Keys, Kind, Note, Progress, Reference, Removal, Repository, Survey, Wrapper,
+};
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render::{parse_object, read_text};
 use featureops_terminal::session::{Session, print, progress};
 use featureops_terminal::settings::Output;
+use featureops_text::format::plural;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
@@ -53,8 +56,17 @@ pub struct ScanArgs {
     /// The name to upload under, which replaces its previous scan [default: the Git repository's name and the path in it].
     #[arg(long, value_name = "NAME", requires = "upload")]
     pub repository: Option<String>,
+    /// Exit with 4 if code outside tests reads an archived or unknown flag. Without --flags, the server gives the keys.
+    #[arg(long)]
+    pub strict: bool,
     #[command(flatten)]
     source: SourceArgs,
+}
+
+impl ScanArgs {
+    pub fn needs_server(&self) -> bool {
+        self.upload || self.strict && self.flags.is_none()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -111,7 +123,7 @@ impl SourceArgs {
     }
 }
 
-fn parse_keys(text: &str) -> Result<Vec<String>, String> {
+fn parse_keys(text: &str) -> Result<Keys, String> {
     let text = text.trim_start_matches('\u{feff}');
     let lines: Vec<_> = text
         .split(['\n', '\r'])
@@ -128,11 +140,17 @@ fn parse_keys(text: &str) -> Result<Vec<String>, String> {
             .map(str::to_owned)
     };
 
-    let keys: Option<Vec<String>> = if lines
+    let is_archived = |item: &Value| item.get("archived") == Some(&Value::Bool(true));
+    let listed: Option<Vec<(String, bool)>> = if lines
         .iter()
         .all(|line| !line.contains([' ', '\t', '\0', ',', '{', '[', '"']) && !line.ends_with(':'))
     {
-        Some(lines.into_iter().map(str::to_owned).collect())
+        Some(
+            lines
+                .into_iter()
+                .map(|line| (line.to_owned(), false))
+                .collect(),
+        )
     } else {
         let document = parse_object(text)?;
         match ["flags", "features", "items"]
@@ -140,16 +158,37 @@ fn parse_keys(text: &str) -> Result<Vec<String>, String> {
             .find_map(|field| document.get(field))
             .unwrap_or(&document)
         {
-            Value::Object(flags) => Some(flags.keys().cloned().collect()),
-            Value::Array(flags) => flags.iter().map(key).collect(),
+            Value::Object(flags) => Some(
+                flags
+                    .iter()
+                    .map(|(name, item)| (name.clone(), is_archived(item)))
+                    .collect(),
+            ),
+            Value::Array(flags) => flags
+                .iter()
+                .map(|item| Some((key(item)?, is_archived(item))))
+                .collect(),
             _ => None,
         }
     };
 
-    keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
-        "no flag keys found; give one key per line, or a JSON or YAML list or flag export"
-            .to_owned()
-    })
+    let listed = listed.filter(|listed| !listed.is_empty()).ok_or(
+        "no flag keys found; give one key per line, or a JSON or YAML list or flag export",
+    )?;
+    Ok(keys_of(listed))
+}
+
+/// Each key comes with whether its flag is archived.
+pub fn keys_of(listed: impl IntoIterator<Item = (String, bool)>) -> Keys {
+    let mut keys = Keys::default();
+    for (key, is_archived) in listed {
+        if is_archived {
+            keys.archived.push(key);
+        } else {
+            keys.live.push(key);
+        }
+    }
+    keys
 }
 
 fn warn(notes: &[Note]) {
@@ -193,44 +232,120 @@ fn warn_about_files(notes: &[Note]) {
     warn(&merged.collect::<Vec<_>>());
 }
 
-/// Scans and prints the report. `known_keys` adds to those of `--flags`.
-pub fn scan(session: &Session, args: &ScanArgs, known_keys: &[String]) -> Result<Survey, Failure> {
-    let mut keys = known_keys.to_vec();
+/// What a scan found.
+pub struct Report {
+    pub survey: Survey,
+    /// The keys of the archived flags that the code refers to.
+    archived: Vec<String>,
+    /// With `--strict`: where the code reads a flag that is archived or unknown.
+    broken_reads: Option<Vec<Reference>>,
+}
+
+impl Report {
+    /// Fails for what `--strict` forbids.
+    pub fn outcome(&self) -> Result<(), Failure> {
+        let Some(reads) = &self.broken_reads else {
+            return Ok(());
+        };
+        if self.survey.scan.files == 0 {
+            return Err(Failure::usage("no source files were found; check the path"));
+        }
+        if reads.is_empty() {
+            return Ok(());
+        }
+
+        let mut failure = Failure::refused(format!(
+            "the code reads an archived or unknown flag in {}, and gets its fallback value",
+            plural(reads.len() as u64, "place")
+        ));
+        for read in reads.iter().take(MAX_LISTED) {
+            let fault = if self.archived.contains(&read.key) {
+                "is archived; remove it with 'stale remove', or restore it with 'flag revert'"
+            } else {
+                "is not defined; correct the key, or create the flag"
+            };
+            let line = format!("{}:{}: {} {fault}", read.path, read.line, read.key);
+            failure = failure.note(line.replace(char::is_control, " "));
+        }
+        if reads.len() > MAX_LISTED {
+            failure = failure.note("-o json lists all");
+        }
+        Err(failure)
+    }
+}
+
+/// Adds the keys of `--flags`.
+fn add_listed_keys(session: &Session, args: &ScanArgs, keys: &mut Keys) -> Result<(), Failure> {
     if let Some(folder) = args.flags.as_ref().filter(|path| path.is_dir()) {
         let file =
             crate::as_code::source::Source::open(folder)?.read(&session.settings.environment)?;
-        keys.extend(file.flags.into_keys());
+        keys.live.extend(file.flags.into_keys());
     } else if let Some(file) = &args.flags {
-        keys.extend(
-            parse_keys(&read_text(file)?)
-                .map_err(|message| Failure::usage(format!("{}: {message}", file.display())))?,
-        );
+        let listed = parse_keys(&read_text(file)?)
+            .map_err(|message| Failure::usage(format!("{}: {message}", file.display())))?;
+        keys.live.extend(listed.live);
+        keys.archived.extend(listed.archived);
     }
 
-    let survey = args.source.analyze(
+    let live: BTreeSet<&String> = keys.live.iter().collect();
+    keys.archived.retain(|key| !live.contains(key));
+    Ok(())
+}
+
+/// Scans and prints the report. `keys` adds to those of `--flags`.
+pub fn scan(session: &Session, args: &ScanArgs, mut keys: Keys) -> Result<Report, Failure> {
+    add_listed_keys(session, args, &mut keys)?;
+    let (mut survey, broken_reads) = args.source.analyze(
         &args.path,
         args.flags.as_deref(),
-        |code, wrappers, progress| featureops_coderefs::survey(code, wrappers, &keys, progress),
+        |code, wrappers, progress| {
+            let survey = featureops_coderefs::survey(code, wrappers, &keys.live, progress);
+            let reads = args.strict.then(|| {
+                featureops_coderefs::broken_reads(code, wrappers, &keys, &survey.scan, progress)
+            });
+            (survey, reads)
+        },
     )?;
 
-    warn_about_files(&survey.scan.skipped);
-    if keys.is_empty() {
+    let scan = &mut survey.scan;
+    for read in broken_reads.iter().flatten() {
+        scan.references.push(read.clone());
+        scan.undefined.push(read.key.clone());
+    }
+    scan.references.sort();
+    scan.references.dedup();
+    scan.undefined.sort();
+    scan.undefined.dedup();
+
+    let referenced: BTreeSet<&String> = scan.references.iter().map(|found| &found.key).collect();
+    let mut archived = keys.archived;
+    archived.retain(|key| referenced.contains(key));
+    warn_about_files(&scan.skipped);
+    if args.flags.is_none() && !args.needs_server() {
         progress(
             "Only recognized calls are listed. With --flags FILE or --upload, every text file is searched for the keys.",
         );
     }
 
-    let report = if session.settings.output == Output::Sarif {
-        featureops_coderefs::sarif(&survey.scan)
-    } else {
-        json!(survey)
-    };
+    let mut shown = json!(survey);
+    if session.settings.output == Output::Sarif {
+        shown = featureops_coderefs::sarif_with_archived(&survey.scan, &archived);
+    } else if let Some(fields) = shown.as_object_mut() {
+        fields.insert("archived".to_owned(), json!(archived));
+        if let Some(reads) = &broken_reads {
+            fields.insert("brokenReads".to_owned(), json!(reads));
+        }
+    }
 
-    session.show_value(&report, |page| table(page, &survey))?;
-    Ok(survey)
+    session.show_value(&shown, |page| table(page, &survey, &archived))?;
+    Ok(Report {
+        survey,
+        archived,
+        broken_reads,
+    })
 }
 
-fn table(page: &mut Page, survey: &Survey) {
+fn table(page: &mut Page, survey: &Survey, archived: &[String]) {
     let scan = &survey.scan;
     let rows = scan.references.iter().map(|found| {
         let kind = match found.kind {
@@ -255,6 +370,8 @@ fn table(page: &mut Page, survey: &Survey) {
     let dynamic: Vec<_> = scan.dynamic.iter().map(Note::to_string).collect();
     let place = |found: &Reference| format!("{}:{}: {}", found.path, found.line, found.key);
     let uncounted: Vec<_> = survey.uncounted.iter().map(place).collect();
+    let mut undefined = scan.undefined.clone();
+    undefined.retain(|key| !archived.contains(key));
     for (heading, lines) in [
         (
             "Not counted: changelogs, flag exports and ordinary names",
@@ -266,7 +383,8 @@ fn table(page: &mut Page, survey: &Survey) {
             "Not found, but a dynamic key, a part of a key or an unread file may use them",
             &survey.uncertain,
         ),
-        ("Referenced but not defined", &scan.undefined),
+        ("Referenced but archived", &archived.to_vec()),
+        ("Referenced but not defined", &undefined),
     ] {
         page.section(heading, Tone::Plain, lines.iter());
     }
@@ -415,7 +533,7 @@ mod tests {
             r#"{"flags": {"a": {}, "b": {}}}"#,
             r#"{"items": [{"key": "a", "name": "First"}, {"name": "environments/production/flags/b"}]}"#,
         ] {
-            assert_eq!(parse_keys(text).unwrap(), ["a", "b"], "{text}");
+            assert_eq!(parse_keys(text).unwrap().live, ["a", "b"], "{text}");
         }
         for text in ["", "[1]", "{", "some prose"] {
             assert!(parse_keys(text).is_err(), "{text}");

@@ -10,6 +10,7 @@ mod upload;
 
 use clap::Subcommand;
 use code::CodeCommand;
+use featureops_coderefs::Keys;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::Session;
@@ -67,10 +68,12 @@ async fn warn_if_unknown(session: &Session, key: &str) {
 pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure> {
     match command {
         StaleCommand::Live(command) => live::run(session, command).await,
-        StaleCommand::Code(CodeCommand::Scan(args)) if args.upload => {
+        StaleCommand::Code(CodeCommand::Scan(args)) if args.needs_server() => {
             upload::run(session, &args).await
         }
-        StaleCommand::Code(CodeCommand::Scan(args)) => code::scan(session, &args, &[]).map(drop),
+        StaleCommand::Code(CodeCommand::Scan(args)) => {
+            code::scan(session, &args, Keys::default())?.outcome()
+        }
         StaleCommand::Code(CodeCommand::Remove(args)) if args.check => {
             let report = task::check(&args.path, &args.source, &args.flag)?;
             session.show_value(&report, |page| task::describe(page, &report))?;

@@ -1,5 +1,6 @@
-//! `stale scan --upload`: sends a summary of the code references to the server.
+//! `stale scan` with the server's keys. `--upload` sends it a summary of the code references.
 
+use featureops_coderefs::{Keys, Survey};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::session::{Session, WriteArgs, progress};
@@ -12,13 +13,13 @@ use super::project::Project;
 const MAX_LOCATIONS: usize = 3;
 
 /// A token with the role `scan` cannot list flags, so it learns their keys from a dry run of its upload.
-async fn flag_keys(session: &Session, scan_name: &str) -> Result<Vec<String>, Failure> {
-    match crate::flag::fetch_all(session, false).await {
-        Ok(listed) => Ok(listed
-            .flags
-            .iter()
-            .map(|flag| key_of(&flag.name).to_owned())
-            .collect()),
+async fn flag_keys(session: &Session, scan_name: &str) -> Result<Keys, Failure> {
+    match crate::flag::fetch_all(session, true).await {
+        Ok(listed) => {
+            Ok(code::keys_of(listed.flags.iter().map(|flag| {
+                (key_of(&flag.name).to_owned(), flag.archived)
+            })))
+        }
         Err(failure) if failure.exit == Exit::NotPermitted => {
             let request = v1::UploadCodeScanRequest {
                 name: scan_name.to_owned(),
@@ -30,7 +31,11 @@ async fn flag_keys(session: &Session, scan_name: &str) -> Result<Vec<String>, Fa
                 dry_run: true,
                 request: Default::default(),
             };
-            Ok(session.writer(&dry_run)?.write(request).await?.flag_keys)
+            let answer = session.writer(&dry_run)?.write(request).await?;
+            Ok(Keys {
+                live: answer.flag_keys,
+                archived: answer.archived_keys,
+            })
         }
         Err(failure) => Err(failure),
     }
@@ -51,7 +56,21 @@ pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
 
     let name = scan_name(session, &repository);
     let keys = flag_keys(session, &name).await?;
-    let survey = code::scan(session, args, &keys)?;
+    let live_keys = keys.live.clone();
+    let report = code::scan(session, args, keys)?;
+    let outcome = report.outcome();
+    if args.upload {
+        upload(session, &repository, live_keys, report.survey).await?;
+    }
+    outcome
+}
+
+async fn upload(
+    session: &Session,
+    repository: &str,
+    keys: Vec<String>,
+    survey: Survey,
+) -> Result<(), Failure> {
     let found = survey.scan;
     if found.files == 0 {
         return Err(Failure::usage(
@@ -83,7 +102,7 @@ pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
 
     session
         .write(v1::UploadCodeScanRequest {
-            name,
+            name: scan_name(session, repository),
             scan: Some(scan),
             ..Default::default()
         })

@@ -314,7 +314,7 @@ fn needs_statement(call: Node<'_>) -> bool {
 /// The effects of an operand, except for calls that only fetch the client or build the context.
 pub fn operand_effects<'t>(rewriter: &Rewriter<'_>, operand: Node<'t>) -> Vec<Node<'t>> {
     let within = |effect: Node<'t>| match effect.call() {
-        Some(call) if prepares_evaluation(&call) && !rewriter.index.acts(call.name.text()) => call
+        Some(call) if prepares_evaluation(&call) && !rewriter.index.call_acts(&call) => call
             .receiver
             .into_iter()
             .chain(call.arguments)

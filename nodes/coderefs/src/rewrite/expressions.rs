@@ -7,8 +7,11 @@ use super::value::Value;
 use super::{Rewriter, Rule, switches, unsure};
 use crate::booleans::is_boolean;
 use crate::constants::Constants;
-use crate::effects::{effects, is_pure};
-use crate::syntax::{AWAITS, Language, NUMBERS, Node, STATEMENT_LISTS, STRINGS, has_word, listed};
+use crate::effects::{effects, prepares_evaluation};
+use crate::spelling::subwords;
+use crate::syntax::{
+    AWAITS, Call, Language, NUMBERS, Node, STATEMENT_LISTS, STRINGS, has_word, listed,
+};
 
 const JSX: &str = "jsx_element jsx_self_closing_element";
 
@@ -209,12 +212,46 @@ fn right_operand(rewriter: &Rewriter<'_>, operation: Node<'_>, decides: bool) ->
     match (decides, next) {
         (false, _) if only_truth || next.is_some() => keep(operation, left, right),
         (true, Some(next)) => keep(outer, operation, next),
-        (true, _) if only_truth && is_pure(left) => keep(operation, right, left),
-        (true, _) if only_truth => Some(Ok(
-            Edit::hoist(operation, &effects(left))?.and(Edit::replace(operation, right.text()))
-        )),
+        (true, _) if only_truth => match effects_besides_getters(rewriter, left).as_slice() {
+            [] => keep(operation, right, left),
+            needed => Some(Ok(
+                Edit::hoist(operation, needed)?.and(Edit::replace(operation, right.text()))
+            )),
+        },
         _ => None,
     }
+}
+
+/// Java reads a field with a call such as `response.getUser()`, which would be pointless as a statement.
+fn effects_besides_getters<'t>(rewriter: &Rewriter<'_>, node: Node<'t>) -> Vec<Node<'t>> {
+    let is_getter = |call: &Call<'_>| {
+        let name = call.name.text();
+        node.language() == Language::Java
+            && call.arguments.is_empty()
+            && subwords(name).count() > 1
+            && subwords(name)
+                .next()
+                .is_some_and(|verb| listed("get is has", verb))
+            && prepares_evaluation(call)
+            && !rewriter.index.call_acts(call)
+    };
+
+    let within = |effect: Node<'t>| match effect.call() {
+        Some(call) if is_getter(&call) => call
+            .receiver
+            .map(|receiver| effects_besides_getters(rewriter, receiver))
+            .unwrap_or_default(),
+        // A conditional is one effect as a whole.
+        None if effect.binary().is_some()
+            && effect
+                .children()
+                .all(|part| effects_besides_getters(rewriter, part).is_empty()) =>
+        {
+            Vec::new()
+        }
+        _ => vec![effect],
+    };
+    effects(node).into_iter().flat_map(within).collect()
 }
 
 /// Whether Java may convert one result of `?:` to the type of the other.

@@ -355,12 +355,9 @@ impl Environments {
         let (imported_segments, archive) = self.0.replica.read(|state| {
             let segments = unit_key
                 .iter()
-                .flat_map(|key| request.segments.iter().map(move |segment| (segment, key)));
-            let segments = segments
-                .filter_map(|(segment, key)| merge.segment(state, id, segment, key))
-                .collect();
+                .flat_map(|key| merge.segments(state, id, request, key));
             (
-                Merge::within_one_entry(segments),
+                Vec::from_iter(segments),
                 request
                     .archived
                     .iter()

@@ -8,19 +8,18 @@
 //!
 //! A flag that came from another product or project is not the file's flag, so any difference in what it serves is a conflict.
 
+mod segments;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::merge::{self, Changed, STATE, TARGETING, digests, part_of};
-use featureops_evaluation::UnitKey;
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
 use featureops_proto::internal::words::ChangeKind;
-use featureops_proto::log::{self, ImportBase};
-use featureops_proto::v1::import_flags_request::{Conflicts, ImportedSegment};
-use featureops_proto::v1::{Flag, ImportWarning, Segment};
+use featureops_proto::log::ImportBase;
+use featureops_proto::v1::import_flags_request::Conflicts;
+use featureops_proto::v1::{Flag, ImportWarning};
 use featureops_state::State;
 use featureops_text::format::key_of;
-use prost::Message as _;
-use xxhash_rust::xxh3::xxh3_64;
 
 const BOTH_CHANGED: &str = "changed both here and in the file since the last import";
 /// With the key of one of its flags, it names a project whose export does not.
@@ -452,138 +451,5 @@ impl Merge {
         );
 
         false
-    }
-
-    /// Leaves out the client hashes of the lists that would make the import too large for one log entry.
-    /// `doctor` then names these lists.
-    pub fn within_one_entry(mut segments: Vec<log::ImportedSegment>) -> Vec<log::ImportedSegment> {
-        const MAX_HASHES: usize = 400_000;
-        let units: usize = segments.iter().map(|segment| segment.units.len()).sum();
-        let mut room = MAX_HASHES.saturating_sub(units);
-        for segment in &mut segments {
-            match room.checked_sub(segment.client_hashes.len()) {
-                Some(left) => room = left,
-                None => segment.client_hashes.clear(),
-            }
-        }
-        segments
-    }
-
-    /// The write of a segment, unless it stays as it is.
-    pub fn segment(
-        &mut self,
-        state: &State,
-        environment: &str,
-        given: &ImportedSegment,
-        key: &UnitKey,
-    ) -> Option<log::ImportedSegment> {
-        let (name, clauses) = given
-            .segment
-            .clone()
-            .map(|segment| (segment.name, segment.clauses))?;
-
-        let units: BTreeMap<u64, &String> = given
-            .units
-            .iter()
-            .map(|unit| (key.hash(unit.as_bytes()), unit))
-            .collect();
-
-        let id = key_of(&name);
-        let mut imported_segment = log::ImportedSegment {
-            units: units.keys().copied().collect(),
-            unit_key_id: key.id(),
-            ..Default::default()
-        };
-
-        let said = Segment {
-            clauses,
-            ..Segment::default()
-        };
-
-        imported_segment.digest =
-            xxh3_64(&[said.encode_to_vec(), imported_segment.encode_to_vec()].concat());
-        let live = state.segment(environment, id).unwrap_or_default();
-        let is_equal = live.clauses == said.clauses
-            && live.unit_count == 0
-            && imported_segment.units.is_empty();
-        match state.segment_import(environment, id) {
-            Some((digest, false)) if digest == imported_segment.digest => return None,
-            Some((digest, true)) if self.conflicts != Conflicts::Overwrite && !is_equal => {
-                if digest != imported_segment.digest && self.conflicts == Conflicts::Unspecified {
-                    self.conflicting
-                        .push(format!("segments.{id} ({BOTH_CHANGED})"));
-                }
-
-                self.warn(format!("segments.{id}"), "stays as it was changed here");
-
-                // The next import of the same file then meets no conflict.
-                let settles = digest != imported_segment.digest
-                    && state.feature_level() >= featureops_state::relays::LEVEL;
-                return settles.then(|| log::ImportedSegment {
-                    digest: imported_segment.digest,
-                    kept: name,
-                    ..Default::default()
-                });
-            }
-            _ => {}
-        }
-
-        if !(live.name.is_empty() || is_equal) {
-            let path = format!("segments.{id}");
-            let using = state.flags_asking(environment, id);
-            let outside = Vec::from_iter(
-                using
-                    .iter()
-                    .filter(|key| !self.bases.contains_key(*key))
-                    .map(String::as_str),
-            );
-
-            // Only other flags use it, so the file's segment may merely have the same name.
-            let is_foreign =
-                !(outside.is_empty() || self.bases.is_empty()) && outside.len() == using.len();
-            let is_of_other_project = outside
-                .iter()
-                .any(|flag| self.other_source(state, environment, flag).is_some());
-            if (is_foreign || is_of_other_project) && self.conflicts != Conflicts::Overwrite {
-                let users = format!("{:.300}", outside.join(", "));
-                self.conflicting
-                    .extend((self.conflicts != Conflicts::Keep).then(|| {
-                        format!("{path} (used here by {users}; --segment-prefix keeps both)")
-                    }));
-
-                self.warn(path, &format!("stays as it is for {users}, and the file's flags use that; --segment-prefix keeps both"));
-                return None;
-            }
-
-            let others = if outside.is_empty() {
-                String::new()
-            } else {
-                format!(", also {:.300}", outside.join(", "))
-            };
-
-            let message = format!("changes, and with it every flag that uses it{others}");
-            self.warnings.push(ImportWarning { path, message });
-        }
-
-        if state.feature_level() >= featureops_state::client_hashes::LEVEL {
-            let client_key = key.client_key();
-            let hashes = units.values().map(|unit| client_key.hash(unit.as_bytes()));
-            imported_segment.client_hashes = hashes.collect();
-        }
-
-        let etag = live.etag.clone();
-        let segment = Segment {
-            name,
-            clauses: said.clauses,
-            ..featureops_core::definition::segment(live)
-        };
-
-        Some(log::ImportedSegment {
-            set: Some(log::SetSegment {
-                segment: Some(segment),
-                etag,
-            }),
-            ..imported_segment
-        })
     }
 }

@@ -167,29 +167,30 @@ impl StaleFlagService for StaleFlags {
         let scan = required(scan, "scan")?;
         let environment = environment.to_owned();
         let repository = repository.to_owned();
-        let (command, flag_keys) = offload(&self.0, move |host| {
-            let mut flag_keys = Vec::new();
+        let (command, response) = offload(&self.0, move |host| {
+            let mut response = v1::UploadCodeScanResponse::default();
             if validate_only {
-                let live = flags(&host.replica, &environment, "").filter(|flag| !flag.archived);
-                flag_keys.extend(live.map(|flag| key_of(&flag).to_owned()));
+                for flag in flags(&host.replica, &environment, "") {
+                    let keys = if flag.archived {
+                        &mut response.archived_keys
+                    } else {
+                        &mut response.flag_keys
+                    };
+                    keys.push(key_of(&flag).to_owned());
+                }
             }
 
             let (previous, now_ms) = host
                 .replica
                 .read(|state| (state.stored(&environment, &repository), state.log_time_ms()));
             let stored = stored_form(scan, previous, now_ms);
-            Ok((
-                put_record(&environment, &repository, &stored, ""),
-                flag_keys,
-            ))
+            Ok((put_record(&environment, &repository, &stored, ""), response))
         })
         .await?;
 
         let write = Write::new(&from, &request_id, validate_only, command);
         self.0
-            .write(write, |_, _| {
-                Some(Response::new(v1::UploadCodeScanResponse { flag_keys }))
-            })
+            .write(write, |_, _| Some(Response::new(response)))
             .await
     }
 
