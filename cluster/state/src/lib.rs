@@ -48,6 +48,8 @@ pub use access::teams;
 pub use access::tokens::{
     JoinRefused, KEY_ID_DIGITS, MAX_TOKENS, SECRET_HASH_BYTES, expire_ms as token_expire_ms,
 };
+#[doc(hidden)]
+pub use access::uses;
 pub use command::{Command, DecodeError, MAX_ENTRY_BYTES};
 pub use effect::Effect;
 pub use events::batch_ids::{BATCH_ID_BIT, BATCH_ID_LEVEL};

@@ -1,5 +1,6 @@
-//! `token create|update|rotate|list|get|revoke`: who may do what.
+//! `token create|update|rotate|list|get|apps|revoke`: who may do what.
 
+mod apps;
 mod last_use;
 mod rotate;
 
@@ -28,10 +29,12 @@ pub enum TokenCommand {
     Update(UpdateArgs),
     /// Give a token a new secret. The old one keeps working for an overlap.
     Rotate(rotate::RotateArgs),
-    /// List tokens with their roles, scopes, expiry, and last use on the nodes that --server names.
+    /// List tokens with their roles, scopes, expiry, and last use on any node or relay.
     List,
     /// Show a token, and the schedules, change requests and relays that depend on it.
     Get { name_or_secret: String },
+    /// List connected applications, with their SDK, environment and token, and when each was last seen.
+    Apps(apps::AppsArgs),
     /// Revoke a token and close its open streams. With --dry-run, only show what would fail without it.
     Revoke {
         name_or_secret: String,
@@ -251,12 +254,16 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
         TokenCommand::Update(args) => update(session, args).await,
         TokenCommand::Rotate(args) => rotate::run(session, args).await,
         TokenCommand::List => list(session).await,
+        TokenCommand::Apps(args) => apps::run(session, args).await,
         TokenCommand::Get { name_or_secret } => {
             let id = resolve(session, name_or_secret).await?;
             let request = v1::GetTokenRequest { name: name_of(&id) };
             let mut token = session.read(request).await?;
             last_use::add_other_nodes(session, std::slice::from_mut(&mut token)).await;
-            session.show(&token, |page| describe(page, &token))
+            session.show(&token, |page| {
+                describe(page, &token, true);
+                last_use::describe(page, &token);
+            })
         }
         TokenCommand::Revoke {
             name_or_secret,
@@ -332,7 +339,7 @@ async fn update(session: &Session, args: UpdateArgs) -> Result<(), Failure> {
         page.line(Tone::Plain, format!("before: {}", what(&before)));
         page.line(Tone::Good, format!("after:  {}", what(token)));
         page.blank();
-        describe(page, token);
+        describe(page, token, false);
     })
 }
 
@@ -429,7 +436,10 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 ("TOKEN", Cell::new(id_of(token))),
                 ("ACCESS", Cell::new(what(token))),
                 ("EXPIRES", Cell::new(ends(token)).tone(tone)),
-                ("LAST USED", Cell::new(last_use::text(token.last_use_time))),
+                (
+                    "LAST USED",
+                    Cell::new(last_use::text(token, token.last_use_time)),
+                ),
                 ("KEY", Cell::new(&token.key_id)),
                 (
                     "CREATED BY",
@@ -438,6 +448,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 ("NOTE", Cell::new(&token.description)),
             ]
         });
+        last_use::describe_gaps(page, &all.tokens);
     })
 }
 
@@ -470,13 +481,25 @@ fn ends(token: &v1::Token) -> String {
     }
 }
 
-fn describe(page: &mut Page, token: &v1::Token) {
+/// The answer to a write has no uses, so `has_uses` says whether to show them.
+fn describe(page: &mut Page, token: &v1::Token, has_uses: bool) {
+    let last_use = |time| has_uses.then(|| last_use::text(token, time));
+    let key = match last_use(token.current_secret_use_time) {
+        Some(time) if token.uses_known_time.is_some() && !token.earlier_secrets.is_empty() => {
+            format!("{}; last used: {time}", token.key_id)
+        }
+        _ => token.key_id.clone(),
+    };
+
     page.facts([
         ("token", id_of(token).to_owned()),
         ("may", what(token)),
         ("ends", ends(token)),
-        ("last used", last_use::text(token.last_use_time)),
-        ("key", token.key_id.clone()),
+        (
+            "last used",
+            last_use(token.last_use_time).unwrap_or_default(),
+        ),
+        ("key", key),
         ("made", moment_text(token.create_time.as_ref())),
         ("created by", principal_text(token.author.as_ref())),
         ("note", token.description.clone()),
@@ -484,11 +507,11 @@ fn describe(page: &mut Page, token: &v1::Token) {
 
     let earlier = token.earlier_secrets.iter().map(|secret| {
         let end = moment_text(secret.expire_time.as_ref());
-        let last_use = last_use::text(secret.last_use_time);
-        format!(
-            "key {} works until {end}; last used: {last_use}",
-            secret.key_id
-        )
+        let line = format!("key {} works until {end}", secret.key_id);
+        match last_use(secret.last_use_time) {
+            Some(time) => format!("{line}; last used: {time}"),
+            None => line,
+        }
     });
 
     page.section("Earlier secrets", Tone::Plain, earlier);

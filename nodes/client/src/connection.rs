@@ -11,6 +11,9 @@ pub(crate) type Bearer = Option<MetadataValue<Ascii>>;
 pub(crate) fn connect(settings: &Settings) -> Result<(Channel, Bearer), BadSettings> {
     let url = &settings.url;
     let mut endpoint = Endpoint::from_shared(url.clone())
+        .and_then(|endpoint| {
+            endpoint.user_agent(concat!("featureops-rust/", env!("CARGO_PKG_VERSION")))
+        })
         .map_err(|error| BadSettings(format!("url: '{url}' is not a valid URL: {error}")))?;
     if let Some(pem) = &settings.ca_certificate {
         endpoint = endpoint

@@ -9,7 +9,7 @@ use featureops_evaluation::UnitKey;
 use featureops_state::{Effect, State};
 use tokio::sync::{Mutex, Semaphore, watch};
 
-use crate::access::Access;
+use crate::access::{Access, reports};
 use crate::ingest::exposures::Exposures;
 use crate::limits::Limits;
 use crate::observation::Observation;
@@ -141,6 +141,7 @@ impl Core {
                 sender.lock().await.resume().await
             }),
             Task::with("usage counts", &core, usage::keep_flushing),
+            Task::with("token uses", &core, reports::keep_node_reporting),
             Task::with("context samples", &core, usage::keep_samples_current),
         ];
 

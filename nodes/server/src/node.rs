@@ -394,6 +394,7 @@ impl Node {
 
         // Hand over its owners while in-flight requests finish.
         tokio::join!(served, placement::leave(&host.replica));
+        featureops_core::access::reports::close(&host).await;
         // An event counts for an experiment's guardrails only after its user's exposure.
         let events = async {
             let flushed = host.exposures.flush(FLUSH_TIMEOUT).await;

@@ -30,6 +30,9 @@ pub struct Servers {
 
 fn connect(settings: &Settings, url: &str) -> Result<Server, Failure> {
     let endpoint = Endpoint::from_shared(url.to_owned())
+        .and_then(|endpoint| {
+            endpoint.user_agent(concat!("featureops-cli/", env!("CARGO_PKG_VERSION")))
+        })
         .map_err(|_| {
             Failure::usage(format!(
                 "server '{url}' is not a URL such as http://127.0.0.1:7400"

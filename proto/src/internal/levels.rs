@@ -149,6 +149,8 @@ table! {
     RESTORED_RESULTS = 10, below: "it switches to the ledger, which has no replaced rows";
     /// The warehouse export has the table `sign_ins`.
     EXPORTED_SIGN_INS = 10, below: "it has no sign-ins";
+    /// The cluster records when secrets were used, and by which applications.
+    RECORDED_USES = 10, below: "a node knows only its own callers, and applications are not listed";
     /// Snapshots keep every record that one entry wrote to a collection.
     SHARED_POSITIONS = 10, below: "they keep only the last one";
     /// A split of two variants stores the order of its buckets.

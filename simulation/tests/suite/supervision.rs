@@ -33,7 +33,7 @@ use tokio::time::sleep;
 use tonic::Request;
 
 /// Connectors and certificates need real sockets and files, so the simulator has none.
-const KINDS: [&str; 32] = [
+const KINDS: [&str; 33] = [
     "bandit learner",
     "campaign",
     "campaign placement",
@@ -61,6 +61,7 @@ const KINDS: [&str; 32] = [
     "stale-flag learner",
     "summaries",
     "telemetry",
+    "token uses",
     "unit key",
     "uplift learner",
     "usage counts",

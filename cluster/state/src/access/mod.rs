@@ -10,4 +10,6 @@ pub(crate) mod oversight;
 #[doc(hidden)]
 pub mod teams;
 pub(crate) mod tokens;
+#[doc(hidden)]
+pub mod uses;
 mod widening;

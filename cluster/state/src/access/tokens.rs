@@ -197,7 +197,7 @@ impl State {
         !self.tokens.is_empty()
     }
 
-    /// A token with its output fields, except the last use, which each node tracks.
+    /// A token with its output fields, except those about its uses.
     #[must_use]
     pub fn token(&self, id: &str) -> Option<Token> {
         self.tokens.get(id).map(|record| self.token_message(record))

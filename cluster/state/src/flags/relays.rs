@@ -31,6 +31,10 @@ impl Resource for RelayStatus {
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
     const RETENTION_MS: Option<i64> = Some(DAY_MS);
     const ESSENTIAL: bool = true;
+
+    fn after_write(state: &mut crate::State, environment: &str, id: &str) {
+        state.note_relay_status(environment, id);
+    }
 }
 
 fn has_long_version(condition: &Condition) -> bool {

@@ -77,7 +77,7 @@ impl Table {
         self.by_key.insert(id, record);
     }
 
-    fn remove(&mut self, id: &Key) {
+    pub fn remove(&mut self, id: &Key) {
         if let Some(record) = self.by_key.remove(id) {
             self.by_position.remove(&place_of(&record));
             self.bytes -= bytes_of(&record);

@@ -146,7 +146,7 @@ pub fn warn_if_incomplete(page: &mut Page, usage: Option<&v1::FlagUsage>) {
     if usage.is_some_and(|usage| usage.hidden_clients) {
         page.line(
             Tone::Warn,
-            "Bulk and in-process clients are not counted, so zero does not mean unused.",
+            "featureops providers are counted. Other clients that read flags in bulk or in process are not, so zero may not mean unused.",
         );
     }
 }

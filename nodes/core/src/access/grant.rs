@@ -210,11 +210,14 @@ impl Grant {
         self.expire_ms.is_some_and(|end_ms| end_ms <= log_ms)
     }
 
-    pub(super) fn used(&self, log_ms: i64) {
+    /// Notes a use, and returns whether it is the first after a whole minute without any.
+    pub(super) fn used(&self, log_ms: i64) -> bool {
         let minute = log_ms.saturating_sub(log_ms.rem_euclid(USE_STEP_MS));
-        if self.last_use_ms.load(Ordering::Relaxed) != minute {
+        let before = self.last_use_ms.load(Ordering::Relaxed);
+        if before != minute {
             self.last_use_ms.store(minute, Ordering::Relaxed);
         }
+        minute.saturating_sub(before) > USE_STEP_MS
     }
 
     /// Log time of the last use here, to the minute; 0: none.

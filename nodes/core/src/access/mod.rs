@@ -20,8 +20,12 @@ pub mod proxy;
 pub mod rates;
 pub mod recovery;
 mod refused;
+#[doc(hidden)]
+pub mod reports;
 pub mod rules;
 pub mod secret;
+#[doc(hidden)]
+pub mod sightings;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -105,6 +109,8 @@ pub struct Access {
     /// Rate limits for invalid tokens, by source address.
     wrong: Mutex<Peers>,
     refused: Mutex<refused::Window>,
+    sightings: sightings::Sightings,
+    progress: tokio::sync::Mutex<reports::Progress>,
     /// In a relay, the environment whose tokens it knows.
     pub(crate) relayed: std::sync::OnceLock<String>,
 }
@@ -131,6 +137,8 @@ impl Access {
             events: Rate::per_second(limits.fact_requests_per_second),
             wrong: Mutex::new(Peers::default()),
             refused: Mutex::default(),
+            sightings: sightings::Sightings::default(),
+            progress: tokio::sync::Mutex::default(),
             relayed: std::sync::OnceLock::new(),
         }
     }
@@ -320,7 +328,9 @@ impl Access {
         if let Some(rule) = rule {
             self.check(rule, grant, now)?;
         }
-        grant.used(now.log_ms);
+        if grant.used(now.log_ms) {
+            self.sightings.announce();
+        }
         Ok(Admitted::Granted(Arc::clone(grant)))
     }
 
@@ -397,7 +407,7 @@ impl Access {
         refusal::unauthenticated("TOKEN_UNKNOWN", message + &at_relay.unwrap_or_default())
     }
 
-    /// When a token was last used on this node; 0: never.
+    /// When a secret was last used on this process; 0: never. [`reports`] takes that to the cluster's record.
     #[must_use]
     pub fn last_use_ms(&self, key_id: &str) -> i64 {
         self.keys

@@ -607,6 +607,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         &[
             ("GetFlagUsage", view(Names(&["name"]), ByName)),
             ("ListFlagUsage", view(Names(&["parent"]), Flags::Left)),
+            ("ListApplications", view(Listed, Any)),
         ],
     ),
     (

@@ -51,6 +51,7 @@ pub mod upgrade;
 pub mod uplift;
 pub mod usage;
 mod user_export;
+mod uses;
 pub mod webhook;
 
 use std::sync::Arc;

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::token_service_server::TokenService;
-use featureops_core::access::secret;
+use featureops_core::access::{reports, secret};
 pub use featureops_core::definition::token as definition;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
 use featureops_proto::log::{self, entry};
-use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, GetTokenRequest, ListTokensRequest,
     ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, RotateTokenRequest,
@@ -19,6 +18,8 @@ use featureops_proto::v1::{
 use featureops_serving::host::Host;
 use featureops_state::State;
 use tonic::{Request, Response, Status};
+
+use super::uses;
 
 /// The service.
 pub struct Tokens(pub Arc<Host>);
@@ -52,18 +53,10 @@ fn with_dependents(state: &State, id: &str) -> Option<Token> {
 }
 
 impl Tokens {
-    /// Adds when each secret was last used on this node.
-    fn used(&self, mut token: Token) -> Token {
-        let last_use = |key_id: &str| timestamp_if_set(self.0.access.last_use_ms(key_id));
-        token.last_use_time = key_ids(&token)
-            .iter()
-            .filter_map(|key_id| last_use(key_id))
-            .max_by_key(featureops_proto::unix_ms);
-
-        for secret in &mut token.earlier_secrets {
-            secret.last_use_time = last_use(&secret.key_id);
-        }
-        token
+    /// Adds when each secret was last used.
+    async fn used(&self, token: Token) -> Token {
+        reports::flush(&self.0).await;
+        uses::with_uses(&self.0, &uses::coverage(&self.0), token)
     }
 
     fn new_secret(&self) -> Result<secret::Made, Status> {
@@ -165,7 +158,7 @@ impl TokenService for Tokens {
         // A repeated request gets its first reply, whose secret was another.
         let is_shown = !request.validate_only && token.key_id == made.key_id;
         Ok(Response::new(RotateTokenResponse {
-            token: Some(self.used(token)),
+            token: Some(self.used(token).await),
             secret: if is_shown { made.text } else { String::new() },
         }))
     }
@@ -175,7 +168,7 @@ impl TokenService for Tokens {
         let id = id_of(&request.name)?;
         let token = self.0.replica.read(|state| with_dependents(state, id));
         let token = token.ok_or_else(|| refusal::not_found("name", &request.name))?;
-        Ok(Response::new(self.used(token)))
+        Ok(Response::new(self.used(token).await))
     }
 
     async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Reply<ListTokensResponse> {
@@ -184,7 +177,11 @@ impl TokenService for Tokens {
         let read = |after: &str, limit| self.0.replica.read(|state| state.tokens(after, limit));
         let key = |token: &Token| token.name.trim_start_matches("tokens/").to_owned();
         let (tokens, next_page_token) = page.read(read, key);
-        let tokens = tokens.into_iter().map(|token| self.used(token)).collect();
+
+        reports::flush(&self.0).await;
+        let coverage = uses::coverage(&self.0);
+        let with_uses = |token| uses::with_uses(&self.0, &coverage, token);
+        let tokens = tokens.into_iter().map(with_uses).collect();
         Ok(Response::new(ListTokensResponse {
             tokens,
             next_page_token,

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use featureops_api::rpc::usage_service_server::UsageService;
 use featureops_automation::learning::{flags, key_of};
 use featureops_core::access::grant::granted;
+use featureops_core::access::reports;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name};
 use featureops_core::usage::read;
 use featureops_core::{refusal, usage};
 use featureops_proto::Collection;
 use featureops_proto::v1::{
-    FlagUsage, GetFlagUsageRequest, ListFlagUsageRequest, ListFlagUsageResponse,
+    FlagUsage, GetFlagUsageRequest, ListApplicationsRequest, ListApplicationsResponse,
+    ListFlagUsageRequest, ListFlagUsageResponse,
 };
 use featureops_serving::host::Host;
 use featureops_state::learning::USAGE;
@@ -59,6 +61,19 @@ impl UsageService for Usages {
                 ..read::flag_usage(state, name.environment, name.id, days)
             }))
         })
+    }
+
+    async fn list_applications(
+        &self,
+        request: Request<ListApplicationsRequest>,
+    ) -> Reply<ListApplicationsResponse> {
+        let grant = granted(request.extensions()).cloned();
+        let request = request.into_inner();
+        reports::flush(&self.0).await;
+        super::report(&self.0, move |host| {
+            super::uses::list_applications(host, grant.as_deref(), &request)
+        })
+        .await
     }
 
     async fn list_flag_usage(

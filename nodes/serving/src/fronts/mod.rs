@@ -10,6 +10,8 @@
 //!
 //! An adapter only translates between its protocol and an evaluation.
 
+#[doc(hidden)]
+pub mod applications;
 pub mod changes;
 pub mod connect;
 pub mod context;
@@ -92,12 +94,17 @@ impl Fronts {
         extensions: &Extensions,
         body: &str,
     ) -> Result<Scope, String> {
-        self.views.scope(
+        let scope = self.views.scope(
             headers,
             extensions.get::<Called>(),
             granted(extensions).map(AsRef::as_ref),
             body,
-        )
+        )?;
+
+        if let Some(visit) = applications::Visit::of(extensions) {
+            visit.note_scope(&scope);
+        }
+        Ok(scope)
     }
 
     fn status(&self, failure: Failure) -> Status {

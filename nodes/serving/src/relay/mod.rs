@@ -16,6 +16,7 @@ mod queue;
 mod rules;
 mod status;
 mod upstream;
+mod uses;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -146,6 +147,9 @@ impl Relay {
             Task::with("relay status", &both, |(relay, host)| {
                 status::keep_reporting(relay, host)
             }),
+            Task::with("relay token uses", &both, |(relay, host)| {
+                uses::keep_reporting(relay, host)
+            }),
             Task::with("relay reads", self, forward::keep_forwarding),
             Task::with("relay exposures", &both, |(relay, host)| {
                 events::keep_saving(relay, host)
@@ -161,7 +165,11 @@ impl Relay {
         events::save_reads(self, host).await;
         let send = async { while events::send_oldest(self, host).await == Ok(true) {} };
         let _ = tokio::time::timeout(LAST_ATTEMPT, async {
-            tokio::join!(send, status::leave(self, host))
+            tokio::join!(
+                send,
+                status::leave(self, host),
+                uses::report_last(self, host)
+            )
         })
         .await;
         if self.queued_bytes() > 0 {

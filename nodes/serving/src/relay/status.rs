@@ -48,6 +48,7 @@ fn status(relay: &Relay, host: &Host) -> RelayStatus {
         queued_bytes: relay.queued_bytes(),
         failing_checks: relay.health.lock().failing_checks.clone(),
         key_id: relay.upstream.key_id(),
+        reports_uses: true,
     }
 }
 

@@ -32,6 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::answer::{Answer, Question};
 use crate::connectors::features::{self, Flags};
+use crate::fronts::applications::{self, Visit};
 use crate::host::Host;
 use crate::spans::EvaluationSpan;
 use crate::transport::slice::Walk;
@@ -292,7 +293,8 @@ fn rejected(flag: &str, status: &Status) -> EvaluateResponse {
 #[tonic::async_trait]
 impl EvaluationService for Evaluations {
     async fn evaluate(&self, request: Request<EvaluateRequest>) -> Reply<EvaluateResponse> {
-        let (_, extensions, mut request) = request.into_parts();
+        let (headers, extensions, mut request) = request.into_parts();
+        applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
         Self::evaluate(self, &mut request, granted(&extensions))
             .await
             .map(Response::new)
@@ -302,7 +304,8 @@ impl EvaluationService for Evaluations {
         &self,
         request: Request<EvaluateAllRequest>,
     ) -> Reply<EvaluateAllResponse> {
-        let (_, extensions, mut request) = request.into_parts();
+        let (headers, extensions, mut request) = request.into_parts();
+        applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
         let grant = granted(&extensions);
         fill_environment(&mut request.environment, grant);
         check(grant, &request.environment, "")?;
@@ -348,10 +351,17 @@ impl EvaluationService for Evaluations {
     ) -> Reply<Self::EvaluateStreamStream> {
         let service = self.clone();
         let grant = granted(request.extensions()).cloned();
+        let visit = Visit::of(request.extensions());
+        let requests = request.into_inner().map(move |request| {
+            if let (Some(visit), Ok(request)) = (&visit, &request) {
+                visit.note(&request.environment);
+            }
+            request
+        });
 
         // Without a feature store nothing waits, so no message needs a future.
         if !features::is_configured(&self.0) {
-            let answers = request.into_inner().map(move |request| {
+            let answers = requests.map(move |request| {
                 let mut request = request?;
                 Ok(match validate(&mut request, grant.as_ref()) {
                     Ok(expected) => service.answer(&mut request, expected, grant.as_ref()),
@@ -362,7 +372,7 @@ impl EvaluationService for Evaluations {
             return Ok(Response::new(until_drain(&self.0, answers, None)));
         }
 
-        let answers = request.into_inner().then(move |request| {
+        let answers = requests.then(move |request| {
             let service = service.clone();
             let grant = grant.clone();
             async move {

@@ -26,6 +26,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_types::StatusExt as _;
 
+use crate::fronts::applications::{self, Visit};
 use crate::host::Host;
 use crate::transport::budget::Account;
 
@@ -222,7 +223,8 @@ impl FactService for Facts {
         &self,
         request: Request<ReportExposuresRequest>,
     ) -> Reply<ReportFactsResponse> {
-        let (_, extensions, request) = request.into_parts();
+        let (headers, extensions, request) = request.into_parts();
+        applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
         check(granted(&extensions), &request.environment, "")?;
         let ReportExposuresRequest {
             environment,
@@ -246,7 +248,8 @@ impl FactService for Facts {
         &self,
         request: Request<ReportOutcomesRequest>,
     ) -> Reply<ReportFactsResponse> {
-        let (_, extensions, request) = request.into_parts();
+        let (headers, extensions, request) = request.into_parts();
+        applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
         check(granted(&extensions), &request.environment, "")?;
         let ReportOutcomesRequest {
             environment,
@@ -286,6 +289,7 @@ impl FactService for Facts {
         let account = account
             .ok_or_else(|| Status::internal("an event stream has no memory budget attached"))?;
         let grant = granted(request.extensions()).cloned();
+        let visit = Visit::of(request.extensions());
         let mut batches = request.into_inner();
         let mut total = Total::default();
         let mut in_flight = JoinSet::new();
@@ -306,6 +310,9 @@ impl FactService for Facts {
             // A broken stream gets no response. Its batches have unknown outcomes, and dropping the set
             // cancels only the waiting.
             let batch = batch?;
+            if let Some(visit) = &visit {
+                visit.note(&batch.environment);
+            }
             while in_flight.len() >= STREAM_IN_FLIGHT_MAX {
                 total.join(in_flight.join_next().await);
             }

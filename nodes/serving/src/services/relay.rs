@@ -36,6 +36,7 @@ use tonic::{Code, Request, Response, Status};
 pub(crate) use self::rules::Catalog;
 use super::evaluation::{Evaluations, response};
 use super::tracking::{Tracking, default_environment};
+use crate::fronts::applications;
 use crate::fronts::sync::user_sets::{self, REFRESH_MS, Receiver};
 use crate::host::Host;
 use crate::transport::slice::Walk;
@@ -202,6 +203,7 @@ impl Relays {
                 Ok(ReportRelayResponse {
                     rejected_events: lost.len() as u64,
                     problem: problem.unwrap_or_default(),
+                    ..Default::default()
                 })
             }
             Err(status)
@@ -213,6 +215,7 @@ impl Relays {
                 Ok(ReportRelayResponse {
                     rejected_events: events,
                     problem: status.message().to_owned(),
+                    ..Default::default()
                 })
             }
             Err(status) => Err(status),
@@ -399,6 +402,9 @@ impl RelayService for Relays {
             .correct_all(&report.sender, report.send_time, activities, now_ms);
 
         let mut total = ReportRelayResponse::default();
+        if let Some(uses) = report.uses {
+            total.uses_recorded = applications::record_relayed(&self.0, &environment, uses).await?;
+        }
         for batches in exposures_first(report.batches) {
             for answer in join_all(
                 batches

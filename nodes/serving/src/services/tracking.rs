@@ -30,6 +30,7 @@ use tonic::{Request, Response, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::connectors::features::{self, Flags};
+use crate::fronts::applications;
 use crate::host::Host;
 use crate::relay::Relay;
 use crate::services::facts::Facts;
@@ -381,6 +382,7 @@ impl TrackingService for Tracking {
         request: Request<ReportActivityRequest>,
     ) -> Reply<ReportActivityResponse> {
         let (headers, extensions, mut request) = request.into_parts();
+        applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
         let grant = granted(&extensions);
         let Some(relay) = self.0.connectors.relay() else {
             return self

@@ -6,6 +6,7 @@
 //!                         └─ everything else ──> the router (gRPC, gRPC-web, plain HTTP)
 //! ```
 
+mod lasting;
 mod outdated;
 mod single;
 
@@ -43,7 +44,7 @@ use crate::alarms::webhook;
 use crate::fronts::evaluation_v1::EvaluationV1;
 use crate::fronts::evaluation_v2::EvaluationV2;
 use crate::fronts::selector::Called;
-use crate::fronts::{connect, cors, ofrep};
+use crate::fronts::{applications, connect, cors, ofrep};
 use crate::host::Host;
 use crate::services::evaluation::Evaluations;
 use crate::telemetry::receivers;
@@ -129,12 +130,14 @@ impl Front {
         self.certified.clone().or_else(by_name)
     }
 
+    /// Adds the environments that an admitted client has chosen to its request, and notes its application.
     fn select_environments<B>(&self, request: &mut Request<B>) {
         if self.host.fronts.views.named()
             && let Some(called) = self.chosen(request)
         {
             request.extensions_mut().insert(called);
         }
+        applications::note_request(&self.host, request);
     }
 
     /// The listener's certificates; `None` for plain text.
@@ -237,14 +240,8 @@ impl Front {
                         *refusal
                     }
                     Ok(grant) => {
-                        lasts = match grant {
-                            _ if !streams => None,
-                            None => Some(open(&self.host, request.uri().path(), self.is_proxied)),
-                            Some(grant) if grant.principal().is_some() => {
-                                Some(standing(&self.host, grant))
-                            }
-                            Some(_) => None,
-                        };
+                        lasts = streams
+                            .then(|| lasting::of(&host, &mut request, grant, self.is_proxied));
 
                         let answered =
                             self.answer_within(allowed, streams, json.as_ref(), request, &account);
@@ -691,26 +688,6 @@ async fn pass_over(mut body: axum::body::Body) {
         }
     };
     let _ = tokio::time::timeout(PASSED_OVER_WITHIN, read).await;
-}
-
-/// Resolves with an error when the grant is revoked or expires, since a stream can last for days.
-fn standing(host: &Arc<Host>, grant: Arc<Grant>) -> Lasting {
-    let host = Arc::clone(host);
-    Box::pin(async move {
-        host.access.revoked(&grant, || host.log_time_ms()).await;
-        access::lapsed(&grant)
-    })
-}
-
-/// Resolves with an error when anonymous access ends, so that streams opened before the first token was
-/// created need one too.
-fn open(host: &Arc<Host>, path: &str, is_proxied: bool) -> Lasting {
-    let host = Arc::clone(host);
-    let rule = host.access.rule_for(path, is_proxied);
-    Box::pin(async move {
-        host.access.closed(rule.as_ref()).await;
-        access::no_token()
-    })
 }
 
 /// A rejection in the caller's protocol.

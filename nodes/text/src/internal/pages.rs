@@ -28,6 +28,7 @@ macro_rules! listings {
 }
 
 listings!(
+    ListApplicationsResponse.applications: v1::Application,
     ListAuditResponse.records: v1::AuditRecord,
     ListChangesResponse.changes: v1::ChangeRequest,
     ListGuardsResponse.guards: v1::Guard,

@@ -17,6 +17,7 @@ mod records;
 mod replies;
 mod sections;
 mod store;
+mod uses;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

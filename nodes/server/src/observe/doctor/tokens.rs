@@ -40,11 +40,17 @@ pub fn expiring(host: &Host) -> Vec<(i64, String)> {
             )
         });
 
-        let is_used_here = now_ms - host.access.last_use_ms(&token.key_id) < RECENT_USE_MS;
+        // A relay, and a node below feature level 10, know only their own callers.
+        let recorded = host
+            .replica
+            .read(|state| state.token_uses(key_of(&token.name)));
+        let last_use_ms = recorded
+            .last_use_ms
+            .max(host.access.last_use_ms(&token.key_id));
+        let is_used = now_ms - last_use_ms < RECENT_USE_MS;
 
-        // A node knows only its own callers.
         let may_be_used = has_peers && is_long_lived && !token.expired;
-        (may_be_used || (is_used_here && (serves_flags || is_long_lived)))
+        (may_be_used || (is_used && (serves_flags || is_long_lived)))
             .then(|| (end_ms, key_of(&token.name).to_owned()))
     });
 

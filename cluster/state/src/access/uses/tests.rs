@@ -1,0 +1,124 @@
+//! Tests of the merge and of the gaps. `tests/deploy/test_applications.py` has real nodes and relays.
+
+use featureops_proto::log::UseReporter;
+use featureops_proto::v1::missing_uses::Cause;
+use featureops_proto::v1::{RelayStatus, UsesReport};
+use featureops_proto::{timestamp, unix_ms};
+
+use super::*;
+
+const START_MS: i64 = 100 * DAY_MS;
+
+fn at(seconds: i64) -> Moment {
+    Moment {
+        position: seconds.unsigned_abs() + 1,
+        now_ms: START_MS + 1_000 * seconds,
+    }
+}
+
+fn report(node: u64, boot: u64, stopped: bool) -> ReceivedUses {
+    ReceivedUses {
+        node,
+        environment: String::new(),
+        report: Some(UsesReport {
+            boot,
+            stopped,
+            ..UsesReport::default()
+        }),
+    }
+}
+
+fn seen(applications: impl IntoIterator<Item = (usize, i64)>) -> TokenUses {
+    let application = |(number, seconds): (usize, i64)| SeenApplication {
+        name: number.to_string(),
+        seen_ms: at(seconds).now_ms,
+        ..SeenApplication::default()
+    };
+    TokenUses {
+        applications: applications.into_iter().map(application).collect(),
+        ..TokenUses::default()
+    }
+}
+
+/// Each gap's cause and node, and the second of its end.
+fn gaps(state: &State, nodes: &[u64]) -> Vec<(Cause, u64, Option<i64>)> {
+    let all = state.use_coverage(nodes).gaps;
+    all.iter()
+        .map(|gap| {
+            let end = gap.end_time.map(|end| (unix_ms(&end) - START_MS) / 1_000);
+            (gap.cause(), gap.node, end)
+        })
+        .collect()
+}
+
+#[test]
+fn reports_merge_in_any_order_and_count_once() {
+    let first = seen([(1, 5), (2, 9)]);
+    let second = seen([(1, 7), (2, 3), (3, 1)]);
+    for order in [[&first, &second, &first], [&second, &second, &first]] {
+        let mut stored = TokenUses::default();
+        for reported in order {
+            merge_applications(&mut stored, reported.clone(), at(10).now_ms);
+        }
+        assert_eq!(stored, seen([(2, 9), (1, 7), (3, 1)]));
+    }
+}
+
+#[test]
+fn a_full_record_keeps_the_latest_and_notes_the_drop_but_age_is_no_drop() {
+    let mut stored = TokenUses::default();
+    let many = seen((0..MAX_APPLICATIONS + 3).zip(0..));
+    merge_applications(&mut stored, many.clone(), at(1_000).now_ms);
+    assert_eq!(stored.applications.len(), MAX_APPLICATIONS);
+    assert_eq!(stored.dropped_ms, at(2).now_ms);
+
+    let mut later = TokenUses::default();
+    merge_applications(&mut later, many, at(1_000).now_ms + LISTED_MS);
+    assert_eq!(later, TokenUses::default());
+}
+
+#[test]
+fn only_an_end_without_a_last_report_leaves_a_gap() {
+    let mut state = State::new();
+    assert_eq!(gaps(&state, &[1]), [(Cause::NotRecorded, 0, None)]);
+
+    state.merge_report(report(1, 1, false), at(0));
+    assert_eq!(gaps(&state, &[1, 2]), [(Cause::NotReporting, 2, None)]);
+
+    state.merge_report(report(1, 1, true), at(5));
+    state.merge_report(report(1, 2, false), at(9));
+    assert_eq!(gaps(&state, &[1]), []);
+
+    state.merge_report(report(1, 3, false), at(20));
+    assert_eq!(gaps(&state, &[1]), [(Cause::Lost, 1, Some(20))]);
+}
+
+#[test]
+fn a_removed_node_or_an_older_relay_that_left_stays_a_gap() {
+    let mut state = State::new();
+    state.write_derived("production", "a", &RelayStatus::default(), at(0));
+    state.merge_report(report(2, 1, false), at(1));
+    assert_eq!(gaps(&state, &[2]), [(Cause::NotReporting, 0, None)]);
+
+    let relays = state.store.table_mut(RelayStatus::COLLECTION);
+    relays.remove(&key("production", "a"));
+    state.merge_report(report(1, 1, false), at(100));
+
+    let ended = gaps(&state, &[1]);
+    assert!(ended.contains(&(Cause::NotReporting, 0, Some(100))));
+    assert!(ended.contains(&(Cause::Lost, 2, Some(100))));
+    assert_eq!(state.stored_count::<UseReporter>(), 1);
+}
+
+#[test]
+fn gaps_beyond_the_limit_move_the_start_of_the_record() {
+    let mut state = State::new();
+    for boot in 1..=150_i64 {
+        state.merge_report(report(1, boot.unsigned_abs(), false), at(boot));
+    }
+    let all = state.use_coverage(&[1]).gaps;
+    let oldest = all.last().unwrap();
+    assert_eq!(all.len(), 101);
+    assert_eq!(oldest.cause(), Cause::NotRecorded);
+    assert_eq!(oldest.end_time, Some(timestamp(at(50).now_ms)));
+}
