@@ -28,7 +28,7 @@ class Proxy(unittest.TestCase):
     def test_a_generated_client_evaluates_and_tracks_directly_and_through_a_relay(self):
         cluster = self.cluster
         cluster.run("experiment run checkout --metric purchase")
-        generate, client = re.findall(r"(?ms)^```\w+\n(.*?)^```", (ROOT / "docs/guides/grpc.md").read_text())
+        generate, client = re.findall(r"(?ms)^```\w+\n(.*?)^```", (ROOT / "docs/guides/grpc.md").read_text())[:2]
         (cluster.folder / "proto").symlink_to(ROOT / "proto")
         self.shell(generate)
         for user, server in (("near", cluster.nodes[1]), ("far", start_relay(cluster))):
