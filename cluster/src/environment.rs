@@ -227,7 +227,7 @@ impl Compute for BlockingThreads {
                 .spawn(move || {
                     // Other systems would apply this to the whole process.
                     #[cfg(target_os = "linux")]
-                    let _ = rustix::process::setpriority_process(None, 19);
+                    lower_priority();
                     work();
                     let _ = done.send(());
                 });
@@ -236,6 +236,21 @@ impl Compute for BlockingThreads {
             }
             let _ = finished.await;
         })
+    }
+}
+
+/// Gives the calling thread the lowest priority. What forbids that does so every time, so a failure is logged once.
+#[cfg(target_os = "linux")]
+fn lower_priority() {
+    static LOGGED: std::sync::Once = std::sync::Once::new();
+    if let Err(error) = rustix::process::setpriority_process(None, 19) {
+        LOGGED.call_once(|| {
+            tracing::warn!(
+                %error,
+                "analysis cannot lower its priority, so it competes with evaluations and guardrails; allow the system \
+                 call setpriority, under systemd with SystemCallFilter=setpriority"
+            );
+        });
     }
 }
 
