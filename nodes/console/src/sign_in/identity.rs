@@ -54,12 +54,16 @@ pub struct Identity {
     subject: String,
     /// Only if the provider verified it, or is trusted.
     email: Option<String>,
+    /// The provider said `email_verified: false`, which no setting overrides.
+    is_marked_unverified: bool,
     /// `None`: no group claim was sent.
     groups: Option<Vec<String>>,
     /// Entra ID leaves the groups out if there are over 200.
     are_groups_withheld: bool,
     /// Google verifies the work address of a personal account too, which outlives employment.
     is_personal_account: bool,
+    /// authentik sends groups only with the scope `profile`, and other providers their further addresses.
+    has_asked_for_profile: bool,
 }
 
 /// A claim that the provider did not send.
@@ -116,6 +120,8 @@ impl Identity {
             .is_some_and(|issuer| GOOGLE_ISSUERS.iter().any(|google| issuer == google));
         Self {
             are_groups_withheld: reads_groups && has_overage && !claims.contains_key("groups"),
+            is_marked_unverified: is_verified == Some(false) && claims.contains_key("email"),
+            has_asked_for_profile: settings.scopes.iter().any(|scope| scope == "profile"),
             is_personal_account: is_google && !claims.contains_key("hd"),
             subject: claims
                 .get("sub")
@@ -135,15 +141,37 @@ impl Identity {
     }
 
     fn remedy(&self, missing: Missing, claims: &Map<String, Value>) -> String {
-        match missing {
-        Missing::Address => "The provider sent no verified address; see oidc.trust_email and oidc.email_claims.".to_owned(),
-        Missing::HostedDomain => "This is a personal Google account, without the claim hd; use your organization's account.".to_owned(),
-        Missing::Groups if self.are_groups_withheld => "You are in too many groups for the provider to send them; use app roles, and oidc.group_claims.".to_owned(),
-        Missing::Groups => {
-            let names: Vec<&str> = claims.keys().map(String::as_str).take(40).collect();
-            format!("The provider sent no groups; oidc.group_claims can name one of {}.", names.join(", "))
-        }
+        let text = match missing {
+            Missing::Address if self.is_marked_unverified => {
+                "The provider marked your address as not verified (email_verified: false), which oidc.trust_email does \
+                 not override. Have the provider verify it, or name another claim in oidc.email_claims, with \
+                 oidc.trust_email and the oidc.scopes that it needs."
+            }
+            Missing::Address => {
+                "The provider sent no verified address; see oidc.trust_email, oidc.email_claims and oidc.scopes."
+            }
+            Missing::HostedDomain => {
+                "This is a personal Google account, without the claim hd; use your organization's account."
+            }
+            Missing::Groups if self.are_groups_withheld => {
+                "You are in too many groups for the provider to send them; use app roles, and oidc.group_claims."
+            }
+            Missing::Groups => return self.remedy_for_groups(claims),
+        };
+        text.to_owned()
     }
+
+    fn remedy_for_groups(&self, claims: &Map<String, Value>) -> String {
+        let scope = if self.has_asked_for_profile {
+            "the scope that has them"
+        } else {
+            "the scope that has them, such as profile,"
+        };
+        let names: Vec<&str> = claims.keys().map(String::as_str).take(40).collect();
+        format!(
+            "The provider sent no groups. Add {scope} to oidc.scopes. If they are in another claim, oidc.group_claims can name one of {}.",
+            names.join(", ")
+        )
     }
 
     /// Those of the user's groups that one of these teams names.
@@ -500,6 +528,31 @@ mod tests {
                 "{setting}: {claims}"
             );
         }
+    }
+
+    #[test]
+    fn a_default_authentik_is_refused_with_remedies_that_work() {
+        let map = RoleMap::parse("*@example.com=view,group:sre=edit").unwrap();
+        let admit = |claims: &Value, settings: &ClaimSettings| {
+            let claims = claims.as_object().unwrap();
+            map.admit(&Identity::of(claims, settings), claims, &[])
+        };
+        let mut claims = serde_json::json!({"sub": "5f", "email": "a@example.com", "email_verified": false});
+        let mut settings = ClaimSettings {
+            trusts_email: true,
+            ..ClaimSettings::default()
+        };
+
+        let refusal = admit(&claims, &settings).unwrap_err();
+        assert!(refusal.contains("marked your address as not verified"), "{refusal}");
+        assert!(refusal.contains("such as profile, to oidc.scopes"), "{refusal}");
+
+        settings.scopes = vec!["profile".to_owned()];
+        assert!(!admit(&claims, &settings).unwrap_err().contains("profile"));
+        claims["groups"] = serde_json::json!(["sre"]);
+        assert_eq!(admit(&claims, &settings).unwrap(), [Role::Edit.into()]);
+        claims["email_verified"] = true.into();
+        assert_eq!(admit(&claims, &settings).unwrap().len(), 2);
     }
 
     #[test]
