@@ -402,6 +402,10 @@ impl<F: Fold> Cluster<F> {
         fault.map_or(Ok(None), Err)
     }
 
+    pub(crate) fn has_restarted(&self) -> bool {
+        self.proposer.peers().life().number > 1
+    }
+
     pub(crate) fn set_relay_handler(&self, handler: RelayHandler) {
         self.proposer.peers().set_relay_handler(handler);
     }

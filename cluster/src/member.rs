@@ -397,6 +397,24 @@ impl<F: Fold> Member<F> {
         self.opened().ok()?.relay(message)
     }
 
+    /// The configured round trip to the other members.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_millis(self.0.options.round_trip_ms)
+    }
+
+    /// Whether this node's data folder has been started before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_restarted(&self) -> bool {
+        // Only a folder with a state is served while it is closed.
+        match self.opened() {
+            Ok(cluster) => cluster.has_restarted(),
+            Err(_) => true,
+        }
+    }
+
     /// As [`Cluster::snapshot`].
     ///
     /// # Errors

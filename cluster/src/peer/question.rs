@@ -15,6 +15,15 @@ use crate::environment::BoxFuture;
 
 pub(super) const PREFIX: &str = "/featureops.peer.v1.QuestionService/";
 
+/// The topics that this release knows. Large answers must not hold up heartbeats.
+fn link_for(topic: &str) -> Option<Use> {
+    match topic {
+        "Health" => Some(Use::Prompt),
+        "Traffic" => Some(Use::Bulk),
+        _ => None,
+    }
+}
+
 impl Peers {
     pub(crate) fn set_question_handler(&self, topic: &'static str, handler: RelayHandler) {
         self.0.questions.lock().insert(topic, handler);
@@ -25,11 +34,10 @@ impl Peers {
         request: hyper::Request<Incoming>,
     ) -> BoxFuture<'static, hyper::Response<tonic::body::Body>> {
         let topic = request.uri().path().trim_start_matches(PREFIX);
-        let handlers = self.0.questions.lock();
-        let handler = handlers.get(topic).cloned();
+        let handler = self.0.questions.lock().get(topic).cloned();
 
-        // A node without any handler is starting, and says so.
-        if handler.is_none() && !handlers.is_empty() {
+        // A node without a handler for a known topic is starting, and says so.
+        if link_for(topic).is_none() {
             let unknown = Status::unimplemented("this release does not know the question");
             return Box::pin(std::future::ready(unknown.into_http()));
         }
@@ -49,8 +57,9 @@ impl Peers {
         within: Duration,
     ) -> RelayReply {
         let path = PathAndQuery::try_from(format!("{PREFIX}{topic}"));
-        let mut client =
-            tonic::client::Grpc::new(self.0.links.channel(&target.address, Use::Prompt));
+        let link = link_for(topic).unwrap_or(Use::Bulk);
+        let mut client = tonic::client::Grpc::new(self.0.links.channel(&target.address, link))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let request = self.request(target, message);
         let call: RelayReply = Box::pin(async move {
             let path = path.map_err(|error| Status::internal(error.to_string()))?;

@@ -4,18 +4,20 @@ mod export;
 mod tail;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
-use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::v1;
+use featureops_proto::internal::audit::{AuditAction, has_action_and_environment};
+use featureops_proto::{timestamp, v1};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::session;
 use featureops_terminal::session::{Session, principal_text};
+use featureops_terminal::surroundings::now_ms;
 use featureops_text::format::count_text;
 use featureops_text::internal::cut::Cut;
-use featureops_text::span::{moment_text, parse_moment};
+use featureops_text::span::{moment_text, parse_moment, parse_span};
 use featureops_text::stored;
 use prost_types::Timestamp;
 
@@ -28,6 +30,9 @@ pub enum AuditCommand {
   featureops audit tail --from 1 --cursor audit.cursor -o json >> audit.jsonl")]
     Tail(tail::TailArgs),
     /// List records, newest first.
+    #[command(after_help = "Examples:
+  featureops audit list --action cluster.members --since 7d
+  featureops audit list --action flag --in staging")]
     List(ListArgs),
     /// Verify the hash chain of the server's audit log, or of an exported file (needs no server).
     Verify {
@@ -58,18 +63,50 @@ pub struct ListArgs {
     /// Only records of people or tokens whose name contains this text.
     #[arg(long, value_name = "PERSON")]
     by: Option<String>,
-    /// Only records from this time on: RFC 3339, Unix seconds, or a time with a zone, as '2027-03-01 09:00 Berlin'.
-    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
-    since: Option<Timestamp>,
-    /// Only records from before this time, which may name a zone.
-    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
-    until: Option<Timestamp>,
+    /// Only records of this action, such as flag.trip, or of this group of actions, such as cluster. Repeatable.
+    #[arg(long, value_name = "ACTION", value_delimiter = ',')]
+    action: Vec<String>,
+    /// Only records about this environment. --environment does not limit the list.
+    #[arg(long = "in", value_name = "ENVIRONMENT")]
+    within: Option<String>,
+    /// Only records from this time on: a span before now, as 7d, RFC 3339, Unix seconds, or a time with a zone, as '2027-03-01 09:00 Berlin'.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<Time>,
+    /// Only records from before this time, which may be a span before now, or name a zone.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<Time>,
     /// Only records of what was refused.
     #[arg(long)]
     refused: bool,
     /// Print the records as CSV. To verify them, use 'audit export' instead.
     #[arg(long)]
     csv: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Time {
+    At(Timestamp),
+    Ago(Duration),
+}
+
+impl Time {
+    fn timestamp(self) -> Timestamp {
+        match self {
+            Self::At(moment) => moment,
+            Self::Ago(span) => {
+                let span_ms = i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
+                timestamp(now_ms().saturating_sub(span_ms).max(0))
+            }
+        }
+    }
+}
+
+/// A bare number is Unix time, and not a span.
+fn parse_time(text: &str) -> Result<Time, String> {
+    parse_moment(text).map(Time::At).or_else(|message| {
+        let span = parse_span(text).map(Time::Ago);
+        span.map_err(|_| format!("{message}, or a span before now (30m, 12h, 7d)"))
+    })
 }
 
 const MAX_FLAGS: usize = 5;
@@ -146,8 +183,10 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
         flag: args.flag.unwrap_or_default(),
         resource: args.search.unwrap_or_default(),
         principal: args.by.unwrap_or_default().replace('@', ":"),
-        start_time: args.since,
-        end_time: args.until,
+        start_time: args.since.map(Time::timestamp),
+        end_time: args.until.map(Time::timestamp),
+        actions: args.action,
+        environment: args.within.unwrap_or_default(),
         refused: args.refused,
         ..Default::default()
     };
@@ -158,7 +197,14 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
         "no record matches"
     };
 
-    let all = read_pages(session, args.limit, 500, filters).await?;
+    let all = read_pages(session, args.limit, 500, filters.clone()).await?;
+    let mut records = all.records.iter();
+    if !records.all(|record| has_action_and_environment(record, &filters)) {
+        return Err(Failure::refused(
+            "this node is too old to filter by --action or --in; upgrade it, or leave them out",
+        ));
+    }
+
     if args.csv {
         if !all.next_page_token.is_empty() {
             session::progress(&format!(

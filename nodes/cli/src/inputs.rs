@@ -397,6 +397,15 @@ impl Given {
                     "the token covers all environments, and not only {environment}; to limit it, add --in {environment}"
                 ),
             },
+            Scope::Shared if path == "audit list" => match self.typed.get("--in") {
+                Some(named) if named.iter().any(|id| id == environment) => return,
+                Some(_) => format!(
+                    "--in decides which records are listed, so those of {environment} are not"
+                ),
+                None => format!(
+                    "'{path}' covers all environments, and not only {environment}; to limit it, add --in {environment}"
+                ),
+            },
             Scope::Shared | Scope::Cluster => {
                 format!("'{path}' covers all environments, and not only {environment}")
             }

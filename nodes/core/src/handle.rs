@@ -197,7 +197,7 @@ impl Core {
         let schedules = self
             .replica
             .read(|state| ViableSchedules::of(state, entry.command.as_slice()));
-        let unknown = crate::names::unknown_in(self, entry.command.as_slice(), grant);
+        let unknown = crate::names::unknown_in(self, entry.command.as_slice(), grant).await;
 
         if validate_only {
             let (state, done) = self.rehearse(entry).await?;

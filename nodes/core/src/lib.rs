@@ -9,6 +9,8 @@ mod concurrent;
 pub mod consequences;
 pub mod definition;
 pub mod draining;
+#[doc(hidden)]
+pub mod gather;
 mod handle;
 pub mod ingest;
 pub mod limits;

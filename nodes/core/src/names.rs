@@ -3,9 +3,10 @@
 //! The state machine refuses an unknown segment, variant or team. It must accept the names that are checked here, because
 //! what they name may come later. So they are findings, and a name that is merely new gives none before there is traffic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use featureops_cluster::environment::BoxFuture;
 use featureops_evaluation::{Bound, TARGETING_KEY_ATTRIBUTE};
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::internal::flag::split_attributes;
@@ -19,15 +20,18 @@ use featureops_state::store::{CLUSTER, Resource};
 use featureops_state::telemetry::TOTALS;
 use featureops_text::format::key_of;
 use featureops_text::nearest::{misspelt, nearest};
+use futures_util::future::join_all;
 use prost::Message as _;
 use prost_types::value::Kind as Value;
 
 use crate::Core;
 use crate::access::grant::Grant;
 use crate::consequences;
+use crate::gather::messages::USERS_FOR_NAMES;
+use crate::gather::{Gathered, Question, SentAttributes, Wait, gather, has_peers};
 
-/// With fewer sampled users, an attribute that none of them has may well be sent by others.
-const MIN_SAMPLED_USERS: usize = 100;
+/// Bounds the questions that are under way for one write.
+const MAX_QUESTIONS: usize = 16;
 /// How far back a series of telemetry counts as known.
 const TELEMETRY_MS: i64 = 3_600_000;
 /// The series that a node derives from spans.
@@ -38,17 +42,35 @@ const MAX_FINDINGS: usize = 50;
 #[doc(hidden)]
 pub const MAX_CHECKED_NAMES: usize = 50;
 
-/// What the commands newly name and this node does not know. Call it before they apply, and outside the state's lock.
-#[must_use]
-pub fn unknown_in(core: &Core, commands: &[Command], grant: Option<&Arc<Grant>>) -> Findings {
-    let steps: Vec<Command> = commands.iter().flat_map(steps_of).collect();
-    let commands: Vec<&Command> = commands.iter().chain(&steps).collect();
+/// What the commands newly name and no node knows. Call it before they apply.
+///
+/// It waits for other nodes only if a command adds an attribute, so a kill switch never does.
+#[inline(never)]
+pub fn unknown_in<'a>(
+    core: &'a Core,
+    commands: &'a [Command],
+    grant: Option<&'a Arc<Grant>>,
+) -> BoxFuture<'a, Findings> {
+    Box::pin(async move {
+        let steps: Vec<Command> = commands.iter().flat_map(steps_of).collect();
+        let commands: Vec<&Command> = commands.iter().chain(&steps).collect();
+        let mut check = Check::new(core, grant);
+        check.commands = &commands;
+        check.all_commands();
+        if check.gather_wanted().await {
+            check.all_commands();
+        }
+        check.findings
+    })
+}
+
+/// Warns the caller of a list that is filtered by an environment that does not exist.
+pub fn check_environment_filter(core: &Core, grant: Option<&Arc<Grant>>, id: &str) {
     let mut check = Check::new(core, grant);
-    check.commands = &commands;
-    for command in &commands {
-        check.command(command);
-    }
-    check.findings
+    let known = BTreeSet::from_iter(check.environments());
+    let subject = featureops_proto::internal::names::environment(id);
+    check.compare(&subject, NameKind::Environment, id, &known, true);
+    consequences::report(check.findings, None);
 }
 
 /// Warns the caller of a list that is filtered by a flag that does not exist. The cluster's own lists have no environment.
@@ -72,14 +94,31 @@ pub fn check_flag_filter(core: &Core, grant: Option<&Arc<Grant>>, environment: &
 }
 
 /// Warns the caller who assesses a draft, as its write would.
-pub fn check_draft(core: &Core, grant: Option<&Arc<Grant>>, name: &str, draft: &v1::Flag) {
+pub async fn check_draft(core: &Core, grant: Option<&Arc<Grant>>, name: &str, draft: &v1::Flag) {
     let mut check = Check::new(core, grant);
+    check.flag(name, draft);
+    if check.gather_wanted().await {
+        check.flag(name, draft);
+    }
 
     // A draft with variants may be of a new flag.
     if draft.variants.is_empty() {
         check.flag_key(name, key_of(name));
     }
-    check.flag(name, draft);
+    consequences::report(check.findings, None);
+}
+
+/// Warns of a slip in an attribute that a request only reads by. An empty name is none.
+pub async fn check_attribute(core: &Core, parent: &str, name: &str) {
+    if name.is_empty() {
+        return;
+    }
+
+    let gathered = gather(core, Question::names(environment_of(parent)), Wait::Brief).await;
+    let sent = gathered.attributes().sent;
+    let known = sent.into_iter().map(|seen| seen.name).collect();
+    let mut check = Check::new(core, None);
+    check.compare(parent, NameKind::Attribute, name, &known, false);
     consequences::report(check.findings, None);
 }
 
@@ -93,10 +132,6 @@ pub fn check_slip(core: &Core, parent: &str, kind: NameKind, name: &str) {
     let environment = environment_of(parent);
     let known = match kind {
         NameKind::Metric => check.metric_keys(environment).into_iter().collect(),
-        NameKind::Attribute => {
-            let sent = core.usage.samples.attributes(environment).sent;
-            sent.into_iter().map(|seen| seen.name).collect()
-        }
         NameKind::Property => {
             let read = |state: &State| state.received_events(environment);
             let received = core.replica.read(read).events;
@@ -231,6 +266,10 @@ struct Check<'a> {
     /// All commands of the write, because one may define what another names.
     commands: &'a [&'a Command],
     findings: Findings,
+    /// What the nodes have said of their clients' attributes, by environment.
+    gathered: BTreeMap<String, Gathered>,
+    /// The environments about which the other nodes have yet to be asked.
+    wanted: BTreeSet<String>,
 }
 
 impl<'a> Check<'a> {
@@ -240,6 +279,48 @@ impl<'a> Check<'a> {
             grant,
             commands: &[],
             findings: Findings::default(),
+            gathered: BTreeMap::new(),
+            wanted: BTreeSet::new(),
+        }
+    }
+
+    /// In a cluster this is empty at first, and notes the environment for [`Self::gather_wanted`].
+    fn sent_in(&mut self, environment: &str) -> SentAttributes {
+        if !self.gathered.contains_key(environment) && !self.wanted.contains(environment) {
+            if has_peers(self.core) {
+                self.wanted.insert(environment.to_owned());
+            } else {
+                let local = Gathered::local(self.core, &Question::names(environment));
+                self.gathered.insert(environment.to_owned(), local);
+            }
+        }
+        let gathered = self.gathered.get(environment);
+        gathered.map(Gathered::attributes).unwrap_or_default()
+    }
+
+    /// Asks the nodes for the attributes that the check lacked. If there were any, it must be made again.
+    async fn gather_wanted(&mut self) -> bool {
+        let wanted = Vec::from_iter(std::mem::take(&mut self.wanted));
+        if wanted.is_empty() {
+            return false;
+        }
+
+        for environments in wanted.chunks(MAX_QUESTIONS) {
+            let mut questions = Vec::new();
+            for environment in environments {
+                questions.push(gather(self.core, Question::names(environment), Wait::Brief));
+            }
+            let answers = join_all(questions).await;
+            self.gathered
+                .extend(environments.iter().cloned().zip(answers));
+        }
+        self.findings = Findings::default();
+        true
+    }
+
+    fn all_commands(&mut self) {
+        for command in self.commands {
+            self.command(command);
         }
     }
 
@@ -366,7 +447,7 @@ impl<'a> Check<'a> {
             let listed =
                 |sample: v1::ContextSample| [sample.attributes, sample.excluded_attributes];
             let added = listed(sample).concat();
-            let known = self.core.usage.samples.attributes(environment_of(name));
+            let known = self.sent_in(environment_of(name));
             let sent = known.sent.into_iter().map(|seen| seen.name).collect();
             self.additions(
                 name,
@@ -526,21 +607,34 @@ impl<'a> Check<'a> {
             return;
         }
 
-        let known = self.core.usage.samples.attributes(environment_of(subject));
+        let environment = environment_of(subject);
+        let known = self.sent_in(environment);
+        let in_rules = self.core.usage.samples.read_by_rules(environment);
+        let mut is_in_doubt = false;
         for name in names.into_iter().filter(|name| !is_sent(name, &known.sent)) {
+            is_in_doubt = true;
+
             // A name that a saved rule reads is doubted only for what clients send.
-            let is_new = !known.in_rules.contains(name);
-            let saved = known.in_rules.iter().filter(|_| is_new);
+            let is_new = !in_rules.contains(name);
+            let saved = in_rules.iter().filter(|_| is_new);
             let candidates = known.sent.iter().map(|seen| &seen.name).chain(saved);
             let candidates = candidates.cloned().collect();
-            let is_in_use = is_new && known.is_complete && known.users >= MIN_SAMPLED_USERS;
+            // With fewer sampled users, an attribute that none of them has may well be sent by others.
+            let is_in_use = is_new && known.is_complete && known.users >= USERS_FOR_NAMES;
             self.compare(subject, NameKind::Attribute, name, &candidates, is_in_use);
         }
 
         for condition in added.conditions {
             if let Some(kind) = wrong_type(condition, &known.sent) {
+                is_in_doubt = true;
                 self.add(subject, kind);
             }
+        }
+
+        // More traffic can only add names and types, so a missing node does not matter for those that were found.
+        let gathered = self.gathered.get(environment).filter(|_| is_in_doubt);
+        if let Some(missing) = gathered.and_then(Gathered::finding) {
+            self.add(&missing.subject, missing.kind);
         }
     }
 
@@ -604,12 +698,12 @@ impl<'a> Check<'a> {
     }
 
     /// The properties and attributes that the event history could keep.
-    fn kept_names(&self) -> BTreeSet<String> {
+    fn kept_names(&mut self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for id in self.environments() {
             let received = self.core.replica.read(|state| state.received_events(&id));
             names.extend(received.events.iter().flat_map(properties_of).cloned());
-            let sent = self.core.usage.samples.attributes(&id).sent;
+            let sent = self.sent_in(&id).sent;
             names.extend(sent.into_iter().map(|seen| seen.name));
         }
         names

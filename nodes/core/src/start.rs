@@ -68,6 +68,8 @@ impl Caches {
         if let Some(exposures) = self.exposures.get() {
             exposures.forget_all();
             self.usage.samples.forget(None);
+            let since_ms = &self.usage.gatherer.since_ms;
+            since_ms.fetch_max(state.log_time_ms(), Ordering::Relaxed);
         }
     }
 }
@@ -86,6 +88,10 @@ impl Core {
         let arrival = AtomicU64::new(if replica.health().arrived { 0 } else { AWAY });
         caches.publisher.publish(&replica);
         caches.usage.samples.refresh(&replica);
+        if replica.member().has_restarted() {
+            let since_ms = &caches.usage.gatherer.since_ms;
+            since_ms.store(environment.clock.unix_ms(), Ordering::Relaxed);
+        }
         let observation = Arc::new(Observation::default());
         let (exposures, sender) = Exposures::new(
             limits.exposure_cache,

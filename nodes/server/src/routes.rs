@@ -139,6 +139,7 @@ pub struct Ways {
 /// # Errors
 /// The API's descriptors cannot be read.
 pub fn ways(host: &Arc<Host>, health: &HealthReporter) -> Result<Ways, String> {
+    featureops_serving::fronts::in_process::share_with_peers(host);
     let management = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz_as_flagd))

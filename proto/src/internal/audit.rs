@@ -7,7 +7,8 @@ pub mod detail;
 
 use std::fmt;
 
-use crate::v1::AuditRecord;
+use super::names;
+use crate::v1::{AuditRecord, ListAuditRequest};
 
 /// The request metadata that gives the reason for a write whose request has no field for one.
 pub const REASON_HEADER: &str = "featureops-reason-bin";
@@ -25,6 +26,28 @@ pub fn kept_reason(reason: &str) -> String {
     start.chain(['…']).collect()
 }
 
+/// Whether a filter names an action, such as `flag.trip`, or its group, such as `flag`.
+#[must_use]
+pub fn names_action(filter: &str, action: &str) -> bool {
+    let rest = action.strip_prefix(filter);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+/// Whether a record has one of a request's actions, and is of its environment. An erasure may be of every environment.
+#[must_use]
+pub fn has_action_and_environment(record: &AuditRecord, request: &ListAuditRequest) -> bool {
+    let mut actions = request.actions.iter();
+    let has_action =
+        request.actions.is_empty() || actions.any(|filter| names_action(filter, &record.action));
+
+    let below = record.resource.strip_prefix(names::ENVIRONMENTS);
+    let environment = below.and_then(|below| below.split('/').next());
+    let is_in_environment = request.environment.is_empty()
+        || environment == Some(request.environment.as_str())
+        || record.resource == names::EVERY_ENVIRONMENT;
+    has_action && is_in_environment
+}
+
 macro_rules! audit_actions {
     ($($variant:ident = $text:literal,)*) => {
         /// What an audit record says was done.
@@ -35,7 +58,7 @@ macro_rules! audit_actions {
         }
 
         impl AuditAction {
-            const ALL: &[Self] = &[$(Self::$variant,)*];
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// The text that a record stores, such as `flag.trip`.
             #[must_use]

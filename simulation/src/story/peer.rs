@@ -1,4 +1,4 @@
-//! The further nodes of a story's cluster. People's commands still go to the first node.
+//! The further nodes of a story's cluster. People's commands go to the first node, unless `Person::at` names another.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -41,6 +41,9 @@ impl Compute for Loaded {
 pub struct Peer<'a> {
     story: &'a Story,
     node: RefCell<Option<Node>>,
+    environment: Environment,
+    config: NodeConfig,
+    machine: Machine,
     network: Network,
     processor: Arc<Loaded>,
     connection: Connection,
@@ -90,20 +93,38 @@ impl<'a> Peer<'a> {
             ..NodeConfig::default()
         };
 
-        let starting = Node::start_with(environment, config, Arc::new(machine));
-        let node = story.block_on(starting).expect("the node should join");
         let connection = Connection {
             channel: story.block_on(async { network.channel() }),
             clock: story.environment.clock.clone(),
             authorization: None,
         };
-        Self {
+        let peer = Self {
             story,
-            node: RefCell::new(Some(node)),
+            node: RefCell::new(None),
+            environment,
+            config,
+            machine,
             network,
             processor,
             connection,
+        };
+        peer.start();
+        peer
+    }
+
+    fn start(&self) {
+        let keys = Arc::new(self.machine.clone());
+        let starting = Node::start_with(self.environment.clone(), self.config.clone(), keys);
+        let node = self.story.block_on(starting).expect("the node should join");
+        self.node.replace(Some(node));
+    }
+
+    /// Stops the node cleanly, and starts it again from its disk.
+    pub fn restart(&self) {
+        if let Some(node) = self.node.take() {
+            self.story.block_on(node.shutdown());
         }
+        self.start();
     }
 
     /// A connection without a token.

@@ -5,6 +5,7 @@ use featureops_proto::internal::Rpc;
 use featureops_terminal::surroundings::{Captured, Surroundings};
 use serde_json::Value;
 use tonic::Status;
+use tonic::transport::Channel;
 
 use super::{Connection, Story};
 
@@ -32,6 +33,8 @@ pub struct Person<'a> {
     story: &'a Story,
     token: Option<String>,
     environment: Option<String>,
+    /// To another node than the first.
+    channel: Option<Channel>,
 }
 
 impl<'a> Person<'a> {
@@ -40,7 +43,21 @@ impl<'a> Person<'a> {
             story,
             token: None,
             environment: None,
+            channel: None,
         }
+    }
+
+    /// This person, whose commands and calls go to another node.
+    #[doc(hidden)]
+    pub fn at(&self, peer: &super::Peer<'_>) -> Self {
+        Self {
+            channel: Some(peer.connection().channel),
+            ..self.clone()
+        }
+    }
+
+    fn channel(&self) -> Channel {
+        self.channel.as_ref().unwrap_or(&self.story.channel).clone()
     }
 
     /// Creates a token, with options such as `--role edit`, and returns its holder. The first one turns access control on.
@@ -86,7 +103,7 @@ impl<'a> Person<'a> {
 
     fn surroundings(&self) -> Surroundings {
         Surroundings::new(
-            self.story.channel.clone(),
+            self.channel(),
             self.story.environment.clock.clone(),
             self.story.environment.entropy.clone(),
         )
@@ -175,7 +192,7 @@ impl<'a> Person<'a> {
     pub fn connection(&self) -> Connection {
         let bearer = |token| format!("Bearer {token}").parse().expect("a token is ASCII");
         Connection {
-            channel: self.story.channel.clone(),
+            channel: self.channel(),
             clock: self.story.environment.clock.clone(),
             authorization: self.token.as_ref().map(bearer),
         }

@@ -57,6 +57,23 @@ pub enum NameKind {
     Team,
 }
 
+/// A node whose traffic an answer lacks, wholly or in part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Gap {
+    pub node: u64,
+    pub cause: GapCause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GapCause {
+    NoAnswer,
+    OlderRelease,
+    /// It lost its sample then, by a restart or by catching up from a snapshot.
+    Restarted {
+        since_ms: i64,
+    },
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
     RolloutEnded {
@@ -157,6 +174,10 @@ pub enum Kind {
         sent: Vec<String>,
         written: &'static str,
     },
+    /// Attributes were checked without the traffic of these nodes.
+    TrafficMissing {
+        gaps: Vec<Gap>,
+    },
     /// The hypothesis repeats that of a past experiment that lost. Only a node can work that out, because it has the memory.
     RepeatsLoss {
         experiment: String,
@@ -181,6 +202,7 @@ impl Kind {
             | Self::TargetingRemoved { .. }
             | Self::UnknownName { .. }
             | Self::WrongType { .. }
+            | Self::TrafficMissing { .. }
             | Self::PrerequisitesIdle { .. } => false,
             Self::BuiltOnDecision { dependent, .. } => matches!(dependent, Dependent::Round(_)),
             Self::Worse(standing, reason) => {

@@ -365,6 +365,13 @@ impl State {
             .collect()
     }
 
+    /// Every action that a write of a stored record can have in the audit log.
+    #[doc(hidden)]
+    pub fn record_actions() -> impl Iterator<Item = String> {
+        let kinds = super::kinds::RECORDS.iter();
+        kinds.flat_map(|kind| ["set", "remove"].map(|verb| format!("{}.{verb}", kind.audit_name)))
+    }
+
     /// The audit action of a command that writes a record.
     pub(crate) fn record_action(&self, command: &Command) -> Option<String> {
         let (name, verb) = match command {

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use featureops_core::gather::Gathered;
 use featureops_core::usage::daily_users;
 use featureops_history::plan::{MetricPlan, Subject};
 use featureops_history::query::{self, Sample};
@@ -52,13 +53,10 @@ impl<'a> Population<'a> {
     pub fn evaluated(
         automation: &'a Automation,
         state: &'a State,
+        gathered: &Gathered,
         environment: &str,
     ) -> Option<Self> {
-        let day = automation
-            .usage
-            .samples
-            .evaluated(environment, ENOUGH_USERS)?;
-
+        let day = gathered.evaluated(ENOUGH_USERS)?;
         let start_ms = day.start_ms.max(state.history_header()?.start_ms);
         let daily_users = daily_users(state, environment).max(day.users.len() as f64);
         let listed = day.users.into_iter().map(|(hash, attributes)| {

@@ -1,11 +1,12 @@
 //! What `featureops_decision::hygiene` rests its findings on, read from State: for the status and for the analysis alike.
 
 use featureops_core::Core;
+use featureops_core::gather::{Gathered, gaps_text};
 use featureops_decision::hygiene::{Edits, Evidence, Finding, findings};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{
-    ExperimentAnalysis, ExperimentResult, ExperimentStatus, Flag, HygieneFinding, ResultNote,
-    experiment,
+    Experiment, ExperimentAnalysis, ExperimentResult, ExperimentStatus, Flag, HygieneFinding,
+    ResultNote, experiment,
 };
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::{ExperimentView, History, State};
@@ -160,19 +161,52 @@ fn of_history(core: &Core, environment: &str, id: &str) -> Vec<HygieneFinding> {
     findings
 }
 
+/// Names the nodes whose traffic the findings of a running experiment lack.
+fn of_gaps(gathered: &Gathered, experiment: &Experiment) -> Option<HygieneFinding> {
+    let text = gaps_text(&gathered.recent_gaps())?;
+    (experiment.state() == experiment::State::Running).then(|| HygieneFinding {
+        id: "traffic_missing".to_owned(),
+        text: format!("{text} The result is not affected, but a warning about the flag's clients may be missing."),
+        blocks: false,
+    })
+}
+
 /// Adds the findings that depend on this node's sampled users.
 pub fn annotate_status(
     core: &Core,
+    environment: &str,
+    status: ExperimentStatus,
+) -> ExperimentStatus {
+    let name = status
+        .experiment
+        .as_ref()
+        .map_or("", |experiment| &experiment.name);
+    let question = obstacles::question(core, environment, featureops_text::format::key_of(name));
+    annotate_status_with(core, &Gathered::local(core, &question), environment, status)
+}
+
+/// As [`annotate_status`], with the nodes' answers to [`obstacles::question`].
+#[doc(hidden)]
+pub fn annotate_status_with(
+    core: &Core,
+    gathered: &Gathered,
     environment: &str,
     mut status: ExperimentStatus,
 ) -> ExperimentStatus {
     if let Some(experiment) = &status.experiment {
         status.hygiene.splice(
             ..0,
-            obstacles::findings(core, environment, experiment, status.exposed_units),
+            obstacles::findings(
+                core,
+                gathered,
+                environment,
+                experiment,
+                status.exposed_units,
+            ),
         );
         let id = featureops_text::format::key_of(&experiment.name);
         status.hygiene.extend(of_history(core, environment, id));
+        status.hygiene.extend(of_gaps(gathered, experiment));
         add_to_result(&status.hygiene, status.result.as_mut());
     }
     status
@@ -185,13 +219,27 @@ pub fn annotate_analysis(
     id: &str,
     analysis: &mut ExperimentAnalysis,
 ) {
+    let local = Gathered::local(core, &obstacles::question(core, environment, id));
+    annotate_analysis_with(core, &local, environment, id, analysis);
+}
+
+/// As [`annotate_analysis`], with the nodes' answers to [`obstacles::question`].
+#[doc(hidden)]
+pub fn annotate_analysis_with(
+    core: &Core,
+    gathered: &Gathered,
+    environment: &str,
+    id: &str,
+    analysis: &mut ExperimentAnalysis,
+) {
     if let Some(experiment) = core.replica.read(|state| state.experiment(environment, id)) {
         let enrolled = analysis.arms.iter().map(|arm| arm.units).sum();
         analysis.hygiene.splice(
             ..0,
-            obstacles::findings(core, environment, &experiment, enrolled),
+            obstacles::findings(core, gathered, environment, &experiment, enrolled),
         );
         analysis.hygiene.extend(of_history(core, environment, id));
+        analysis.hygiene.extend(of_gaps(gathered, &experiment));
         add_to_result(&analysis.hygiene, analysis.result.as_mut());
     }
 }

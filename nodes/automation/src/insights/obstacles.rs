@@ -2,11 +2,12 @@
 //!
 //! An experiment and the default variant come last in an evaluation. Everything before them is an obstacle: a trip, a
 //! disabled flag, overrides, prerequisites, rules and JsonLogic targeting. How many users an obstacle takes follows from
-//! the definition where it can, and otherwise from replaying this node's sample of contexts.
+//! the definition where it can, and otherwise from replaying the nodes' sampled contexts.
 
 mod text;
 
 use featureops_core::Core;
+use featureops_core::gather::{Gathered, Question, gaps_text};
 use featureops_core::usage::read::flag_usage;
 use featureops_evaluation::flagd::always_decides;
 use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
@@ -78,9 +79,37 @@ struct Obstacles {
     now_ms: i64,
 }
 
+/// What to ask the nodes about an experiment's flag. Their users are needed only if the flag has something to replay.
+#[doc(hidden)]
+#[must_use]
+pub fn question(core: &Core, environment: &str, id: &str) -> Question {
+    let flag = core.replica.read(|state| {
+        let experiment = state.experiment(environment, id)?;
+        state.flag(environment, &experiment.flag)
+    });
+    let flag = flag.unwrap_or_default();
+    let key = featureops_text::format::key_of(&flag.name);
+    if causes(&flag).is_empty() {
+        return Question::clients(environment, key);
+    }
+    Question::users(environment, Some(key), REPLAYED_USERS)
+}
+
+/// The parts of a flag that may take only some users.
+fn causes(flag: &Flag) -> Vec<Cause> {
+    (!flag.forced.is_empty())
+        .then_some(Cause::Overrides)
+        .into_iter()
+        .chain(flag.prerequisites.iter().cloned().map(Cause::Prerequisite))
+        .chain(flag.rules.iter().cloned().map(Cause::Rule))
+        .chain((!flag.targeting.is_empty()).then_some(Cause::Targeting))
+        .collect()
+}
+
 /// The findings for an experiment's status and analysis. None of them blocks a verdict.
 pub(super) fn findings(
     core: &Core,
+    gathered: &Gathered,
     environment: &str,
     experiment: &Experiment,
     enrolled: u64,
@@ -90,7 +119,7 @@ pub(super) fn findings(
     if is_stopped && shipped.is_empty() {
         return Vec::new();
     }
-    let Some(mut obstacles) = Obstacles::of(core, environment, &experiment.flag) else {
+    let Some(mut obstacles) = Obstacles::of(core, gathered, environment, &experiment.flag) else {
         return Vec::new();
     };
     let finding = |id: &str, text| HygieneFinding {
@@ -136,11 +165,20 @@ pub(super) fn findings(
 
 /// The checklist's points: `flag` for what keeps users from the experiment, and `ship.VARIANT` for each variant that
 /// not everyone would get if it were shipped. A stopped experiment has only that of its shipped variant.
+///
+/// It reads only this node's sample.
 pub fn points(core: &Core, environment: &str, id: &str) -> Vec<Point> {
+    let local = Gathered::local(core, &question(core, environment, id));
+    points_with(core, &local, environment, id)
+}
+
+/// As [`points`], with the nodes' answers to [`question`].
+#[doc(hidden)]
+pub fn points_with(core: &Core, gathered: &Gathered, environment: &str, id: &str) -> Vec<Point> {
     let Some(experiment) = core.replica.read(|state| state.experiment(environment, id)) else {
         return Vec::new();
     };
-    let Some(obstacles) = Obstacles::of(core, environment, &experiment.flag) else {
+    let Some(obstacles) = Obstacles::of(core, gathered, environment, &experiment.flag) else {
         return Vec::new();
     };
     if experiment.state() == experiment::State::Stopped {
@@ -182,6 +220,9 @@ pub fn points(core: &Core, environment: &str, id: &str) -> Vec<Point> {
         points.extend(obstacles.unknown_text().map(|text| point(false, text)));
     }
 
+    let gaps = gaps_text(&gathered.gaps()).filter(|_| !causes(&obstacles.flag).is_empty());
+    points.extend(gaps.map(|text| point(false, text)));
+
     if experiment.start_time.is_some() {
         points.extend(
             obstacles
@@ -215,7 +256,7 @@ fn ship_point(variant: &str, open: bool, text: String) -> Point {
 }
 
 impl Obstacles {
-    fn of(core: &Core, environment: &str, key: &str) -> Option<Self> {
+    fn of(core: &Core, gathered: &Gathered, environment: &str, key: &str) -> Option<Self> {
         let (flag, now_ms) = core
             .replica
             .read(|state| Some((state.flag(environment, key)?, state.log_time_ms())))?;
@@ -241,22 +282,11 @@ impl Obstacles {
             }));
         }
 
-        let causes: Vec<Cause> = (!flag.forced.is_empty())
-            .then_some(Cause::Overrides)
-            .into_iter()
-            .chain(flag.prerequisites.iter().cloned().map(Cause::Prerequisite))
-            .chain(flag.rules.iter().cloned().map(Cause::Rule))
-            .chain((!flag.targeting.is_empty()).then_some(Cause::Targeting))
-            .collect();
-
+        let causes = causes(flag);
         if causes.is_empty() {
             return Some(obstacles);
         }
-        let mut audience =
-            core.usage
-                .samples
-                .audience(&core.replica, environment, key, REPLAYED_USERS);
-
+        let mut audience = gathered.audience(&core.replica, REPLAYED_USERS);
         if audience.contexts.len() < MIN_SAMPLED_USERS {
             audience.contexts.clear();
         } else if !audience.whole_environment {
@@ -266,6 +296,7 @@ impl Obstacles {
         obstacles.sampled_users = audience.contexts.len();
         let mut replay = Replay {
             core,
+            gathered,
             environment,
             shared: core.replica.read(|state| state.environment(environment)),
             snapshot: core.publisher.load().snapshot.clone(),
@@ -471,6 +502,7 @@ fn rule_share(rule: &Rule, default: &str, now_ms: i64) -> f64 {
 /// The sampled users that no obstacle has taken yet.
 struct Replay<'a> {
     core: &'a Core,
+    gathered: &'a Gathered,
     environment: &'a str,
     shared: Environment,
     snapshot: Snapshot,
@@ -508,7 +540,7 @@ impl Replay<'_> {
             Cause::Targeting => alone.targeting.clone_from(&flag.targeting),
         }
 
-        let missing = unsampled(self.core, self.environment, &[&alone]);
+        let missing = unsampled(self.core, self.gathered, self.environment, &[&alone]);
         let compiled =
             (self.has_sample && missing.is_empty()).then(|| compile(&alone, &self.shared).ok());
         let Some(compiled) = compiled.flatten() else {

@@ -4,10 +4,12 @@
 //! follows from its event, so collecting twice or on two nodes stores it once.
 
 use std::cell::LazyCell;
+use std::sync::Arc;
 
-use featureops_core::Core;
+use featureops_core::gather::{Gathered, Question, Wait, gather};
 use featureops_core::replication::replica::Replica;
 use featureops_core::usage::day_of;
+use featureops_core::{Core, offload};
 use featureops_learning::Kind;
 use featureops_learning::impact::{Change, Rollout};
 use featureops_learning::stale::{Decision, Lifetime, Report};
@@ -41,11 +43,54 @@ const REPORTED_FLAGS: usize = 2_000;
 
 /// Builds the log commands that store a model's new training examples since a time.
 /// For the stale-flag model, they also store the weekly reports.
-pub fn collect(core: &Core, kind: Kind, since_ms: i64) -> Result<Vec<Command>, Status> {
+pub async fn collect(core: &Arc<Core>, kind: Kind, since_ms: i64) -> Result<Vec<Command>, Status> {
+    let (mut commands, rollouts) = offload(core, move |core| find(core, kind, since_ms)).await?;
+    for rollout in rollouts {
+        let question = Question::replay(&rollout.environment, &rollout.record.flag);
+        let gathered = gather(core, question, Wait::Brief).await;
+        commands.push(offload(core, move |core| Ok(rollout.command(core, &gathered))).await?);
+    }
+    Ok(commands)
+}
+
+/// The example of a rollout, without the share of users that it reached.
+struct Unmeasured {
+    environment: String,
+    id: String,
+    /// Before the rollout, and at its end.
+    flags: [Flag; 2],
+    change: Change,
+    record: FinishedRollout,
+}
+
+impl Unmeasured {
+    fn command(mut self, core: &Core, gathered: &Gathered) -> Command {
+        self.change.reach = self.reach(core, gathered).unwrap_or(1.0);
+        self.record.change = serde_json::to_string(&self.change).unwrap_or_default();
+        put_record(&self.environment, &self.id, &self.record, "")
+    }
+
+    fn reach(&self, core: &Core, gathered: &Gathered) -> Option<f64> {
+        let flags @ [before, after] = self.flags.each_ref();
+        let comparison = Comparison::new(core, &self.environment, before, after).ok()?;
+        let users = impact::sampled_users(core, gathered, &self.environment, flags, REPLAYED_USERS)
+            .users
+            .audience
+            .contexts;
+        let changed = users
+            .iter()
+            .filter_map(|user| comparison.change(user))
+            .count();
+        (!users.is_empty()).then(|| changed as f64 / users.len() as f64)
+    }
+}
+
+fn find(core: &Core, kind: Kind, since_ms: i64) -> Result<(Vec<Command>, Vec<Unmeasured>), Status> {
     let (environments, now_ms) = core
         .replica
         .read(|state| (state.environments(), state.log_time_ms()));
     let mut commands = Vec::new();
+    let mut unmeasured = Vec::new();
     for environment in &environments {
         let mut collector = Collector {
             core,
@@ -53,13 +98,14 @@ pub fn collect(core: &Core, kind: Kind, since_ms: i64) -> Result<Vec<Command>, S
             since_ms,
             now_ms,
             commands: &mut commands,
+            unmeasured: &mut unmeasured,
         };
         match kind {
             Kind::Stale => collector.cleanups()?,
             Kind::Impact => collector.rollouts(),
         }
     }
-    Ok(commands)
+    Ok((commands, unmeasured))
 }
 
 struct Collector<'a> {
@@ -68,6 +114,7 @@ struct Collector<'a> {
     since_ms: i64,
     now_ms: i64,
     commands: &'a mut Vec<Command>,
+    unmeasured: &'a mut Vec<Unmeasured>,
 }
 
 /// A change of what a flag serves, whose success or failure is known.
@@ -85,7 +132,7 @@ struct Finished {
 impl Collector<'_> {
     fn wants<R: Resource>(&self, id: &str, time_ms: i64) -> bool {
         (self.since_ms..=self.now_ms).contains(&time_ms)
-            && self.commands.len() < MAX_COLLECTED
+            && self.commands.len() + self.unmeasured.len() < MAX_COLLECTED
             && self
                 .core
                 .replica
@@ -222,7 +269,6 @@ impl Collector<'_> {
             .as_ref()
             .map_or(after, |percentage| &percentage.whole);
         let change = Change {
-            reach: self.reach([before, whole]).unwrap_or(1.0),
             first_share: finished.stages.first().copied().unwrap_or(1.0)
                 * percentage.as_ref().map_or(1.0, Percentage::share),
             stages: finished.stages.len().max(1) as u32,
@@ -239,27 +285,16 @@ impl Collector<'_> {
             revenue_loss: experiment
                 .filter(|_| finished.failed)
                 .and_then(|experiment| self.revenue_loss(experiment)),
-            change: serde_json::to_string(&change).unwrap_or_default(),
+            change: String::new(),
         };
 
-        self.commands
-            .push(put_record(environment, &id, &record, ""));
-    }
-
-    fn reach(&self, flags @ [before, after]: [&Flag; 2]) -> Option<f64> {
-        let Self {
-            core, environment, ..
-        } = *self;
-        let comparison = Comparison::new(core, environment, before, after).ok()?;
-        let users = impact::sampled_users(core, environment, flags, REPLAYED_USERS)
-            .users
-            .audience
-            .contexts;
-        let changed = users
-            .iter()
-            .filter_map(|user| comparison.change(user))
-            .count();
-        (!users.is_empty()).then(|| changed as f64 / users.len() as f64)
+        self.unmeasured.push(Unmeasured {
+            environment: environment.to_owned(),
+            id,
+            flags: [before.clone(), whole.clone()],
+            change,
+            record,
+        });
     }
 
     /// How much less revenue per user the experiment's worst variant had than control.

@@ -4,6 +4,7 @@ mod answer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_core::gather::{Gathered, Question, gaps_text};
 use featureops_core::usage::rule_attributes::covers;
 use featureops_core::usage::sample::Replayable;
 use featureops_core::usage::{daily_users, read, sample};
@@ -169,13 +170,18 @@ fn baselines(
 }
 
 /// The attributes that these flags read and that are not listed for the context sample.
-pub(crate) fn unsampled(core: &Core, environment: &str, flags: &[&Flag]) -> Vec<String> {
+pub(crate) fn unsampled(
+    core: &Core,
+    gathered: &Gathered,
+    environment: &str,
+    flags: &[&Flag],
+) -> Vec<String> {
     let read = flags
         .iter()
         .flat_map(|flag| draft::attributes(core, environment, flag));
     uncovered(
         read.collect::<BTreeSet<_>>(),
-        &core.usage.samples.status(environment).attributes,
+        &gathered.settings().attributes,
     )
 }
 
@@ -217,17 +223,16 @@ pub(super) struct Sampled {
 
 pub(super) fn sampled_users(
     core: &Core,
+    gathered: &Gathered,
     environment: &str,
     flags @ [before, after]: [&Flag; 2],
     limit: usize,
 ) -> Sampled {
-    let samples = &core.usage.samples;
-    let kept = samples.status(environment).rule_attributes;
-    let with = |names: &[String]| {
-        samples.replayable(&core.replica, environment, key_of(before), names, limit)
-    };
-    let all = unsampled(core, environment, &flags);
-    let needed = unsampled(core, environment, &differences(flags).each_ref());
+    let kept = gathered.rule_attributes();
+    let with = |names: &[String]| gathered.replayable(&core.replica, names, limit);
+    let unsampled = |flags: &[&Flag]| unsampled(core, gathered, environment, flags);
+    let all = unsampled(&flags);
+    let needed = unsampled(&differences(flags).each_ref());
     let missing = uncovered(needed.clone(), &kept);
     let mut ignored = uncovered(all.clone(), &kept);
     let available = uncovered(all.clone(), &ignored);
@@ -249,8 +254,7 @@ pub(super) fn sampled_users(
             .flat_map(|flag| &mut flag.rules)
             .for_each(|rule| rule.conditions.clear());
 
-        let are_splits_known =
-            uncovered(unsampled(core, environment, &splits.each_ref()), &kept).is_empty();
+        let are_splits_known = uncovered(unsampled(&splits.each_ref()), &kept).is_empty();
         if !changes_others || !are_splits_known {
             (users.audience.contexts, users.units) = Default::default();
         }
@@ -276,18 +280,21 @@ struct Replay {
     from_listed_users: bool,
     /// What the draft changes besides the replayed users.
     unseen: Option<String>,
+    /// Says whose traffic is missing, unless `unseen` does.
+    gaps: Option<String>,
 }
 
 /// Replays the flag's sampled users, or takes the listed users where those tell more.
 fn replay(
     core: &Core,
+    gathered: &Gathered,
     environment: &str,
     flags @ [before, after]: [&Flag; 2],
     listed: Option<&ListedUsers>,
 ) -> Result<Replay, Status> {
-    let sampled = sampled_users(core, environment, flags, usize::MAX);
+    let sampled = sampled_users(core, gathered, environment, flags, usize::MAX);
     let audience = &sampled.users.audience;
-    let listed_attributes = core.usage.samples.status(environment).attributes;
+    let listed_attributes = &gathered.settings().attributes;
     let changes = |after: &Flag| -> Result<Vec<bool>, Status> {
         let comparison = Comparison::new(core, environment, before, after)?;
         Ok(audience
@@ -375,8 +382,15 @@ fn replay(
         ..impact::Request::default()
     };
 
-    let unseen = unseen_change(core, environment, flags, &sampled.users.keyless)?;
+    // The users of a node that is missing now may be the very ones whom the draft changes.
+    let mut unseen = unseen_change(core, environment, flags, &sampled.users.keyless)?;
+    let mut gaps = gaps_text(&gathered.gaps()).filter(|_| listed.is_none());
+    if unseen.is_none() && !gathered.recent_gaps().is_empty() {
+        unseen = gaps.take();
+    }
+
     Ok(Replay {
+        gaps,
         inputs,
         percentage,
         sampled,
@@ -545,7 +559,7 @@ fn check(core: &Core, environment: &str, request: &AssessImpactRequest) -> Resul
         .map_or(Ok(()), |key| Err(refusal::not_found("guardrails", key)))
 }
 
-/// An assessment without the event history.
+/// An assessment from this node's sample alone, and without the event history.
 ///
 /// # Errors
 /// The draft, the stages or a guardrail is invalid.
@@ -555,7 +569,15 @@ pub fn assess(
     current: &Flag,
     request: AssessImpactRequest,
 ) -> Result<ImpactAssessment, Status> {
-    assess_with(core, &History::default(), environment, current, request)
+    let local = Gathered::local(core, &Question::replay(environment, key_of(current)));
+    assess_with(
+        core,
+        &History::default(),
+        &local,
+        environment,
+        current,
+        request,
+    )
 }
 
 /// Predicts what a draft of a flag would do: whom it reaches, its risk, and the stages to roll it out in.
@@ -567,6 +589,7 @@ pub fn assess(
 pub fn assess_with(
     core: &Core,
     history: &History,
+    gathered: &Gathered,
     environment: &str,
     current: &Flag,
     request: AssessImpactRequest,
@@ -605,19 +628,11 @@ pub fn assess_with(
         );
     }
 
-    let mut replay = replay(
-        core,
-        environment,
-        [current, &next],
-        request.listed_users.as_ref(),
-    )?;
-
-    notes.extend(
-        creation
-            .clone()
-            .into_iter()
-            .chain(replay.notes(core.usage.samples.status(environment).disabled)),
-    );
+    let listed = request.listed_users.as_ref();
+    let mut replay = replay(core, gathered, environment, [current, &next], listed)?;
+    notes.extend(creation.clone());
+    notes.extend(replay.notes(gathered.settings().disabled));
+    notes.extend(replay.gaps.clone());
 
     let whole = replay
         .percentage
@@ -684,7 +699,11 @@ pub fn assess_with(
     });
 
     if let Some(note) = no_change {
-        let notes = [note].into_iter().chain(creation).collect();
+        let notes = [note]
+            .into_iter()
+            .chain(creation)
+            .chain(replay.gaps)
+            .collect();
         return Ok(ImpactAssessment {
             risk_level: "none".to_owned(),
             notes,

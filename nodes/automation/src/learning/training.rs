@@ -151,10 +151,7 @@ impl Trainer {
         let kind = self.kind;
         let now_ms = self.now_ms();
         let since_ms = self.collected_ms.load(Relaxed).max(now_ms - LOOKBACK_MS);
-        let commands = offload(&self.core, move |core| {
-            examples::collect(core, kind, since_ms)
-        })
-        .await?;
+        let commands = examples::collect(&self.core, kind, since_ms).await?;
         let is_complete = commands.len() < examples::MAX_COLLECTED;
         for command in commands {
             store::propose(&self.core.replica, TASK, command).await?;

@@ -30,6 +30,7 @@ pub(super) async fn measure(
         .map_err(refusal::bad_name("parent"))?
         .to_owned();
 
+    let gathered = super::design::sampled_users(automation, &environment).await;
     let run = move |automation: &Automation| {
         let state = automation.replica.copy();
         let metric = request.metric.as_str();
@@ -37,7 +38,14 @@ pub(super) async fn measure(
             return Err(refusal::not_found("metric", metric));
         }
 
-        let found = findings(automation, &state, &environment, metric, &request);
+        let found = findings(
+            automation,
+            &state,
+            &gathered,
+            &environment,
+            metric,
+            &request,
+        );
         let mut notes = found.notes;
         let sampled_users = found.sampled_users;
         let measured = found.observed.and_then(|observed| {

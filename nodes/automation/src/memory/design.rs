@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use featureops_core::gather::{Gathered, Question, Wait, gaps_text, gather};
 use featureops_core::{offload, refusal};
 use featureops_decision::analysis::running::baseline;
 use featureops_decision::follow_up;
@@ -64,6 +65,7 @@ pub(super) async fn with_ideas(
     let failure = from_model.as_ref().err();
     let note = failure.map(|error| format!("The model was not used: {error}."));
     let ideas = from_model.unwrap_or_default();
+    let gathered = sampled_users(automation, &name).await;
 
     let run = move |automation: &Automation| {
         let state = automation.replica.copy();
@@ -72,7 +74,9 @@ pub(super) async fn with_ideas(
         let environment = Environment {
             metrics: &metrics,
             observe: &|metric| {
-                found.replace(findings(automation, &state, &name, metric, &request));
+                found.replace(findings(
+                    automation, &state, &gathered, &name, metric, &request,
+                ));
                 found.borrow_mut().observed.take()
             },
             is_taken: &|id| {
@@ -106,9 +110,16 @@ pub(super) async fn with_ideas(
     offload(automation, run).await
 }
 
+/// The users of all nodes, among whom a goal can be measured.
+pub(super) async fn sampled_users(automation: &Automation, environment: &str) -> Gathered {
+    let question = Question::users(environment, None, usize::MAX);
+    gather(automation, question, Wait::Long).await
+}
+
 /// What a model needs to know besides the goal.
 fn context(
     automation: &Automation,
+    gathered: &Gathered,
     request: &DesignExperimentRequest,
     environment: &str,
     memory: &Memory,
@@ -122,8 +133,17 @@ fn context(
     };
 
     let design = featureops_memory::design::design(request, memory, &known).ok();
-    let funnel = design
-        .map(|design| findings(automation, &state, environment, &design.metric, request).funnel);
+    let funnel = design.map(|design| {
+        findings(
+            automation,
+            &state,
+            gathered,
+            environment,
+            &design.metric,
+            request,
+        )
+        .funnel
+    });
     let related = memory.search(&Query {
         text: &request.goal,
         limit: MAX_PROMPT_TESTS,
@@ -164,11 +184,18 @@ async fn ideas(
 
     let properties = serde_json::json!({"ideas": {"type": "array", "items": {"type": "string"}}});
     let schema = serde_json::json!({"type": "object", "properties": properties, "required": ["ideas"], "additionalProperties": false});
+    let gathered = sampled_users(automation, environment).await;
     let owned = request.clone();
     let environment = environment.to_owned();
     let memory = Arc::clone(memory);
     let user = offload(automation, move |automation: &Automation| {
-        Ok(context(automation, &owned, &environment, &memory))
+        Ok(context(
+            automation,
+            &gathered,
+            &owned,
+            &environment,
+            &memory,
+        ))
     })
     .await;
 
@@ -214,6 +241,7 @@ pub(super) struct Findings {
 pub(super) fn findings(
     automation: &Automation,
     state: &State,
+    gathered: &Gathered,
     environment: &str,
     metric: &str,
     request: &DesignExperimentRequest,
@@ -249,7 +277,7 @@ pub(super) fn findings(
             environment,
             &observed.experiment,
         )),
-        None => Population::evaluated(automation, state, environment)
+        None => Population::evaluated(automation, state, gathered, environment)
             .into_iter()
             .chain(Population::recently_exposed(history, state, environment))
             .collect(),
@@ -266,6 +294,10 @@ pub(super) fn findings(
         else {
             continue;
         };
+
+        if matches!(population.chosen, Chosen::Evaluated { .. }) {
+            found.notes.extend(gaps_text(&gathered.gaps()));
+        }
 
         // A plan needs each segment's share of all users, which only this sample gives.
         let replaces_segments = request.measure_only && !observed.segments.is_empty();

@@ -495,7 +495,7 @@ async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
             ("attributes", sample.attributes.join(", ")),
             ("read by rules", sample.rule_attributes.join(", ")),
             ("excluded", sample.excluded_attributes.join(", ")),
-            ("users on this node", count_text(sample.sampled_users)),
+            ("sampled users", count_text(sample.sampled_users)),
         ]);
 
         rehearsed(page, &args.write);

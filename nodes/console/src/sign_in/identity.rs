@@ -537,15 +537,22 @@ mod tests {
             let claims = claims.as_object().unwrap();
             map.admit(&Identity::of(claims, settings), claims, &[])
         };
-        let mut claims = serde_json::json!({"sub": "5f", "email": "a@example.com", "email_verified": false});
+        let mut claims =
+            serde_json::json!({"sub": "5f", "email": "a@example.com", "email_verified": false});
         let mut settings = ClaimSettings {
             trusts_email: true,
             ..ClaimSettings::default()
         };
 
         let refusal = admit(&claims, &settings).unwrap_err();
-        assert!(refusal.contains("marked your address as not verified"), "{refusal}");
-        assert!(refusal.contains("such as profile, to oidc.scopes"), "{refusal}");
+        assert!(
+            refusal.contains("marked your address as not verified"),
+            "{refusal}"
+        );
+        assert!(
+            refusal.contains("such as profile, to oidc.scopes"),
+            "{refusal}"
+        );
 
         settings.scopes = vec!["profile".to_owned()];
         assert!(!admit(&claims, &settings).unwrap_err().contains("profile"));

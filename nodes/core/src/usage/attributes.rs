@@ -14,7 +14,7 @@ const MAX_NAMES: usize = 256;
 const MAX_NAME_BYTES: usize = 64;
 const MAX_VALUES: usize = 20;
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Names(BTreeMap<String, BTreeSet<&'static str>>);
 
 impl Names {
@@ -50,32 +50,50 @@ impl Names {
         }
     }
 
-    pub fn describe(self, sample: &[Struct]) -> Vec<SeenAttribute> {
-        let describe = |(name, types): (String, BTreeSet<&str>)| {
-            let mut counts = BTreeMap::<&str, usize>::new();
-            for context in sample.iter().filter(|_| name != TARGETING_KEY_ATTRIBUTE) {
-                if let Some(Kind::StringValue(text)) =
-                    attribute(context, &name).and_then(|value| value.kind.as_ref())
-                {
-                    *counts.entry(text).or_default() += 1;
-                }
-            }
-
-            let mut counts = Vec::from_iter(counts);
-            counts.sort_by_key(|(_, count)| Reverse(*count));
-            let values = counts
-                .into_iter()
-                .take(MAX_VALUES)
-                .map(|(text, _)| text.to_owned())
-                .collect();
-
-            SeenAttribute {
-                name,
-                types: types.into_iter().map(str::to_owned).collect(),
-                values,
-            }
+    pub fn list(&self) -> Vec<SeenAttribute> {
+        let seen = |(name, types): (&String, &BTreeSet<&str>)| SeenAttribute {
+            name: name.clone(),
+            types: types.iter().map(|kind| (*kind).to_owned()).collect(),
+            values: Vec::new(),
         };
-
-        self.0.into_iter().map(describe).collect()
+        self.0.iter().map(seen).collect()
     }
+}
+
+/// Joins the names that several nodes have listed, and adds each one's frequent values in a sample.
+pub fn describe<'a>(
+    listed: impl Iterator<Item = &'a SeenAttribute>,
+    sample: &[Struct],
+) -> Vec<SeenAttribute> {
+    let mut all = BTreeMap::<&str, BTreeSet<&String>>::new();
+    for seen in listed {
+        all.entry(&seen.name).or_default().extend(&seen.types);
+    }
+
+    let describe = |(name, types): (&str, BTreeSet<&String>)| {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for context in sample.iter().filter(|_| name != TARGETING_KEY_ATTRIBUTE) {
+            if let Some(Kind::StringValue(text)) =
+                attribute(context, name).and_then(|value| value.kind.as_ref())
+            {
+                *counts.entry(text).or_default() += 1;
+            }
+        }
+
+        let mut counts = Vec::from_iter(counts);
+        counts.sort_by_key(|(_, count)| Reverse(*count));
+        let values = counts
+            .into_iter()
+            .take(MAX_VALUES)
+            .map(|(text, _)| text.to_owned())
+            .collect();
+
+        SeenAttribute {
+            name: name.to_owned(),
+            types: types.into_iter().cloned().collect(),
+            values,
+        }
+    };
+
+    all.into_iter().map(describe).collect()
 }

@@ -1,8 +1,8 @@
 //! Usage tracking: evaluations are counted in memory, and only their sums enter the log.
 
-mod attributes;
+pub(crate) mod attributes;
 mod counters;
-mod distinct;
+pub(crate) mod distinct;
 pub mod read;
 #[doc(hidden)]
 pub mod relayed;
@@ -28,6 +28,7 @@ use sample::Samples;
 use tokio::sync::Mutex;
 
 use crate::Core;
+use crate::gather::{Gatherer, answer_peers};
 use crate::publish::view::View;
 use crate::refusal::clip;
 use crate::store::AggregateWriter;
@@ -46,6 +47,7 @@ pub struct Usage {
     enabled: AtomicBool,
     counters: Counters,
     pub samples: Samples,
+    pub(crate) gatherer: Gatherer,
     writers: Mutex<[AggregateWriter; 8]>,
 }
 
@@ -56,6 +58,7 @@ impl Usage {
             enabled: AtomicBool::new(true),
             counters: Counters::new(entropy.next_u64()),
             samples: Samples::default(),
+            gatherer: Gatherer::default(),
             writers: Mutex::new(
                 [
                     &USAGE,
@@ -312,6 +315,8 @@ pub(crate) async fn keep_flushing(core: Arc<Core>) {
 
 pub(crate) async fn keep_samples_current(core: Arc<Core>) {
     loop {
+        // Repeated, because the handler is lost when the data folder is reopened after a disk error.
+        answer_peers(&core);
         supervisor::sleep(Duration::from_secs(1)).await;
         core.usage.samples.refresh(&core.replica);
     }

@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use prost::bytes::Bytes;
+
+use crate::gather::messages::SentContext;
+
 /// Different contexts of one user, and their bytes. A flag with a further one has no known context.
 const MAX_CONTEXTS: usize = 64;
 const MAX_BYTES: usize = 4 << 10;
@@ -63,34 +67,36 @@ impl Requests {
         self.flags.push((flag, at as u8, rule_attributes as u8));
     }
 
-    /// All contexts that were sent with so many rule attributes, if any.
-    pub fn all(&self, rule_attributes: usize) -> Option<Vec<Arc<[u8]>>> {
-        let is_known = |at: usize| {
-            self.flags.iter().any(|(_, context_position, kept)| {
-                usize::from(*context_position) == at && usize::from(*kept) >= rule_attributes
-            })
-        };
-        let known: Vec<_> = self
-            .contexts
-            .iter()
-            .enumerate()
-            .filter(|(at, _)| is_known(*at))
-            .map(|(_, context)| Arc::clone(context))
-            .collect();
-        (!known.is_empty()).then_some(known)
+    fn sent(&self, place: u8, rule_attributes: u8) -> Option<SentContext> {
+        Some(SentContext {
+            rule_attributes: rule_attributes.into(),
+            context: shared(self.contexts.get(usize::from(place))?),
+        })
     }
 
-    /// The context of the first of these flags that was requested with so many rule attributes.
-    pub fn of(&self, flags: [u32; 2], rule_attributes: usize) -> Option<&Arc<[u8]>> {
-        let (_, at, kept) = flags.iter().find_map(|flag| {
+    /// Every context, with the most rule attributes that it was sent with.
+    pub fn all(&self) -> Vec<SentContext> {
+        let sent = |place: u8| {
+            let uses = self.flags.iter().filter(|(_, at, _)| *at == place);
+            self.sent(place, uses.map(|(.., kept)| *kept).max()?)
+        };
+        (0..self.contexts.len() as u8).filter_map(sent).collect()
+    }
+
+    /// The context of the first of these flags that was requested.
+    pub fn of(&self, flags: [u32; 2]) -> Option<SentContext> {
+        let (_, place, kept) = flags.iter().find_map(|flag| {
             self.flags
                 .iter()
                 .find(|(known_flag, ..)| known_flag == flag)
         })?;
-        self.contexts
-            .get(usize::from(*at))
-            .filter(|_| usize::from(*kept) >= rule_attributes)
+        self.sent(*place, *kept)
     }
+}
+
+/// A context for a message, without a copy.
+pub(super) fn shared(context: &Arc<[u8]>) -> Bytes {
+    Bytes::from_owner(Arc::clone(context))
 }
 
 /// The latest different contexts without a targeting key, by the hash of the requested flag.
@@ -128,8 +134,11 @@ mod tests {
         requests.put(6, 1, [2; 1_000].into());
         requests.put(1, 2, [9].into());
         (10..30).for_each(|flag| requests.put(flag.into(), 1, [flag].into()));
-        assert_eq!(requests.of([29, 0], 1).map(|context| context[0]), Some(29));
-        let of = |flag, needed| requests.of([flag, 0], needed).map(|context| context[0]);
+        let of = |flag, needed| {
+            let sent = requests.of([flag, 0])?;
+            (sent.rule_attributes >= needed).then(|| sent.context[0])
+        };
+        assert_eq!(of(29, 1), Some(29));
         assert_eq!(
             [of(1, 2), of(2, 1), of(2, 2), of(5, 1), of(6, 1)],
             [Some(9), Some(2), None, None, Some(2)]

@@ -1,4 +1,5 @@
-//! A sample of evaluation contexts per environment. It stays in this node's memory.
+//! A sample of evaluation contexts per environment. It is kept in this node's memory, and [`crate::gather`] merges
+//! those of all nodes.
 //!
 //! Each day keeps the users with the smallest hashes, so frequent visitors are no more likely to be in it than others.
 //! All environments share one budget of users. Past it, the largest samples shrink to one size.
@@ -21,16 +22,23 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::attributes::Names;
 use super::day_of;
-use super::distinct::{self, Registers};
-use super::requests::{Keyless, Requests};
+use super::distinct::Registers;
+use super::requests::{Keyless, Requests, shared};
 use super::rule_attributes::{ByEnvironment, RuleAttributes, covers};
 use crate::concurrent::RecentHashes;
+use crate::gather::messages::{SampledDay, SampledUser};
+use crate::gather::{Gathered, Question};
 use crate::publish::view::View;
 use crate::replication::replica::Replica;
 use crate::store::AggregateWriter;
 
 /// Gives shares a standard error of at most 0.55 points.
-const MAX_USERS: usize = 8_192;
+pub(crate) const MAX_USERS: usize = 8_192;
+/// The frequent values of an attribute are those among this many users.
+#[doc(hidden)]
+pub const USERS_FOR_VALUES: usize = 500;
+/// One day's users in an answer to another node. Two days must fit a message between nodes.
+const MAX_ANSWER_BYTES: usize = 6 << 20;
 /// The sampled users of one day, in all environments together.
 const USER_BUDGET: usize = 16 * MAX_USERS;
 /// The budget is divided again after this many new users, so the samples exceed it by about that many.
@@ -218,6 +226,61 @@ impl Day {
         }
     }
 
+    /// The users with the smallest hashes, as far as they are asked for and fit an answer.
+    fn answer(&self, question: &Question) -> SampledDay {
+        let flag = question.flag.as_deref().map(flag_hash);
+        let flags = [flag.unwrap_or(0), 0];
+        let names = self.names.lock().list();
+        let mut answer = SampledDay {
+            day: self.day,
+            population: self.population(),
+            attributes: self.attributes.clone(),
+            rule_attributes: self.rule_attributes.load().to_vec(),
+            names,
+            ..SampledDay::default()
+        };
+        answer.lacks_names = self.names.lock().is_full();
+        if question.is_replay {
+            answer.keyless = self.keyless.lock().of(flags).map(shared).collect();
+        }
+
+        let users = self.users.lock();
+        answer.threshold = self.threshold.load(Relaxed);
+        let mut requesters = 0;
+        let mut bytes = 0;
+        for (hash, user) in users.iter() {
+            let place = answer.users.len() as u64;
+            if place >= question.max_users || bytes >= MAX_ANSWER_BYTES {
+                answer.threshold = hash.saturating_sub(1);
+                break;
+            }
+
+            let has_requested = flag
+                .zip(user.flags.as_ref())
+                .is_none_or(|(flag, requested)| requested.contains(&flag));
+            let mut sampled = SampledUser {
+                hash: *hash,
+                unit: user.unit,
+                has_requested,
+                ..SampledUser::default()
+            };
+            if (if has_requested { requesters } else { place }) < question.max_contexts {
+                sampled.context = shared(&user.context);
+            }
+            if question.is_replay {
+                sampled.sent = match has_requested {
+                    true => Vec::from_iter(user.requests.of(flags)),
+                    false => user.requests.all(),
+                };
+            }
+
+            requesters += u64::from(has_requested);
+            bytes += sampled.encoded_len();
+            answer.users.push(sampled);
+        }
+        answer
+    }
+
     /// How many users this node has seen.
     fn population(&self) -> f64 {
         self.users.lock().len() as f64 * (u64::MAX as f64 / self.threshold.load(Relaxed) as f64)
@@ -360,15 +423,6 @@ impl Environments {
     fn days(&self) -> impl Iterator<Item = (&String, &Arc<Day>)> {
         self.today.iter().chain(&self.yesterday)
     }
-
-    fn busier_day(&self, environment: &str) -> Option<&Arc<Day>> {
-        let days = self
-            .yesterday
-            .get(environment)
-            .into_iter()
-            .chain(self.today.get(environment));
-        days.max_by(|a, b| a.population().total_cmp(&b.population()))
-    }
 }
 
 /// The sampled users of one flag.
@@ -394,25 +448,6 @@ pub struct Replayable {
     pub all_units: Vec<u64>,
     /// Different contexts that asked for the flag without a targeting key.
     pub keyless: Vec<Struct>,
-}
-
-/// The sampled users who were evaluated on one day.
-#[doc(hidden)]
-#[non_exhaustive]
-pub struct Evaluated {
-    pub start_ms: i64,
-    /// Each one's keyed hash and listed attributes.
-    pub users: Vec<(u64, Struct)>,
-}
-
-/// The attributes that an environment knows by name.
-pub(crate) struct KnownAttributes {
-    /// With their types, and without values.
-    pub sent: Vec<SeenAttribute>,
-    /// No name was left out of `sent` for lack of room.
-    pub is_complete: bool,
-    pub users: usize,
-    pub in_rules: BTreeSet<String>,
 }
 
 /// The samples of all environments.
@@ -532,88 +567,41 @@ impl Samples {
         }
     }
 
-    /// An environment's settings and the size of its sample.
+    pub(crate) fn settings(&self, environment: &str) -> ContextSample {
+        self.0.load().settings(environment)
+    }
+
+    /// The attributes that an environment's saved rules read.
+    pub(crate) fn read_by_rules(&self, environment: &str) -> BTreeSet<String> {
+        let all = self.0.load();
+        all.read_by_rules
+            .get(environment)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// This node's samples of yesterday and of today.
+    pub(crate) fn days(&self, question: &Question) -> Vec<SampledDay> {
+        let all = self.0.load_full();
+        [&all.yesterday, &all.today]
+            .into_iter()
+            .filter_map(|days| days.get(&question.environment))
+            .map(|day| day.answer(question))
+            .collect()
+    }
+
+    /// An environment's settings and the size of this node's sample.
     pub fn status(&self, environment: &str) -> ContextSample {
-        let all = self.0.load();
-        let sampled_users = all
-            .busier_day(environment)
-            .map_or(0, |day| day.users.lock().len() as u64);
-        let latest = all
-            .today
-            .get(environment)
-            .or(all.yesterday.get(environment));
-        let rule_attributes = latest.map(|day| day.rule_attributes.load().to_vec());
-        ContextSample {
-            sampled_users,
-            rule_attributes: rule_attributes.unwrap_or_default(),
-            ..all.settings(environment)
-        }
+        Gathered::of_samples(self, &Question::users(environment, None, 0)).status()
     }
 
-    pub(crate) fn attributes(&self, environment: &str) -> KnownAttributes {
-        let all = self.0.load();
-        let day = all.busier_day(environment);
-        let names = day.map(|day| day.names.lock().clone()).unwrap_or_default();
-        let in_rules = all.read_by_rules.get(environment);
-        KnownAttributes {
-            is_complete: !names.is_full(),
-            sent: names.describe(&[]),
-            users: day.map_or(0, |day| day.users.lock().len()),
-            in_rules: in_rules.cloned().unwrap_or_default(),
-        }
-    }
-
-    /// The attributes that sampled users came with, and the frequent values of those that are kept.
+    /// The attributes that this node's sampled users came with, and the frequent values of those that are kept.
     pub fn seen(&self, environment: &str) -> Vec<SeenAttribute> {
-        let all = self.0.load_full();
-        let Some(day) = all.busier_day(environment) else {
-            return Vec::new();
-        };
-        let contexts: Vec<_> = day
-            .users
-            .lock()
-            .values()
-            .take(500)
-            .map(|user| Arc::clone(&user.context))
-            .collect();
-        let contexts: Vec<Struct> = contexts
-            .iter()
-            .filter_map(|bytes| Struct::decode(&**bytes).ok())
-            .collect();
-        let names = day.names.lock().clone();
-        names.describe(&contexts)
+        let question = Question::users(environment, None, USERS_FOR_VALUES);
+        Gathered::of_samples(self, &question).seen(USERS_FOR_VALUES)
     }
 
-    /// Yesterday's users if there are `enough`, because they have had more time to act. Otherwise the busier day's.
-    #[doc(hidden)]
-    pub fn evaluated(&self, environment: &str, enough: usize) -> Option<Evaluated> {
-        let all = self.0.load_full();
-        let yesterday = all
-            .yesterday
-            .get(environment)
-            .filter(|day| day.users.lock().len() >= enough);
-
-        let day = yesterday.or(all.busier_day(environment))?;
-        let encoded: Vec<_> = day
-            .users
-            .lock()
-            .values()
-            .map(|user| (user.unit, Arc::clone(&user.context)))
-            .collect();
-
-        let users = encoded.into_iter().filter_map(|(unit, context)| {
-            let mut context = Struct::decode(&*context).ok()?;
-            context.fields.remove(TARGETING_KEY_ATTRIBUTE);
-            Some((unit, context))
-        });
-
-        Some(Evaluated {
-            start_ms: day.day * DAY_MS,
-            users: users.collect(),
-        })
-    }
-
-    /// At most `limit` users of a flag, with the listed attributes.
+    /// At most `limit` of this node's users of a flag, with the listed attributes.
     pub fn audience(
         &self,
         replica: &Replica,
@@ -621,11 +609,11 @@ impl Samples {
         flag: &str,
         limit: usize,
     ) -> Audience {
-        self.sampled(replica, environment, flag, None, limit)
-            .audience
+        let question = Question::users(environment, Some(flag), limit);
+        Gathered::of_samples(self, &question).audience(replica, limit)
     }
 
-    /// A flag's sampled contexts as its callers sent them, of the users for whom the named rule attributes are known too.
+    /// A flag's contexts as its callers sent them to this node, of the users for whom the named rule attributes are known too.
     pub fn replayable(
         &self,
         replica: &Replica,
@@ -634,136 +622,8 @@ impl Samples {
         rule_attributes: &[String],
         limit: usize,
     ) -> Replayable {
-        self.sampled(replica, environment, flag, Some(rule_attributes), limit)
-    }
-
-    /// Without `rule_attributes`, a context has what any service sent about its user.
-    fn sampled(
-        &self,
-        replica: &Replica,
-        environment: &str,
-        flag: &str,
-        rule_attributes: Option<&[String]>,
-        limit: usize,
-    ) -> Replayable {
-        let is_replay = rule_attributes.is_some();
-        let rule_attributes = rule_attributes.unwrap_or_default();
-        let users = replica.read(|state| distinct::daily_users(state, environment));
-        let all = self.0.load_full();
-
-        // How many of a day's rule attributes a user must have been seen with.
-        let needed = |day: &Day| {
-            let kept = day.rule_attributes.load();
-            let places = rule_attributes
-                .iter()
-                .map(|name| kept.iter().position(|path| covers(path, name)));
-            places
-                .map(|place| place.map_or(usize::MAX, |place| place + 1))
-                .max()
-                .unwrap_or(0)
-        };
-
-        let busier = all.busier_day(environment);
-        let Some(day) = busier
-            .filter(|day| needed(day) < usize::MAX)
-            .or(all.today.get(environment))
-            .or(busier)
-        else {
-            let audience = Audience {
-                daily_users: users.round() as u64,
-                error: distinct::ERROR,
-                ..Audience::default()
-            };
-
-            return Replayable {
-                audience,
-                ..Replayable::default()
-            };
-        };
-
-        let flag = flag_hash(flag);
-        let needed = needed(day);
-        let requested = |user: &User| {
-            user.flags
-                .as_ref()
-                .is_none_or(|flags| flags.contains(&flag))
-        };
-
-        let copy = |user: &User| {
-            let sent = match is_replay {
-                true if requested(user) => user
-                    .requests
-                    .of([flag, 0], needed)
-                    .map(|context| vec![Arc::clone(context)]),
-                true => user.requests.all(needed),
-                false => Some(vec![Arc::clone(&user.context)]),
-            };
-
-            (
-                requested(user),
-                sent.is_some(),
-                user.unit,
-                (Arc::clone(&user.context), sent.unwrap_or_default()),
-            )
-        };
-
-        let mut sample: Vec<_> = day.users.lock().values().map(copy).collect();
-        let all_units = sample
-            .iter()
-            .filter(|user| user.1)
-            .map(|user| user.2)
-            .collect();
-
-        let total = sample.len().max(1) as f64;
-        let whole_environment = sample.iter().all(|user| !user.0);
-        sample.retain(|user| user.0 || whole_environment);
-
-        // The cluster counts the users of 64 environments. In a further one, this node's own estimate is the better one.
-        let population = day.population();
-        let is_counted = users > population / 2.0;
-        let users = if is_counted { users } else { population }.max(total);
-        let share = sample.len() as f64 / total;
-        let share_variance = (1.0 - share) * (1.0 - total / users) / sample.len().max(1) as f64;
-        let paths = [day.attributes.as_slice(), rule_attributes].concat();
-        let add = |mut context: Struct, sent: &Arc<[u8]>| {
-            let sent = Struct::decode(&**sent).unwrap_or_default();
-            paths
-                .iter()
-                .filter_map(|path| Some((path, attribute(&sent, path)?)))
-                .for_each(|(path, value)| insert(&mut context, path, value));
-
-            context
-        };
-
-        let decoded = sample.iter().filter(|user| user.1).take(limit).filter_map(
-            |(_, _, unit, (merged, sent))| {
-                let mut key = Struct::decode(&**merged).ok()?;
-                key.fields.retain(|name, _| name == TARGETING_KEY_ATTRIBUTE);
-                Some((*unit, sent.iter().fold(key, add)))
-            },
-        );
-
-        let keyless = day
-            .keyless
-            .lock()
-            .of([flag, 0])
-            .map(|sent| add(Struct::default(), sent))
-            .collect();
-
-        let (units, contexts) = decoded.unzip();
-        let audience = Audience {
-            contexts,
-            daily_users: (users * share).round() as u64,
-            error: distinct::ERROR.hypot(share_variance.sqrt()).min(1.0),
-            whole_environment,
-        };
-
-        Replayable {
-            audience,
-            units,
-            all_units,
-            keyless,
-        }
+        let question = Question::replay(environment, flag);
+        Gathered::of_samples(self, &question).replayable(replica, rule_attributes, limit)
     }
 }
 

@@ -128,13 +128,21 @@ pub async fn dry_run(
     let owned = caller.clone();
     let plan = plan.clone();
     let request_id = request_id.to_owned();
-    caller
+    let (mut rehearsal, commands) = caller
         .host
         .beside(move || simulate(&owned, plan, &request_id))
-        .await?
+        .await??;
+
+    let unknown = featureops_core::names::unknown_in(&caller.host, &commands, caller.grant()).await;
+    consequences::add(&mut rehearsal.findings, unknown);
+    Ok(rehearsal)
 }
 
-fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Rehearsal, Status> {
+fn simulate(
+    caller: &Caller,
+    plan: AskPlan,
+    request_id: &str,
+) -> Result<(Rehearsal, Vec<featureops_proto::log::entry::Command>), Status> {
     let mut state = caller.host.replica.copy();
     let mut findings = Findings::default();
     let mut commands = Vec::new();
@@ -188,13 +196,11 @@ fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Rehearsa
         consequences::add(&mut findings, state.findings_at(position));
     }
 
-    let mut findings = consequences::visible(findings, caller.grant());
-    let unknown = featureops_core::names::unknown_in(&caller.host, &commands, caller.grant());
-    consequences::add(&mut findings, unknown);
-    Ok(Rehearsal {
+    let rehearsal = Rehearsal {
         flag: state.flag(environment, &plan.flag),
-        findings,
-    })
+        findings: consequences::visible(findings, caller.grant()),
+    };
+    Ok((rehearsal, commands))
 }
 
 fn command(

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_core::gather::{Gathered, Question};
 use featureops_language::{self as language, Catalog, KnownFlag, Parser, SEGMENT, USER};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, ValueType};
@@ -145,7 +146,15 @@ fn parser_for(catalog: Catalog) -> Arc<Parser> {
     parser
 }
 
-pub fn load(caller: &Caller) -> (Arc<Parser>, Values, language::request::Names) {
+/// Asks for the users whose attributes the parser may match.
+pub fn question(caller: &Caller) -> Question {
+    Question::users(&caller.environment, None, SAMPLED_USERS)
+}
+
+pub fn load(
+    caller: &Caller,
+    gathered: &Gathered,
+) -> (Arc<Parser>, Values, language::request::Names) {
     let host = &caller.host;
     let environment = &caller.environment;
     let flags = caller.flags(false);
@@ -186,12 +195,7 @@ pub fn load(caller: &Caller) -> (Arc<Parser>, Values, language::request::Names) 
 
     // Real users' attributes take the same role here as in impact analysis.
     if caller.may_call("ImpactService/AssessImpact").is_ok() {
-        for context in host
-            .usage
-            .samples
-            .audience(&host.replica, environment, "", SAMPLED_USERS)
-            .contexts
-        {
+        for context in gathered.audience(&host.replica, SAMPLED_USERS).contexts {
             values.add_context("", &context);
         }
     }

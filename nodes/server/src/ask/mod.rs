@@ -26,6 +26,7 @@ pub mod submit;
 mod targeting;
 
 use featureops_automation::memory::proposals;
+use featureops_core::gather::{Gathered, Wait, gather, has_peers};
 use featureops_core::offload;
 use featureops_language::request::{Names, Request, Step, Verb};
 use featureops_language::{Action, Intent, Parser};
@@ -73,8 +74,35 @@ fn name_unused(read: &Request, response: &mut AskResponse) {
 type Known = (std::sync::Arc<Parser>, catalog::Values, Names);
 
 async fn load(caller: &Caller) -> Result<Known, Status> {
+    let gathered = gather(&caller.host, catalog::question(caller), Wait::Brief).await;
+    load_with(caller, gathered).await
+}
+
+async fn load_with(caller: &Caller, gathered: Gathered) -> Result<Known, Status> {
     let owned = caller.clone();
-    offload(&caller.host, move |_| Ok(catalog::load(&owned))).await
+    offload(&caller.host, move |_| Ok(catalog::load(&owned, &gathered))).await
+}
+
+/// Like [`load`], but a kill switch waits for no other node. Neither does a sentence that is read again in another environment.
+async fn load_for(caller: &Caller, text: &str) -> Result<Known, Status> {
+    let local = Gathered::local(&caller.host, &catalog::question(caller));
+    let known = load_with(caller, local).await?;
+    if !has_peers(&caller.host) {
+        return Ok(known);
+    }
+
+    let (parser, _, names) = &known;
+    let environments = caller.host.replica.read(|state| state.environments());
+    let is_elsewhere = parser.comparison(text, &environments).is_none()
+        && parser.other_environment(text, &environments).is_some();
+    let kills = parser.read(text, names).is_ok_and(|read| {
+        let mut steps = read.steps.iter();
+        steps.any(|step| step.verb == Verb::Flag && step.intent.action == Action::Kill)
+    });
+    if kills || is_elsewhere {
+        return Ok(known);
+    }
+    load(caller).await
 }
 
 /// Marks a response as being about another environment than the caller's.
@@ -107,7 +135,7 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
 }
 
 async fn interpret(caller: &Caller, request: &AskRequest) -> Result<AskResponse, Status> {
-    let known = load(caller).await?;
+    let known = Box::pin(load_for(caller, &request.text)).await?;
     let environments = caller.host.replica.read(|state| state.environments());
     if let Some((named, keys)) = known.0.comparison(&request.text, &environments) {
         let read = known.0.compared(&request.text, &environments);
@@ -141,8 +169,9 @@ async fn interpret(caller: &Caller, request: &AskRequest) -> Result<AskResponse,
         return Box::pin(respond_in(caller, request, known)).await;
     };
     let there = caller.moved_to(&named, "AskService/Ask")?;
+    let known = Box::pin(load_for(&there, &request.text)).await?;
     Ok(in_environment(
-        Box::pin(respond_in(&there, request, load(&there).await?)).await?,
+        Box::pin(respond_in(&there, request, known)).await?,
         named,
     ))
 }

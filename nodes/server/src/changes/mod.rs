@@ -417,10 +417,11 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
     }
 
     let request = featureops_core::definition::change(given);
+    let unknown = crate::consequences::review::unknown_names(caller, &record).await;
     let owned = caller.clone();
     let (mut record, drafts) = caller
         .host
-        .beside(move || reviewed(&owned, &state, record, request))
+        .beside(move || reviewed(&owned, &state, record, request, unknown))
         .await??;
 
     if let Some(review) = record
@@ -529,6 +530,7 @@ fn reviewed(
     before: &State,
     mut record: ChangeRecord,
     mut request: ChangeRequest,
+    unknown: featureops_state::consequences::Findings,
 ) -> Result<(ChangeRecord, Vec<Flag>), Status> {
     let (after, commands) = rehearsed(caller, before, &record.steps)?;
     let no_effect = file::has_no_effect(&request.operations, before, &after, &caller.environment);
@@ -651,7 +653,7 @@ fn reviewed(
     }
 
     request.review = Some(review);
-    crate::consequences::review::add(caller, before, &after, &record, &mut request);
+    crate::consequences::review::add(caller, before, &after, &record, unknown, &mut request);
     Ok((
         ChangeRecord {
             request: Some(request),

@@ -100,6 +100,9 @@ fn consequence(finding: &Finding) -> Consequence {
             message.names = [name].into_iter().chain(nearest).cloned().collect();
         }
         Kind::WrongType { attribute, .. } => message.names = vec![attribute.clone()],
+        Kind::TrafficMissing { gaps } => {
+            message.names = gaps.iter().map(|gap| gap.node.to_string()).collect();
+        }
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
@@ -171,6 +174,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,
+        Kind::TrafficMissing { .. } => Code::TrafficMissing,
         Kind::ScheduleFails { .. } => Code::CannotFinish,
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
         Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,

@@ -9,7 +9,7 @@ use featureops_proto::log::{ChangeRecord, Entry};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Consequences};
 use featureops_state::State;
-use featureops_state::consequences::{Finding, Kind};
+use featureops_state::consequences::{Finding, Findings, Kind};
 use featureops_state::standing::Subject;
 use featureops_text::internal::consequences::warnings;
 use prost::Message as _;
@@ -19,12 +19,18 @@ use crate::caller::Caller;
 /// Bounds a review, which is stored.
 const MAX_FINDINGS: usize = 200;
 
-/// Adds what a change disturbs to its review. `after` is the state that its steps leave if they apply now.
+/// The names in a change that no node knows.
+pub async fn unknown_names(caller: &Caller, record: &ChangeRecord) -> Findings {
+    names::unknown_in(&caller.host, &commands(record), caller.grant()).await
+}
+
+/// Adds what a change disturbs to its review, and its `unknown` names. `after` is the state that its steps leave if they apply now.
 pub fn add(
     caller: &Caller,
     before: &State,
     after: &State,
     record: &ChangeRecord,
+    unknown: Findings,
     change: &mut ChangeRequest,
 ) {
     let commands = commands(record);
@@ -54,7 +60,6 @@ pub fn add(
     }
 
     let mut findings = visible(findings, caller.grant());
-    let unknown = names::unknown_in(&caller.host, &commands, caller.grant());
     consequences::add(&mut findings, unknown);
     findings.cut(MAX_FINDINGS);
     if let Some(review) = &mut change.review {
@@ -117,7 +122,13 @@ fn set(review: &mut ChangeReview, consequences: Consequences, state: &State) {
 }
 
 /// Works out a pending change's consequences anew, because an experiment or a schedule may have begun since its review.
-pub fn update(caller: &Caller, state: &State, record: &ChangeRecord, change: &mut ChangeRequest) {
+pub fn update(
+    caller: &Caller,
+    state: &State,
+    record: &ChangeRecord,
+    unknown: Findings,
+    change: &mut ChangeRequest,
+) {
     let author = change.author.clone().unwrap_or_default();
     let mut after = state.clone();
     let applies = commands(record)
@@ -126,6 +137,6 @@ pub fn update(caller: &Caller, state: &State, record: &ChangeRecord, change: &mu
 
     // A change that no longer applies keeps its review, and shows its conflict.
     if applies {
-        add(caller, state, &after, record, change);
+        add(caller, state, &after, record, unknown, change);
     }
 }

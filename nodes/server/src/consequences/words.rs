@@ -63,6 +63,9 @@ pub fn sentence(finding: &Finding) -> String {
             sent,
             written,
         } => wrong_type(id, attribute, sent, written),
+        Kind::TrafficMissing { gaps } => {
+            featureops_core::gather::gaps_text(gaps).unwrap_or_default()
+        }
         Kind::RolloutEnded { .. } => {
             format!("This ends the rollout of {flag}, and its guardrails.")
         }

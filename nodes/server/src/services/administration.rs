@@ -5,8 +5,6 @@ use std::sync::Arc;
 use featureops_api::rpc::administration_service_server::AdministrationService;
 use featureops_core::access::grant::granted;
 use featureops_core::limits::TAIL_QUEUE_MAX;
-use featureops_core::names::check_flag_filter;
-use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required, text};
 use featureops_core::sent::sent;
 use featureops_core::streaming::{Streamed, until_drain};
@@ -208,18 +206,7 @@ impl AdministrationService for Administration {
 
     async fn list_audit(&self, request: Request<ListAuditRequest>) -> Reply<ListAuditResponse> {
         let (_, extensions, request) = request.into_parts();
-        check_flag_filter(
-            &self.0,
-            granted(&extensions),
-            featureops_state::store::CLUSTER,
-            &request.flag,
-        );
-        let page = Page::of(request.page_size, &request.page_token, &["audit"])?;
-        let before = page.before()?;
-        super::report(&self.0, move |host| {
-            Ok(matching_audit(&host.replica.copy(), &request, before, page))
-        })
-        .await
+        super::audit_search::list(&self.0, granted(&extensions), request).await
     }
 
     type TailAuditStream = Streamed<AuditRecord>;
@@ -299,35 +286,4 @@ fn beyond_the_log(from: u64, last: u64) -> tonic::Status {
          that 'featureops audit list --by restore' shows"
     );
     featureops_core::refusal::invalid("from", from, hint)
-}
-
-fn matching_audit(
-    state: &featureops_state::State,
-    request: &ListAuditRequest,
-    before: u64,
-    page: Page,
-) -> ListAuditResponse {
-    const BATCH: usize = 256;
-    let [resource, principal] =
-        [&request.resource, &request.principal].map(|text| text.to_lowercase());
-    let [start_ms, end_ms] = [&request.start_time, &request.end_time]
-        .map(|time| time.as_ref().map(featureops_proto::unix_ms));
-    let of_flag = format!("/flags/{}", request.flag);
-    let time_ms = |record: &AuditRecord| record.time.as_ref().map(featureops_proto::unix_ms);
-    let next = |batch: &Vec<AuditRecord>| Some(state.audit(batch.last()?.number, BATCH));
-    let records = std::iter::successors(Some(state.audit(before, BATCH)), next).flatten();
-    let matching = records.take_while(|record| time_ms(record) >= start_ms).filter(|record| {
-        (end_ms.is_none() || time_ms(record) < end_ms)
-            && !(request.refused && record.refused.is_empty())
-            && record.flags.iter().chain([&record.resource]).any(|name| name.to_lowercase().contains(&resource))
-            // Records from before feature level 7 have the key only in their resource.
-            && (request.flag.is_empty() || record.flags.contains(&request.flag) || record.resource.ends_with(&of_flag))
-            && record.principal.as_ref().map_or("", |record_principal| &record_principal.id).to_lowercase().contains(&principal)
-    });
-
-    let (records, next_page_token) = page.cut(matching, |record| record.number.to_string());
-    ListAuditResponse {
-        records,
-        next_page_token,
-    }
 }

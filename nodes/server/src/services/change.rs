@@ -298,12 +298,25 @@ impl ChangeService for Changes {
     async fn get_change(&self, request: Request<v1::GetChangeRequest>) -> Reply<ChangeRequest> {
         let stored = self.stored(granted(request.extensions()), &request.get_ref().name)?;
         let caller = self.caller(&request, &request.get_ref().name)?;
+        let state = stored.value.request.as_ref().map(ChangeRequest::state);
+        let unknown = match state {
+            Some(change_request::State::Pending) => {
+                crate::consequences::review::unknown_names(&caller, &stored.value).await
+            }
+            _ => Default::default(),
+        };
         super::report(&self.0, move |host| {
             let mut state = host.replica.copy();
             let mut change = with_comments(&state, stored.clone());
             changes::timeline::update(&mut change, &state, &stored.environment, &stored.value);
             if change.state() == change_request::State::Pending {
-                crate::consequences::review::update(&caller, &state, &stored.value, &mut change);
+                crate::consequences::review::update(
+                    &caller,
+                    &state,
+                    &stored.value,
+                    unknown,
+                    &mut change,
+                );
             }
             if change.state() == change_request::State::Pending
                 && let Some(refused) = state.change_conflict(stored.value)

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_api::rpc::experiment_service_server::ExperimentService;
-use featureops_automation::insights::{hygiene, status};
+use featureops_automation::insights::{hygiene, obstacles, status};
 use featureops_automation::internal::{add_to_result, freshen};
 use featureops_automation::memory::losses;
 pub use featureops_core::definition::experiment as definition;
+use featureops_core::gather::{Gathered, Wait, gather};
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
@@ -338,8 +339,9 @@ impl ExperimentService for Experiments {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         Box::pin(freshen(&self.0.automation, name.environment, name.id)).await;
+        let gathered = traffic(&self.0, name.environment, name.id).await;
         let status = status::of(&self.0.replica, name.environment, name.id);
-        let status = status.map(|status| annotate(&self.0, name.environment, status));
+        let status = status.map(|status| annotate(&self.0, &gathered, name.environment, status));
         status
             .map(Response::new)
             .ok_or_else(|| refusal::not_found("name", &request.name))
@@ -370,7 +372,8 @@ impl ExperimentService for Experiments {
             let mut shown = Vec::new();
             Box::pin(freshen(&host.automation, &environment, &id)).await;
             while let Some(status) = status::of(&host.replica, &environment, &id) {
-                let status = annotate(&host, &environment, status);
+                let gathered = traffic(&host, &environment, &id).await;
+                let status = annotate(&host, &gathered, &environment, status);
 
                 // Log time and position move by themselves; only a change of the rest is news.
                 let mut quiet = ExperimentStatus {
@@ -407,10 +410,25 @@ impl ExperimentService for Experiments {
     }
 }
 
-/// Adds the findings that only this node can make, from its sampled users and its sync clients.
-fn annotate(host: &Host, environment: &str, status: ExperimentStatus) -> ExperimentStatus {
-    let status = hygiene::annotate_status(host, environment, status);
-    let mut status = in_process::annotate(host, environment, status);
+/// What the nodes know of the users and the clients of an experiment's flag.
+pub(super) async fn traffic(host: &Host, environment: &str, id: &str) -> Gathered {
+    gather(
+        host,
+        obstacles::question(host, environment, id),
+        Wait::Brief,
+    )
+    .await
+}
+
+/// Adds the findings that come from the nodes' sampled users and sync clients.
+fn annotate(
+    host: &Host,
+    gathered: &Gathered,
+    environment: &str,
+    status: ExperimentStatus,
+) -> ExperimentStatus {
+    let status = hygiene::annotate_status_with(host, gathered, environment, status);
+    let mut status = in_process::annotate_with(host, gathered, environment, status);
     add_to_result(&status.hygiene, status.result.as_mut());
     status
 }

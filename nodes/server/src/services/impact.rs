@@ -5,9 +5,11 @@ use std::sync::Arc;
 use featureops_api::rpc::impact_service_server::ImpactService;
 use featureops_automation::learning::draft::{Comparison, before_creation};
 use featureops_automation::learning::{draft, impact};
+use featureops_core::gather::{Question, Wait, gather};
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::sent;
-use featureops_core::{Write, refusal, usage};
+use featureops_core::usage::sample::USERS_FOR_VALUES;
+use featureops_core::{Write, consequences, refusal, usage};
 use featureops_evaluation::Context;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_proto::Collection;
@@ -15,7 +17,9 @@ use featureops_proto::v1::{
     self, ContextSample, ImpactAssessment, TestDraftResponse, test_draft_response,
 };
 use featureops_serving::host::Host;
+use featureops_state::consequences::Findings;
 use featureops_state::store::put_record;
+use featureops_text::format::key_of;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
@@ -55,13 +59,21 @@ impl ImpactService for Impacts {
         let draft = request.draft.as_ref().and_then(|draft| draft.flag.as_ref());
         if let Some(draft) = draft {
             let grant = featureops_core::access::grant::granted(&extensions);
-            featureops_core::names::check_draft(&self.0, grant, &request.name, draft);
+            featureops_core::names::check_draft(&self.0, grant, &request.name, draft).await;
         }
         usage::flush(&self.0).await;
         self.0.compiled().await;
+        let question = Question::replay(&environment, key_of(&flag.name));
+        let gathered = gather(&self.0, question, Wait::Long).await;
         super::report(&self.0, move |host| {
-            let mut assessment =
-                impact::assess_with(host, &host.history, &environment, &flag, request.clone())?;
+            let mut assessment = impact::assess_with(
+                host,
+                &host.history,
+                &gathered,
+                &environment,
+                &flag,
+                request.clone(),
+            )?;
             let next = draft::apply(&flag, request.draft.clone())?;
             crate::changes::outlook::advise(
                 &host.replica.copy(),
@@ -124,10 +136,16 @@ impl ImpactService for Impacts {
     ) -> Reply<ContextSample> {
         let environment = super::parent(&request.get_ref().parent)?;
         self.0.usage.samples.refresh(&self.0.replica);
-        let samples = &self.0.usage.samples;
+        let question = Question::users(environment, None, USERS_FOR_VALUES);
+        let gathered = gather(&self.0, question, Wait::Brief).await;
+        let findings = Findings {
+            items: Vec::from_iter(gathered.finding()),
+            ..Findings::default()
+        };
+        consequences::report(findings, None);
         Ok(Response::new(ContextSample {
-            seen: samples.seen(environment),
-            ..samples.status(environment)
+            seen: gathered.seen(USERS_FOR_VALUES),
+            ..gathered.status()
         }))
     }
 
@@ -173,7 +191,8 @@ impl ImpactService for Impacts {
         Ok(Response::new(if validate_only {
             sample
         } else {
-            self.0.usage.samples.status(environment)
+            let question = Question::users(environment, None, 0);
+            gather(&self.0, question, Wait::Brief).await.status()
         }))
     }
 }

@@ -95,7 +95,14 @@ impl Asked {
         });
 
         let mut answer = analysed.await??;
-        hygiene::annotate_analysis(&self.host, &self.environment, &self.id, &mut answer);
+        let gathered = super::experiment::traffic(&self.host, &self.environment, &self.id).await;
+        hygiene::annotate_analysis_with(
+            &self.host,
+            &gathered,
+            &self.environment,
+            &self.id,
+            &mut answer,
+        );
         Ok((ExperimentAnalysis { stale, ..answer }, print, over))
     }
 
@@ -200,12 +207,14 @@ impl Insights for Analyses {
         let id = parsed.id.to_owned();
         let host = Arc::clone(&self.host);
 
+        let gathered = super::experiment::traffic(&host, &environment, &id).await;
+
         // Every experiment of the environment is looked through.
         let found = self.host.beside(move || {
             let mut found = check(&host.replica.copy(), &environment, &id, lift)?;
             found
                 .points
-                .extend(obstacles::points(&host, &environment, &id));
+                .extend(obstacles::points_with(&host, &gathered, &environment, &id));
             Some(found)
         });
 

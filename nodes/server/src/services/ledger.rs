@@ -146,8 +146,7 @@ impl LedgerService for Ledgers {
             return Err(refusal::invalid("unit", request.unit.len(), hint));
         }
 
-        let kind = featureops_state::consequences::NameKind::Attribute;
-        featureops_core::names::check_slip(&self.0, &request.parent, kind, &request.attribute);
+        featureops_core::names::check_attribute(&self.0, &request.parent, &request.attribute).await;
 
         let key = self.0.unit_key()?;
         let erase = log::EraseUnit {
@@ -280,6 +279,9 @@ fn answer_of(
          email addresses or values of fields like password= and user="
             .to_owned(),
         "a key that an override or a rule has named remains in that flag's last 100 versions, and in its change requests".to_owned(),
+        "the audit log cannot be edited, so a key that a rule, a reason or a comment has named remains in its last 100,000 \
+         records, and in its exports"
+            .to_owned(),
         "the user's data remains in the log until it is purged, and in snapshots until the next one; \
          featureops doctor shows each node's progress"
             .to_owned(),

@@ -10,6 +10,7 @@
 
 pub mod administration;
 pub mod ask;
+mod audit_search;
 pub mod backup;
 pub mod campaign;
 pub mod change;

@@ -1,7 +1,9 @@
 //! Tracks the clients that sync flags from this node, to warn when they receive a flag with an experiment.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use featureops_core::gather::{FlagClients, Gathered, Question, set_client_source};
 use featureops_core::usage::read::{is_read_only_in_bulk, keyless_evaluations, wrong_type_reads};
 use featureops_proto::v1::{ExperimentStatus, HygieneFinding};
 use featureops_proto::{Collection, Name};
@@ -115,8 +117,41 @@ pub fn mismatches(host: &Host) -> BTreeMap<String, String> {
         .warnings(host.clock.unix_ms())
 }
 
-/// Adds warnings about clients to an experiment's status: some sync its flag, or send no key.
-pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) -> ExperimentStatus {
+/// Lets every node's answers cover this node's in-process clients.
+#[doc(hidden)]
+pub fn share_with_peers(host: &Arc<Host>) {
+    let weak = Arc::downgrade(host);
+    let source = move |environment: &str, flag: &str| {
+        let mut clients = FlagClients::default();
+        if let Some(host) = weak.upgrade() {
+            let name = Name::format(environment, Collection::Flags, flag);
+            let mismatches = &host.fronts.documents.mismatches;
+            clients.is_synced = synced_experiments(&host).contains(&name);
+            clients.periods = mismatches.of_flag(&name, host.clock.unix_ms());
+        }
+        clients
+    };
+    set_client_source(host, Box::new(source));
+}
+
+/// Adds warnings about this node's clients to an experiment's status: some sync its flag, or send no key.
+pub fn annotate(host: &Host, environment: &str, status: ExperimentStatus) -> ExperimentStatus {
+    let flag = status
+        .experiment
+        .as_ref()
+        .map_or("", |experiment| &experiment.flag);
+    let local = Gathered::local(host, &Question::clients(environment, flag));
+    annotate_with(host, &local, environment, status)
+}
+
+/// As [`annotate`], for the clients of all nodes that were asked about the experiment's flag.
+#[doc(hidden)]
+pub fn annotate_with(
+    host: &Host,
+    gathered: &Gathered,
+    environment: &str,
+    mut status: ExperimentStatus,
+) -> ExperimentStatus {
     let finding = |id: &str, text| HygieneFinding {
         id: id.to_owned(),
         text,
@@ -128,8 +163,6 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
         .as_ref()
         .filter(|experiment| experiment.end_time.is_none());
 
-    let name =
-        live.map(|experiment| Name::format(environment, Collection::Flags, &experiment.flag));
     let keyless = |flag: &str| {
         host.replica
             .read(|state| keyless_evaluations(state, environment, flag))
@@ -163,7 +196,8 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
         status.hygiene.push(finding("wrong_type", text));
     }
 
-    if let Some(text) = name.as_ref().and_then(|name| mismatches(host).remove(name)) {
+    let reported = gathered.clients().flat_map(|clients| &clients.periods);
+    if let Some(text) = live.and(super::mismatches::warning(reported)) {
         status.hygiene.push(finding("variant_mismatch", text));
     }
     let start_ms = live
@@ -180,7 +214,7 @@ pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) ->
         status.hygiene.push(finding("bulk_only", text.to_owned()));
     }
 
-    if name.is_some_and(|name| synced_experiments(host).contains(&name)) {
+    if live.is_some() && gathered.clients().any(|clients| clients.is_synced) {
         let text = format!("a client syncs this flag: {WARNING}");
         status.hygiene.push(finding("in_process_clients", text));
     }

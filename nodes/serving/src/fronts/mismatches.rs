@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_core::gather::ReportedVariants;
 use featureops_core::publish::view::View;
 use featureops_evaluation::{Context, Snapshot, evaluate_flag};
 use featureops_proto::v1::LocalEvaluation;
@@ -30,12 +31,24 @@ impl Counts {
 
     fn warning(self) -> String {
         format!(
-            "{} of {} recent in-process evaluations served another variant than this node would, so guardrails may \
+            "{} of {} recent in-process evaluations served another variant than the nodes would, so guardrails may \
              blame the wrong variant; a few are normal after users sign in during an outage; otherwise \
              upgrade the featureops SDK and use its in-process option instead of `local`",
             self.mismatches, self.reports
         )
     }
+}
+
+/// The warning of the latest period that calls for one, by the counts of all nodes.
+pub(super) fn warning<'a>(reported: impl Iterator<Item = &'a ReportedVariants>) -> Option<String> {
+    let mut periods = BTreeMap::<i64, Counts>::new();
+    for part in reported {
+        let counts = periods.entry(part.period).or_default();
+        counts.reports += part.reports;
+        counts.mismatches += part.mismatches;
+    }
+    let latest = periods.into_values().rfind(|counts| counts.is_notable());
+    latest.map(Counts::warning)
 }
 
 /// By flag name: the counts of one period, and of the one before.
@@ -97,6 +110,25 @@ impl Mismatches {
                 counts.warning()
             );
         }
+    }
+
+    /// A flag's counts in the previous period and in the current one.
+    pub(super) fn of_flag(&self, name: &str, now_ms: i64) -> Vec<ReportedVariants> {
+        let mut periods = self.0.lock();
+        let periods = periods.at(now_ms);
+        let both = [
+            (periods.number - 1, &periods.previous),
+            (periods.number, &periods.current),
+        ];
+        let reported = both.into_iter().filter_map(|(period, flags)| {
+            let counts = flags.get(name)?;
+            let mut reported = ReportedVariants::default();
+            reported.period = period;
+            reported.reports = counts.reports;
+            reported.mismatches = counts.mismatches;
+            Some(reported)
+        });
+        reported.collect()
     }
 
     /// A warning by flag name.

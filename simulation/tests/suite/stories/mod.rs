@@ -1,6 +1,8 @@
 //! Stories: a real node and the command line, in this process on a controlled clock.
 
 mod advice;
+mod any_node;
+mod audit_filters;
 mod automation;
 mod changes;
 mod generated;

@@ -224,7 +224,7 @@ fn how_to_tell(unknown: &[&Obstacle]) -> String {
         .into_iter()
         .collect();
     if missing.is_empty() {
-        "this node has sampled too few users; check again once the flag has traffic".to_owned()
+        "too few users are sampled; check again once the flag has traffic".to_owned()
     } else {
         format!(
             "to measure it, run `featureops impact sample --add {}`",

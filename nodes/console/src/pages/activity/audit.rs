@@ -37,6 +37,8 @@ pub async fn list(cx: &Context) -> Result<Markup> {
     let request = v1::ListAuditRequest {
         resource: cx.form.text("q"),
         principal: cx.form.text("person").replace('@', ":"),
+        actions: Vec::from_iter(cx.form.text("kind").split_whitespace().map(str::to_owned)),
+        environment: cx.form.text("in"),
         start_time: bound("from", 0)?,
         end_time: bound("until", DAY_SECONDS)?,
         ..cx.current_page(PAGE_SIZE)
@@ -61,6 +63,8 @@ pub async fn list(cx: &Context) -> Result<Markup> {
         div.fields {
             (cx.field("q", "Flag or other key").kind("search"))
             (cx.field("person", "Person"))
+            (cx.field("kind", "Action, such as flag.trip or cluster"))
+            (cx.field("in", "Only in environment"))
             (cx.field("from", "From").kind("datetime-local"))
             (cx.field("until", "Until").kind("datetime-local"))
         }
