@@ -13,6 +13,8 @@ const port = await freePort();
 const issuer = `http://127.0.0.1:${port}`;
 const { publicKey, privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
 let [claims, nonce, daysAhead] = [{}, "", 0];
+/** Sent only if the console asks for the scope `profile`. */
+let profileClaims = {};
 
 function idToken(): string {
   const iat = Math.floor(Date.now() / 1000) + daysAhead * 86_400;
@@ -25,6 +27,7 @@ const server = createServer((request, response) => {
   const url = new URL(request.url ?? "", issuer);
   if (url.pathname === "/authorize") {
     nonce = url.searchParams.get("nonce") ?? "";
+    if (url.searchParams.get("scope")?.split(" ").includes("profile")) claims = { ...claims, ...profileClaims };
     const location = `${url.searchParams.get("redirect_uri")}?code=1&state=${url.searchParams.get("state")}`;
     return response.writeHead(302, { location }).end();
   }
@@ -58,8 +61,9 @@ async function configure(...settings: string[]): Promise<void> {
 }
 
 /** The token's name and roles, or the error on the sign-in page. */
-async function signIn(sent: object): Promise<string> {
+async function signIn(sent: object, withProfile: object = {}): Promise<string> {
   claims = sent;
+  profileClaims = withProfile;
   const browser = await client.newContext();
   const page = await (await browser.get(`${node.url}/console/sign-in/oidc`)).text();
   await browser.dispose();
@@ -84,6 +88,16 @@ test("Cognito and Keycloak: booleans and times as text, and their own group clai
   assert.equal(await signIn({ ...token, "cognito:groups": ["Owners"] }), "sso:lee:corp.example VIEW,EDIT");
   assert.equal(await signIn({ realm_access: { roles: ["Owners"] } }), "sso-id:Qx7 EDIT");
   assert.match(await signIn({ ...token, email_verified: "false" }), /has no role/);
+});
+
+test("authentik: an unverified address, and groups only with the scope profile", async () => {
+  const token = { email: "max@corp.example", email_verified: false };
+  const profile = { groups: ["Owners"] };
+  await configure();
+  assert.match(await signIn(token, profile), /marked your address as not verified.*profile, to oidc.scopes/);
+  await configure("scopes=profile");
+  assert.equal(await signIn(token, profile), "sso-id:Qx7 EDIT");
+  assert.equal(await signIn({ ...token, email_verified: true }, profile), "sso:max:corp.example VIEW,EDIT");
 });
 
 test("Zitadel: the project as a second audience, and roles as keys", async () => {
