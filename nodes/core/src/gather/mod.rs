@@ -247,7 +247,8 @@ pub fn gather(core: &Core, question: Question, wait: Wait) -> BoxFuture<'_, Gath
 
         let member = core.replica.member();
         let within = wait.timeout() + member.round_trip() * ROUND_TRIPS;
-        let mut calls = BTreeMap::from_iter(member.ask_others(TOPIC, &question.encode_to_vec(), within));
+        let mut calls =
+            BTreeMap::from_iter(member.ask_others(TOPIC, &question.encode_to_vec(), within));
         let mut parts = Vec::new();
         for node in &peers {
             parts.push(part_of(core, *node, calls.remove(node), wait));
@@ -329,8 +330,8 @@ async fn answer(core: Weak<Core>, message: Vec<u8>) -> Result<Vec<u8>, Status> {
 /// Lets this node answer the others, until its data folder is reopened.
 pub(crate) fn answer_peers(core: &Arc<Core>) {
     let weak = Arc::downgrade(core);
-    let handler = move |message: Vec<u8>| -> RelayReply {
-        Box::pin(answer(weak.clone(), message))
-    };
-    core.replica.member().set_question_handler(TOPIC, Arc::new(handler));
+    let handler = move |message: Vec<u8>| -> RelayReply { Box::pin(answer(weak.clone(), message)) };
+    core.replica
+        .member()
+        .set_question_handler(TOPIC, Arc::new(handler));
 }
