@@ -569,24 +569,33 @@ pub fn assess(
     current: &Flag,
     request: AssessImpactRequest,
 ) -> Result<ImpactAssessment, Status> {
-    let local = Gathered::local(core, &Question::replay(environment, key_of(current)));
-    assess_with(
-        core,
-        &History::default(),
-        &local,
-        environment,
-        current,
-        request,
-    )
+    assess_with(core, &History::default(), environment, current, request)
 }
 
 /// Predicts what a draft of a flag would do: whom it reaches, its risk, and the stages to roll it out in.
 ///
-/// `current` may come from [`draft::before_creation`]. The call blocks, so run it beside the async runtime.
+/// It reads only this node's sample. `current` may come from [`draft::before_creation`]. The call blocks, so run it
+/// beside the async runtime.
 ///
 /// # Errors
 /// The draft, the stages or a guardrail is invalid, or the named revenue has no recorded values.
 pub fn assess_with(
+    core: &Core,
+    history: &History,
+    environment: &str,
+    current: &Flag,
+    request: AssessImpactRequest,
+) -> Result<ImpactAssessment, Status> {
+    let local = Gathered::local(core, &Question::replay(environment, key_of(current)));
+    assess_gathered(core, history, &local, environment, current, request)
+}
+
+/// As [`assess_with`], with the nodes' answers to [`Question::replay`].
+///
+/// # Errors
+/// As there.
+#[doc(hidden)]
+pub fn assess_gathered(
     core: &Core,
     history: &History,
     gathered: &Gathered,

@@ -66,7 +66,7 @@ impl ImpactService for Impacts {
         let question = Question::replay(&environment, key_of(&flag.name));
         let gathered = gather(&self.0, question, Wait::Long).await;
         super::report(&self.0, move |host| {
-            let mut assessment = impact::assess_with(
+            let mut assessment = impact::assess_gathered(
                 host,
                 &host.history,
                 &gathered,
