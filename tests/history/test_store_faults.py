@@ -43,6 +43,24 @@ class Unmounted(NodeTest):
         result = query_experiment(self.node)
         self.assertEqual((totals(result), result["complete"]), ([(1, 1), (1, 0)], True))
 
+    def test_a_copy_directly_below_the_url_is_moved_home(self) -> None:
+        (root,) = self.restart_without_the_share().iterdir()
+        shutil.copytree(root, self.share, dirs_exist_ok=True)
+        self.node.run("history check")
+        self.node.run("history flush")
+        result = query_experiment(self.node)
+        self.assertEqual((totals(result), result["complete"]), ([(1, 1), (1, 0)], True))
+
+    def test_a_restored_cluster_waits_for_the_share_with_the_files_that_its_backup_lacks(self) -> None:
+        node = self.node
+        node.run(f"backup create {node.folder}/one.fobackup --with-unit-key")
+        node.run(f"restore {node.folder}/one.fobackup --data {node.folder}/restored")
+        node.options = ["--data=restored"]
+        self.restart_without_the_share().rename(self.share)
+        node.run("history check")
+        node.run("history flush")
+        self.assertEqual(totals(query_experiment(node)), [(1, 1), (1, 0)])
+
     def test_giving_up_a_lost_volume_keeps_the_events_that_waited(self) -> None:
         shutil.rmtree(self.restart_without_the_share())
         self.node.run("history check --give-up")

@@ -7,10 +7,11 @@ use featureops_automation::history::parts;
 use featureops_connectors::Result;
 use featureops_history::entries::path;
 use featureops_history::source::Files as _;
-use featureops_proto::log::HistoryCheck;
+use featureops_proto::log::{HistoryCheck, HistoryPart};
 use featureops_state::State;
 use featureops_state::history::CHECK_LEVEL;
 
+use super::check::REPORT;
 use super::{files, record, save};
 use crate::host::Host;
 
@@ -25,23 +26,33 @@ fn is_bucket(root: &str) -> bool {
     root.starts_with("s3://")
 }
 
-fn was_marked(state: &State, root: &str) -> bool {
+fn is_recorded(state: &State, root: &str) -> bool {
     let marked = record(state, MARKED);
     !marked.cluster.is_empty() && marked.root == root
 }
 
-/// Some of the files that the list expects in a root.
-fn expected_files(state: &State, root: &str) -> Vec<String> {
-    let newest = state
-        .history_newest_part()
-        .filter(|part| !part.pending && part.root == root);
-    let oldest = parts(state).filter(|part| part.root == root);
+/// A folder that the history has left may have been deleted since, so it counts as new.
+fn was_marked(state: &State, root: &str) -> bool {
+    is_recorded(state, root) && record(state, REPORT).root == root
+}
 
-    let mut paths = Vec::new();
-    for part in oldest.take(OLDEST_PARTS).chain(newest) {
-        paths.extend(files(&part).map(|table| path(&part, table)));
+/// The url that a root is below. `None` for the data folder.
+fn url_of(root: &str) -> Option<&str> {
+    root.rsplit_once('/').map(|(url, _)| url)
+}
+
+/// The roots and paths of some files that the list expects on a root's volume. After a restore, they are in the original
+/// cluster's root.
+fn expected_files(state: &State, root: &str) -> Vec<(String, String)> {
+    let is_there = |part: &HistoryPart| !part.pending && url_of(&part.root) == url_of(root);
+    let newest = state.history_newest_part().filter(is_there);
+    let oldest = parts(state).filter(is_there).take(OLDEST_PARTS);
+
+    let mut expected = Vec::new();
+    for part in oldest.chain(newest) {
+        expected.extend(files(&part).map(|table| (part.root.clone(), path(&part, table))));
     }
-    paths
+    expected
 }
 
 async fn has_marker(host: &Host, root: &str) -> Result<bool> {
@@ -70,11 +81,13 @@ pub(super) async fn verify(host: &Host, root: &str) -> Result<()> {
         return Ok(());
     }
 
-    // An earlier release wrote no marker, and a copy of the files may lack it.
-    let place = host.history_store.open(root)?;
-    for path in &expected {
-        if place.has(path).await? {
-            return Ok(());
+    // An earlier release wrote no marker. A copy of the files may lack it, or lie directly below the url.
+    let url = url_of(root).filter(|url| !url.is_empty());
+    for (listed_root, path) in &expected {
+        for place in [listed_root.as_str(), root, url.unwrap_or(root)] {
+            if host.history_store.open(place)?.has(path).await? {
+                return Ok(());
+            }
         }
     }
 
@@ -100,7 +113,7 @@ pub(super) async fn mark(host: &Host, root: &str) -> Result<()> {
             .map_err(|error| format!("{}: {error}", host.history_store.location(root)))?;
     }
 
-    let is_news = |state: &State| state.feature_level() >= CHECK_LEVEL && !was_marked(state, root);
+    let is_news = |state: &State| state.feature_level() >= CHECK_LEVEL && !is_recorded(state, root);
     if host.replica.read(is_news) {
         let marked = HistoryCheck {
             cluster,
