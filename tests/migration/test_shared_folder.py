@@ -4,19 +4,26 @@ import json
 import os
 import random
 import subprocess
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import jsonschema
 import yaml
 
-from changes.session import SEEDS
+from changes.session import SEEDS, start_node
 from harness import BINARY
+from harness.processes import temporary_folder
 from migration import vendors
 from migration.moving import MovingTest
 
 SCHEMA = json.loads(Path("docs/reference/flags.schema.json").read_text())
+VALIDATOR = jsonschema.validators.validator_for(SCHEMA)(SCHEMA)
 WORKFLOW = yaml.safe_load(Path("nodes/deploy/ci/github-flags.yml").read_text())
 GENERATORS = [vendors.launchdarkly, vendors.unleash, vendors.growthbook, vendors.flagsmith, vendors.flipt]
+# Each export waits for the cluster's clock, so one cluster at a time would leave the cores idle.
+CLUSTERS_AT_ONCE = min(3 * len(os.sched_getaffinity(0)), 12)
 HANDWRITTEN = """\
 # The checkout team's flags.
 drift: keep
@@ -45,15 +52,42 @@ flags:
 """
 
 
-class SharedFolder(MovingTest):
-    def run_in(self, environment, line):
-        return self.node.attempt(f"--environment {environment} {line}")
+class GeneratedClusters(unittest.TestCase):
+    def test_an_export_plans_no_change_also_after_drift(self):
+        VALIDATOR.check_schema(SCHEMA)
+        with ThreadPoolExecutor(CLUSTERS_AT_ONCE) as threads:
+            for seed, checked in [(seed, threads.submit(self.check_cluster, seed)) for seed in SEEDS]:
+                with self.subTest(seed=seed):
+                    checked.result()
 
-    def edit(self, rng, environment):
+    def check_cluster(self, seed):
+        """Each has its own node, because a plan copies its node's whole state."""
+        with ExitStack() as stack:
+            node = start_node(stack)
+            rng = random.Random(seed)
+            folder = temporary_folder(stack) / "flags"
+            environments = [f"staging-{seed}", f"live-{seed}"]
+            export, _ = rng.choice(GENERATORS)(rng)
+            for environment in environments:
+                node.run(f"--environment {environment} flag import -", stdin=json.dumps(export))
+                node.run(f"--environment {environment} metric set failed --kind proportion --direction lower")
+                for _ in range(rng.randrange(8)):
+                    self.edit(node, rng, environment)
+            node.run(f"export --into {folder} --environments {','.join(environments)}")
+            self.assert_in_sync(node, folder, environments)
+
+            for environment in environments:
+                node.run(f"--environment {environment} apply {folder} --prune")
+                for _ in range(rng.randrange(1, 6)):
+                    self.edit(node, rng, environment)
+            node.run(f"export --into {folder}")
+            self.assert_in_sync(node, folder, environments)
+
+    def edit(self, node, rng, environment):
         """One change as a person would make it. It may be refused, for example for a flag that others need."""
         flags = [
             flag["name"].rpartition("/")[2]
-            for flag in self.node.read(f"--environment {environment} flag list").get("flags", [])
+            for flag in node.read(f"--environment {environment} flag list").get("flags", [])
         ]
         key, name = rng.choice(flags or ["none"]), f"new-{rng.randrange(4)}"
         country = f"""'country = "{rng.choice(["DE", "no", "0123"])}"'"""
@@ -73,38 +107,21 @@ class SharedFolder(MovingTest):
                 f"environment set --description 'Number {rng.randrange(3)}'",
             ]
         )
-        self.run_in(environment, line)
+        node.attempt(f"--environment {environment} {line}")
 
-    def assert_in_sync(self, folder, environments, seed):
-        jsonschema.validate(yaml.safe_load((folder / "flags.yaml").read_text()), SCHEMA)
+    def assert_in_sync(self, node, folder, environments):
+        document = yaml.load((folder / "flags.yaml").read_text(), yaml.CSafeLoader)
+        VALIDATOR.validate(document)
+        said = document["flags"]
         for environment in environments:
-            ended = self.run_in(environment, f"plan {folder} --prune --tripped --fail-on-drift -o json")
-            self.assertEqual(ended.returncode, 0, (seed, ended.stdout, ended.stderr))
-            self.assertEqual([note for note in json.loads(ended.stdout)["notes"] if "lacks" in note], [], seed)
-            said = yaml.safe_load((folder / "flags.yaml").read_text())["flags"]
+            ended = node.attempt(f"--environment {environment} plan {folder} --prune --tripped --fail-on-drift -o json")
+            self.assertEqual(ended.returncode, 0, (ended.stdout, ended.stderr))
+            self.assertEqual([note for note in json.loads(ended.stdout)["notes"] if "lacks" in note], [])
             in_file = {key for key, flag in said.items() if flag.get("environments", {}).get(environment) != "absent"}
-            self.assertEqual(in_file, set(self.node.read(f"--environment {environment} export")["flags"]), seed)
+            self.assertEqual(in_file, set(node.read(f"--environment {environment} export")["flags"]))
 
-    def test_an_export_of_a_generated_cluster_plans_no_change_also_after_drift(self):
-        for seed in SEEDS:
-            rng, folder = random.Random(seed), self.folder / str(seed)
-            environments = [f"staging-{seed}", f"live-{seed}"]
-            export, _ = rng.choice(GENERATORS)(rng)
-            for environment in environments:
-                self.node.run(f"--environment {environment} flag import {self.file(export)}")
-                self.node.run(f"--environment {environment} metric set failed --kind proportion --direction lower")
-                for _ in range(rng.randrange(8)):
-                    self.edit(rng, environment)
-            self.node.run(f"export --into {folder} --environments {','.join(environments)}")
-            self.assert_in_sync(folder, environments, seed)
 
-            for environment in environments:
-                self.node.run(f"--environment {environment} apply {folder} --prune")
-                for _ in range(rng.randrange(1, 6)):
-                    self.edit(rng, environment)
-            self.node.run(f"export --into {folder}")
-            self.assert_in_sync(folder, environments, seed)
-
+class SharedFolder(MovingTest):
     def test_a_copy_of_drift_never_undoes_a_later_change_but_a_later_edit_of_the_file_applies(self):
         self.client.run("flag create pay --here")
         self.client.run("flag on pay")

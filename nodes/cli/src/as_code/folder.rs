@@ -47,11 +47,17 @@ pub async fn export(session: &Session, folder: &Path, added: &[String]) -> Resul
     }
     check_environments(session, &environments).await?;
 
-    let mut comparisons = Vec::new();
+    let mut sessions = Vec::new();
     for environment in in_order(&environments) {
         let mut there = session.clone();
         there.settings.environment.clone_from(environment);
-        comparisons.push(compare(&there, &source, is_new).await?);
+        sessions.push(there);
+    }
+
+    let settled = super::settled_stamps(&sessions).await?;
+    let mut comparisons = Vec::new();
+    for (there, stamp) in sessions.iter().zip(settled) {
+        comparisons.push(compare(there, &source, stamp, is_new).await?);
     }
 
     let mut roots: Vec<Fields> = source.files.iter().map(|file| file.root.clone()).collect();
@@ -166,9 +172,9 @@ fn entries(definitions: &Definitions) -> Result<Entries, Failure> {
     Ok(all)
 }
 
-async fn compare(session: &Session, source: &Source, is_new: bool) -> Result<Comparison, Failure> {
+async fn compare(session: &Session, source: &Source, stamp: Option<String>, is_new: bool) -> Result<Comparison, Failure> {
     let environment = &session.settings.environment;
-    let (live, stamp) = super::fetch_stamped(session).await?;
+    let live = super::fetch(session).await?;
     let request = v1::GetAppliedFileRequest {
         parent: session.parent(),
         id: source.name.clone(),

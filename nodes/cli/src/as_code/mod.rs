@@ -181,17 +181,19 @@ fn last_change(live: &Definitions) -> Option<Timestamp> {
         .max_by_key(|time| (time.seconds, time.nanos))
 }
 
-/// The definitions, and the value of `exported`, which says that they include every change up to a time.
-async fn fetch_stamped(session: &Session) -> Result<(Definitions, Option<String>), Failure> {
-    let live = fetch(session).await?;
-    let Some(time) = last_change(&live) else {
-        return Ok((live, None));
-    };
+/// For each session's environment, the value of `exported`. What is fetched afterwards includes every change up to its time.
+async fn settled_stamps(sessions: &[Session]) -> Result<Vec<Option<String>>, Failure> {
+    let mut stamps = Vec::new();
+    for session in sessions {
+        let time = last_change(&fetch(session).await?);
+        stamps.push(time.map(|time| format!("{} at {time}", session.settings.environment)));
+    }
 
     // The cluster's clock moves in ticks. Only after the next one can no further change get the same time.
-    tokio::time::sleep(TICKS).await;
-    let stamp = format!("{} at {time}", session.settings.environment);
-    Ok((fetch(session).await?, Some(stamp)))
+    if stamps.iter().any(Option::is_some) {
+        tokio::time::sleep(TICKS).await;
+    }
+    Ok(stamps)
 }
 
 pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> {
@@ -202,11 +204,12 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
         return Box::pin(folder::export(session, path, &args.environments)).await;
     }
 
-    let (mut live, stamp) = match args.drift {
-        Some(_) => fetch_stamped(session).await?,
-        None => (fetch(session).await?, None),
+    let stamp = match args.drift {
+        Some(_) => settled_stamps(std::slice::from_ref(session)).await?.pop().flatten(),
+        None => None,
     };
 
+    let mut live = fetch(session).await?;
     live.flags.retain(|_, flag| !flag.archived);
     for (key, reason) in live
         .flags
