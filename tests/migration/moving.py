@@ -37,5 +37,12 @@ class MovingTest(unittest.TestCase):
             for own in self.node.call("EvaluationService/EvaluateAll", request).get("evaluations", [])
         }
 
+    def started(self, answers):
+        """Flipt's SDK needs a server, for which the node stands in."""
+        if hasattr(answers, "start"):
+            answers.start(f"http://{self.node.address}")
+            self.addCleanup(answers.client.close)
+        return answers
+
     def holders(self, flag, count=300):
         return {number for number in range(count) if self.values({"targetingKey": f"user-{number}"}).get(flag) is True}

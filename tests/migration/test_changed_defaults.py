@@ -21,9 +21,7 @@ class ChangedDefaults(MovingTest):
 
             rng = random.Random(seed)
             _, answers = generate(rng, lambda export, imported=imported: edit_there(export, imported))
-            if isinstance(answers, vendors.FliptAnswers):
-                answers.start(f"http://{self.node.address}")
-                self.addCleanup(answers.client.close)
+            self.started(answers)
             for number in range(120):
                 fields = vendors.user(rng, number)
                 ours = self.values(fields)

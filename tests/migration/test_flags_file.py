@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -19,8 +20,11 @@ class FlagsFile(MovingTest):
     def fill(self, rng, generate):
         self.client.run(f"environment set {self.environment} --fractional {rng.choice([2, 3])}")
         export, _ = generate(rng)
+        lists = dict(export.get("savedGroups", {}))
         if "many" in export.get("segments", []):
-            export["segments"]["many"]["included"] = vendors.keys(3, 100)
+            lists["many"] = export["segments"]["many"]["included"] = vendors.keys(3, 100)
+        for name, users in lists.items():
+            (self.folder / f"{name}.txt").write_text("\n".join(users))
         self.client.run(f"flag import {self.file(export)}")
         mixed = {"state": "ENABLED", "variants": {"a": 1, "b": "two", "c": [3]}, "defaultVariant": "a"}
         mixed["targeting"] = {"if": [{"$ref": "adult"}, "c", "b"]}
@@ -52,10 +56,11 @@ class FlagsFile(MovingTest):
             self.assertNotIn("operator:", text.partition("\nflags:")[2].partition("\nguardrails:")[0])
             answers = [self.values(user) for user in users]
             self.client.run(f"plan {self.file(text)}")
+            with_lists = re.sub(r"(?m)^(  (\S+):\n(?:    .*\n)*?    )hasList: true", r"\1list: \2.txt", text)
             self.node = empty
-            self.assertEqual(self.client.attempt(f"plan {self.file(text)}").returncode, 4)
+            self.assertEqual(self.client.attempt(f"plan {self.file(with_lists)}").returncode, 4)
             self.assertEqual(self.values({}), {})
-            self.client.run(f"apply {self.file(text)}")
+            self.client.run(f"apply {self.file(with_lists)}")
             self.assertEqual(self.client.run("export"), text)
             self.assertEqual([self.values(user) for user in users], answers)
             self.assertEqual(len(self.client.read("change list")["changes"]), 1)

@@ -5,24 +5,25 @@ import os
 import random
 from pathlib import Path
 
-from migration import vendors
+from migration import lists, vendors
 from migration.moving import MovingTest
 
 USERS = int(os.environ.get("MIGRATION_USERS", "250"))
+LISTS = {"few": vendors.keys(2, 30), "long": vendors.keys(3, 1_200), "idle": vendors.keys(5, 10)}
+COUNTS = {name: str(len(users)) for name, users in LISTS.items()}
 SPECIFICATION = Path("target/migration/node_modules/@unleash/client-specification/specifications")
 
 
 class Vendors(MovingTest):
     def agrees(self, generate, versions=()):
         rng = random.Random(USERS)
-        export, answers = generate(rng)
-        if isinstance(answers, vendors.FliptAnswers):
-            answers.start(f"http://{self.node.address}")
-            self.addCleanup(answers.client.close)
+        export, answers = lists.generated(generate.__name__, rng, LISTS, unused=["idle"])
+        self.started(answers)
         done = self.client.read(f"flag import {self.file(export)} --strict")
         self.assertEqual(
             [flag["name"] for flag in self.client.read("flag list")["flags"] if "targeting" in flag], [], done
         )
+        self.assertEqual({name: self.client.read(f"segment get {name}")["unitCount"] for name in LISTS}, COUNTS)
         served = set()
         for number in range(USERS):
             fields = vendors.user(rng, number)

@@ -88,7 +88,7 @@ def launchdarkly(rng, edit=id):
             "rules": [{"clauses": clauses(pool), **serve()} for _ in range(rng.randrange(4))],
             "fallthrough": serve(),
         }
-    edit({"flags": flags})
+    edit({"flags": flags, "segments": segments})
     store = InMemoryFeatureStore()
     store.init({FEATURES: flags, SEGMENTS: segments})
     client = LDClient(Config("none", feature_store=store, use_ldd=True, send_events=False, diagnostic_opt_out=True))
@@ -209,7 +209,8 @@ def growthbook(rng, edit=id):
     return export, answers
 
 
-def flipt(rng, edit=id):
+def flipt(rng, edit=id, extend=id):
+    """`edit` changes the SDK's snapshot. `extend` may add segments to the export, and flags that are on for one."""
     tests = [
         ("STRING", "country", "isoneof", '["DE","FR"]'),
         ("STRING", "country", "neq", "US"),
@@ -271,9 +272,19 @@ def flipt(rng, edit=id):
                 {"rule_id": key, "rollout": own, "variant_key": name} for name, own in shares.items()
             ]
         snapshot["flags"][key] = flag
+
+    export = {"namespace": "default", "flags": flags, "segments": list(segments.values())}
+    extend(export)
+    segments = {segment["key"]: segment for segment in export["segments"]}
+    for flag in flags[FLAGS:]:
+        members = stored(flag["rollouts"][0]["segment"]["key"])
+        included = {"value": True, "segment_operator": "OR_SEGMENT_OPERATOR", "segments": members}
+        rollout = {"rollout_type": "SEGMENT_ROLLOUT_TYPE", "rank": 1, "segment": included}
+        snapshot["eval_rollouts"][flag["key"]] = [rollout]
+        snapshot["flags"][flag["key"]] = {name: flag[name] for name in ("key", "type", "enabled")}
     edit(snapshot)
     encoded = base64.b64encode(json.dumps({"version": 1, "namespace": snapshot}).encode()).decode()
-    return {"namespace": "default", "flags": flags, "segments": list(segments.values())}, FliptAnswers(flags, encoded)
+    return export, FliptAnswers(flags, encoded)
 
 
 class FliptAnswers:

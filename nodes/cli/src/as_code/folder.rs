@@ -172,7 +172,12 @@ fn entries(definitions: &Definitions) -> Result<Entries, Failure> {
     Ok(all)
 }
 
-async fn compare(session: &Session, source: &Source, stamp: Option<String>, is_new: bool) -> Result<Comparison, Failure> {
+async fn compare(
+    session: &Session,
+    source: &Source,
+    stamp: Option<String>,
+    is_new: bool,
+) -> Result<Comparison, Failure> {
     let environment = &session.settings.environment;
     let live = super::fetch(session).await?;
     let request = v1::GetAppliedFileRequest {

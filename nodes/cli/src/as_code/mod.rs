@@ -205,7 +205,10 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     }
 
     let stamp = match args.drift {
-        Some(_) => settled_stamps(std::slice::from_ref(session)).await?.pop().flatten(),
+        Some(_) => settled_stamps(std::slice::from_ref(session))
+            .await?
+            .pop()
+            .flatten(),
         None => None,
     };
 

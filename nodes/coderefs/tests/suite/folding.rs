@@ -42,6 +42,29 @@ fn drops_a_constant_after_a_boolean() {
 }
 
 #[test]
+fn drops_a_java_getter_before_a_deciding_constant_unless_it_acts() {
+    let class = |body: &str| {
+        format!("class Till {{\n  void pay(Reply response) {{\n{body}    finish();\n  }}\n}}\n")
+    };
+    let before = class(
+        "    if (response.getUserInfo() != null && client.getBooleanValue(\"fast-pay\", false)) {\n      hurry();\n    }\n",
+    );
+    check("false", None, &[("Till.java", &before, &class(""))]);
+
+    let counting =
+        "class Reply {\n  int reads;\n  Object getUserInfo() { reads++; return null; }\n}\n";
+    let kept = class("    response.getUserInfo();\n");
+    check(
+        "false",
+        None,
+        &[
+            ("Till.java", &before, &kept),
+            ("Reply.java", counting, SAME),
+        ],
+    );
+}
+
+#[test]
 fn folds_a_promises_callback_and_keeps_it_asynchronous() {
     let wrapper = "async function ask(key) { return client.getBooleanValue(key, false); }\n";
     let before = format!("{wrapper}ask('fast-pay').then((on) => (on ? a() : b())).catch(c);\n");

@@ -1,0 +1,109 @@
+"""The checks before a merge or a promotion name what would go wrong."""
+
+import json
+from contextlib import ExitStack
+
+from changes.session import add_people, start_node
+from migration.moving import MovingTest
+
+FLAGS = """\
+drift: keep
+environments: [staging, production]
+segments:
+  beta: {list: beta.txt}
+flags:
+  cart:
+    variants: {'on': true, 'off': false}
+    defaultVariant: 'off'
+    safeVariant: 'off'
+    rules: ['in-segment(beta) -> on']
+"""
+CODE = {
+    "shop.js": 'if (client.getBooleanValue("cart", false)) pay();\n',
+    "old.js": 'if (client.getBooleanValue("old-menu", false)) show();\n',
+    "typo.py": 'if client.get_boolean_value("crat", False):\n    pay()\n',
+    "menu.rb": 'show if UNLEASH.is_enabled?("old-menu")\n',
+    "notes.rb": '# "old-menu" is gone\n',
+    "README.md": 'We had "old-menu".\n',
+    "shop.test.js": 'client.getBooleanValue("missing", false);\n',
+}
+
+
+class Checks(MovingTest):
+    def write_flags(self, text: str) -> None:
+        (self.folder / "beta.txt").write_text("ada\n")
+        (self.folder / "flags.yaml").write_text(text)
+
+    def findings(self, options: str = "") -> list[tuple[str, list[str]]]:
+        report = self.node.read(f"flag lint --definitions {self.folder} --allow segment-list {options}")
+        return [(finding["code"], finding["environments"]) for finding in report["findings"]]
+
+    def test_lint_checks_each_environment_of_a_folder(self) -> None:
+        strict = f"flag lint --definitions {self.folder} --strict"
+        self.write_flags(FLAGS)
+        self.assertIn("--allow segment-list", self.node.run(strict, code=1, with_stderr=True))
+        self.node.run(f"{strict} --allow segment-list")
+
+        self.write_flags(FLAGS + "    environments: {staging: {rules: ['in-segment(btea) -> on']}}\n")
+        self.assertEqual(self.findings(), [("reference", ["staging"])])
+        self.assertEqual(self.findings("--environment production"), [])
+        self.assertRegex(self.node.run(f"{strict} --allow segment-list", code=1), "cart +staging +reference")
+
+    def test_a_shared_exclusion_that_an_environment_misses_is_named(self) -> None:
+        shared = FLAGS.replace("rules: [", """rules: ['country = "DE" -> off', """)
+        for rules, is_lost in [("'in-segment(beta) -> on'", True), ("""'country = "DE" -> on'""", False)]:
+            self.write_flags(shared + f"    environments: {{production: {{rules: [{rules}]}}}}\n")
+            self.assertEqual(self.findings(), [("exclusion-lost", ["production"])] if is_lost else [])
+            for environment in ("staging", "production"):
+                said = self.node.run(f"--environment {environment} plan {self.folder} --allow-changes")
+                self.assertEqual("does not apply" in said, is_lost and environment == "production", said)
+
+    def test_a_promotions_dry_run_shows_the_audiences_of_its_change_request(self) -> None:
+        target = self.node.in_environment("promoted")
+        for client in (self.client, target):
+            client.run("flag create cart --here")
+        self.client.run("""flag on cart --for 'country = "DE"'""")
+        promote = f"environment promote --from {self.environment} --to promoted"
+        requested = target.run(f"change submit --reason test --dry-run -- {promote}")
+        table = requested[requested.index("FLAG  AUDIENCE") :].partition("\n\n")[0].splitlines()[:2]
+        self.assertIn("DE", table[1])
+        self.assertIn("\n".join(table), self.node.run(f"{promote} --dry-run"))
+        self.assertNotIn("rules", target.read("flag get cart"))
+
+    def test_an_explanation_names_a_value_of_another_type(self) -> None:
+        for number, (condition, wrong, right, types) in enumerate(
+            [
+                ('version >= "5.2.0"', "5.10", '"5.10"', "a number; the condition expects text"),
+                ('version in ["5.3", "6"]', "5.3", '"5.3"', "a number; the condition expects text"),
+                ("version > 4", '"5"', "5", "text; the condition expects a number"),
+                ('version = "true"', "true", '"true"', "a boolean; the condition expects text"),
+            ]
+        ):
+            self.client.run(f"flag create typed-{number} --here")
+            self.client.run(f"flag on typed-{number} --for '{condition}'")
+            self.assertRegex(self.client.run(f"flag explain typed-{number} -a 'version={wrong}'"), f"(?s)^off.*{types}")
+            matching = self.client.run(f"flag explain typed-{number} -a 'version={right}'")
+            self.assertEqual((matching[:2], "expects" in matching), ("on", False))
+
+    def test_a_strict_scan_fails_for_reads_of_archived_and_unknown_flags(self) -> None:
+        node = start_node(self.enterContext(ExitStack()))
+        add_people(node, ci="scan")
+        for line in ("flag create cart", "flag create old-menu", "flag archive old-menu"):
+            node.run(line)
+        code = self.folder / "code"
+        code.mkdir()
+        for name, text in CODE.items():
+            (code / name).write_text(text)
+
+        scan = f"stale scan {code}"
+        listed = self.file(node.read("flag list --archived"))
+        for options, who in [("", "root"), ("", "ci"), ("--upload", "ci"), (f"--flags {listed}", "ci")]:
+            ended = node.attempt(f"{scan} --strict {options} -o json", who)
+            reads = [read["path"] for read in json.loads(ended.stdout)["brokenReads"]]
+            self.assertEqual((ended.returncode, reads), (4, ["typo.py", "menu.rb", "old.js"]))
+            self.assertRegex(ended.stderr, "(?s)typo.py:1: crat is not defined.*old.js:1: old-menu is archived")
+
+        self.assertRegex(node.run(f"{scan} --upload", "ci"), r"but archived\s+old-menu\s+Referenced but not defined\s+crat\s+missing\s+Flags")
+        self.assertIn("'old-menu' is archived", node.run(f"{scan} --upload -o sarif", "ci"))
+        node.run(f"{scan} --strict --exclude old.js --exclude typo.py --exclude menu.rb", "ci")
+        node.run(f"{scan} --strict --exclude '*'", "ci", code=2)
