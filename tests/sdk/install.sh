@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the committed SDKs as a user would, outside the checkout: pip from a git URL, and npm from a clean folder.
+# Installs the committed SDKs as a user would, outside the checkout: pip from a git URL, and npm from a fresh checkout.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -17,9 +17,10 @@ python3 -m venv --without-pip venv
   install "featureops[in-process] @ git+file://localhost$work/source#subdirectory=nodes/sdk/python"
 venv/bin/python -c 'import featureops; featureops.FeatureOpsProvider(in_process=True)'
 
-# npm builds a folder in place, with that folder's own tools.
-npm install --silent --no-audit --ignore-scripts --prefix ../source/nodes/sdk/typescript
+# The guide's command, in a project that installs no development tools.
 echo '{}' >package.json
-npm install --silent --no-audit --install-links ../source/nodes/sdk/typescript
+export NODE_ENV=production
+npm install --silent --no-audit "$(npm pack --silent ../source/nodes/sdk/typescript)"
+rm -rf ../source
 node -e 'require("featureops/node"); import("featureops/web").then((web) => web.bootstrapClient({ context: {} }))'
 echo "both packages install and load"
