@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -15,6 +15,9 @@ export type Served = Record<string, string>;
 
 const DEADLINE_MS = 90_000;
 const binary = process.env.FEATUREOPS_BIN ?? assert.fail("set FEATUREOPS_BIN");
+
+/** Of the installed package. */
+export const version: string = JSON.parse(readFileSync(new URL("../node_modules/featureops/package.json", import.meta.url), "utf8")).version;
 
 /** The tests' files, and the servers' folders. */
 export const folder = mkdtempSync(`${tmpdir()}/featureops-sdk-`);

@@ -114,7 +114,7 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     const flag = await node.experiment("replay");
     // A bulk evaluation records no exposure, like a node that dies with a full queue.
     const forgetful = createServer(async (request, response) => {
-      if (!request.url?.endsWith(flag)) return response.end("{}");
+      if (!request.url?.endsWith(flag)) return response.end('{"environment":"production"}');
       const init = { method: "POST", headers: { authorization: `Bearer ${node.token}`, "content-type": "application/json" } };
       const { flags } = await (await fetch(`${node.url}/ofrep/v1/evaluate/flags`, { ...init, body: await text(request) })).json();
       response.end(JSON.stringify(flags.find((one: { key: string }) => one.key === flag)));

@@ -90,7 +90,7 @@ test(`serve a list, and compare versions of four parts (${where})`, async (t) =>
     const errorPage = "<html>\r\n<head><title>Error</title></head>\r\n</html>";
     const cases = [
       [502, errorPage, "HTTP 502); retrying"],
-      [413, errorPage, "dropped events: HTTP 413"],
+      [413, errorPage, "HTTP 413, from a gateway or proxy and not from featureops); retrying"],
       [503, '{"code": "unavailable", "message": "no leader"}', "HTTP 503 no leader); retrying"],
       [503, "no healthy\nupstream\n", "HTTP 503 no healthy upstream); retrying"],
       [503, "long ".repeat(100), "HTTP 503); retrying"],

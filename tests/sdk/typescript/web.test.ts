@@ -7,7 +7,8 @@ import { buildSync } from "esbuild";
 import type { WebOptions } from "featureops/web";
 import { FeatureOpsProvider } from "featureops/node";
 import { chromium } from "playwright-core";
-import { eventually, listen, Node, type Relay, type Served, unusedUrl, users } from "./harness.js";
+import { FAILURES, Gateway } from "./gateway.js";
+import { eventually, listen, Node, type Relay, type Served, unusedUrl, users, version } from "./harness.js";
 import type { Shop } from "./page.js";
 
 const [bundle] = buildSync({ entryPoints: [new URL("page.js", import.meta.url).pathname], bundle: true, write: false }).outputFiles;
@@ -96,6 +97,74 @@ describe("the browser provider", { concurrency: 3 }, async () => {
     assert.equal(await open(), 0);
     await hide(false);
     await eventually(async () => [await tab.call("read", flag), await open()], ["a", 1]);
+  });
+
+  test("shares one stream among nine visible pages, and hands it on", async (t) => {
+    const [first, second] = [await node.launched("many-pages"), await node.launched("many-pages-later")];
+    const profile = await browser.newContext();
+    t.after(() => profile.close());
+    await profile.addInitScript("globalThis.streams = []; EventSource = class extends EventSource { constructor(url) { super(url); streams.push(this); } }");
+    const ofAll = <T>(script: string): Promise<T[]> => Promise.all(profile.pages().map((page) => page.evaluate<T>(script)));
+    const streams = (): Promise<number[]> => ofAll("streams.filter((stream) => stream.readyState !== 2).length");
+    const openStreams = async (): Promise<number> => (await streams()).reduce((sum, count) => sum + count);
+    const options = JSON.stringify({ url: node.url, token: node.token, timeoutMs: 30_000, pollInterval });
+    for (let number = 0; number < 9; number++) {
+      const page = await profile.newPage();
+      await page.goto(site, { timeout: 90_000 });
+      assert.equal(await page.evaluate(`shop.open(${options}, { targetingKey: "page-${number}" })`), true);
+    }
+
+    await eventually(openStreams, 1);
+    await node.cli(`trip ${first} --reason test`);
+    await eventually(() => ofAll(`shop.read("${first}")`), Array(9).fill("a"));
+    await profile.pages().at((await streams()).indexOf(1))?.close();
+    await node.cli(`trip ${second} --reason test`);
+    await eventually(async () => [await ofAll(`shop.read("${second}")`), await openStreams()], [Array(8).fill("a"), 1]);
+  });
+
+  test("takes no gateway's failure for an answer, loses no event, and names the cause", async (t) => {
+    const flag = await node.experiment("gateway");
+    const served: Served = {};
+    const gateway = await Gateway.start(node.url);
+    const { call, visit, status } = await device(t, { url: gateway.url, pollInterval: 200 });
+    for (const [failure, cause] of FAILURES) {
+      const targetingKey = `behind-${failure}`;
+      await visit({ targetingKey });
+      gateway.fail(failure);
+      served[targetingKey] = await call("read", flag);
+      await call("buy");
+      await eventually(async () => (await call("state")).warnings.some((warning) => /cannot report/.test(warning) && cause.test(warning)), true);
+      if (failure !== "hang" && failure !== "cut") await eventually(async () => (await status()) !== "READY", true);
+      assert.equal(await call("read", flag), served[targetingKey]);
+      gateway.fail(undefined);
+      assert(await call("flush"), failure);
+      assert.doesNotMatch((await call("state")).warnings.join(), /dropped|refuses/);
+    }
+    await node.expectCounts(flag, served);
+
+    gateway.fail("403");
+    assert.equal(await visit({ targetingKey: "behind-cut" }), true, "stored flags are served");
+    assert.deepEqual([...gateway.agents], [`featureops-web/${version} mode/remote app/${encodeURIComponent(new URL(site).host)}`]);
+  });
+
+  test("enrolls nobody by an answer that could not check a rule, stores none, and asks again", async (t) => {
+    const [flag, { page, call, visit }] = [await node.experiment("unchecked"), await device(t, { pollInterval: 0 })];
+    let isStoreDown = true;
+    await page.route("**/evaluate/flags", async (route) => {
+      if (!isStoreDown) return route.continue();
+      const response = await route.fetch();
+      const json = await response.json();
+      json.flags.find(({ key }: { key: string }) => key === flag).metadata.featureopsFeatureStore = "UNAVAILABLE";
+      return route.fulfill({ response, json, headers: { ...response.headers(), etag: '"unchecked"' } });
+    });
+    const isStored = (): Promise<boolean> => page.evaluate(`Object.values(localStorage).some((item) => item.includes('"key":"${flag}"'))`);
+    await visit({ targetingKey: "excluded" });
+    await call("read", flag);
+    assert.deepEqual([await call("flush"), await isStored()], [true, false]);
+    await call("become", { targetingKey: "checked" });
+    isStoreDown = false;
+    await eventually(isStored, true);
+    await node.expectCounts(flag, { checked: await call("read", flag) }, 0);
   });
 
   test("fails its start for a refused token or an unknown environment, and takes a path only on a page", async (t) => {

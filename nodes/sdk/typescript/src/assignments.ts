@@ -1,10 +1,9 @@
 // The variants that experiments gave through this process, so that a sign-in during an outage moves nobody.
 import type { Fields } from "./context.js";
+import { PerUser } from "./per-user.js";
 import type { LocalAnswer, Rules } from "./rules.js";
 
-/** Two generations of this size are kept. */
-const GENERATION = 25_000;
-const MAX_ID_LENGTH = 256;
+const REMEMBERED_VARIANTS = 25_000;
 /**
  * For this long after a failure, a node may not have the exposures that were served here.
  * A failure takes time to notice, so the same holds for each exposure after it was served from the rules.
@@ -36,13 +35,29 @@ function visitorOf({ targetingKey, anonymousId }: Fields): string | undefined {
 }
 
 function withVariant(answer: LocalAnswer, variant: string, rules: Rules): LocalAnswer {
-  const value = rules.document.flags[answer.key].variants[variant];
-  return value === undefined || value === null ? answer : { ...answer, variant, value: structuredClone(value) };
+  const value = rules.value(answer.key, variant);
+  return value === undefined || value === null ? answer : { ...answer, variant, value };
 }
 
 export class Assignments {
-  private young = new Map<string, Entry>();
-  private old = new Map<string, Entry>();
+  private readonly entries = new PerUser<Entry>(REMEMBERED_VARIANTS);
+  private isNoting = true;
+
+  /** For reads whose variants the user may never see. */
+  withoutNotes<T>(read: () => T): T {
+    this.isNoting = false;
+    try {
+      return read();
+    } finally {
+      this.isNoting = true;
+    }
+  }
+
+  /** Whether a node has given this user a variant. */
+  isFromNode(flag: string, fields: Fields, rules: Rules): boolean {
+    const entry = this.find(flag, fields.targetingKey, rules);
+    return entry?.source === "node" || entry?.judgedVisitor !== undefined;
+  }
 
   noteFromNode(flag: string, fields: Fields, variant: string, rules?: Rules): void {
     const source = visitorOf(fields) ? "sign-in" : "node";
@@ -75,16 +90,11 @@ export class Assignments {
   }
 
   private note(flag: string, { targetingKey }: Fields, entry: Entry): void {
-    if (this.young.size >= GENERATION) {
-      this.old = this.young;
-      this.young = new Map();
-    }
-    if (targetingKey && targetingKey.length <= MAX_ID_LENGTH) this.young.set(`${flag}/${targetingKey}`, entry);
+    if (this.isNoting) this.entries.set(flag, targetingKey, entry);
   }
 
   private find(flag: string, user: string | undefined, rules: Rules): Entry | undefined {
-    const key = `${flag}/${user}`;
-    const entry = user === undefined ? undefined : (this.young.get(key) ?? this.old.get(key));
-    return entry && [undefined, rules.fingerprint(flag)].includes(entry.fingerprint) ? entry : undefined;
+    const entry = this.entries.get(flag, user);
+    return entry?.fingerprint === undefined || entry.fingerprint === rules.fingerprint(flag) ? entry : undefined;
   }
 }

@@ -1,8 +1,9 @@
 // All flags for a page's context: fetched through OFREP, refreshed when a node announces a change, and kept for outages.
 import { type Fields, RECEIPT } from "./context.js";
+import { nodesAnswer } from "./failures.js";
 import { Timeline } from "./freshness.js";
 import { delay, type Nodes, pause, type Reply, type Unavailable } from "./nodes.js";
-import { type Answer, PATH, TYPE_HEADER } from "./ofrep.js";
+import { type Answer, isUnchecked, PATH, STORE_STATUS, TYPE_HEADER } from "./ofrep.js";
 import { type Options, timeout } from "./options.js";
 import { Push } from "./push.js";
 import { type Flags, Served } from "./served.js";
@@ -24,7 +25,7 @@ export interface WebOptions extends Options {
 /** `heardAt` is when a current node last vouched for the flags. */
 type Values = { owner: string; flags: Flags; etag?: string; at: number; position?: number; heardAt?: number };
 type Fetched = Reply<{ flags: Flags; etag?: string; stream?: string }>;
-type Body = { flags?: Answer[]; errorDetails?: string; eventStreams?: { type: string; endpoint?: { requestUri?: string } }[] };
+type Body = { flags: Answer[]; eventStreams?: { type: string; endpoint?: { requestUri?: string } }[] };
 
 const STORED_MS = 30 * 86_400_000;
 const LONGEST_RETRY_MS = 30_000;
@@ -45,6 +46,13 @@ function byKey(answers: Answer[]): Flags {
   return Object.fromEntries(answers.map((answer) => [answer.key, answer]));
 }
 
+/** What may be served on a later visit: no answer that could not check a rule. */
+function lasting(values: Values | undefined): Values | undefined {
+  const answers = Object.values(values?.flags ?? {});
+  if (!values || !answers.some(isUnchecked)) return values;
+  return { ...values, flags: byKey(answers.filter((answer) => !isUnchecked(answer))), etag: undefined };
+}
+
 export class Bulk {
   fields: Fields = {};
   /** The flags are from before the latest refresh, which failed or reached only a node that is behind. */
@@ -57,6 +65,8 @@ export class Bulk {
   /** The visitor's variants, until the user's first load ends. */
   private expected: Variants = {};
   private failures = 0;
+  /** How many refreshes in a row had an answer without current attributes from Redis. */
+  private storeFailures = 0;
   private request?: AbortController;
   private latest?: Promise<Unavailable | undefined>;
   private timer?: ReturnType<typeof setTimeout>;
@@ -142,11 +152,11 @@ export class Bulk {
     return (this.latest = this.update(this.request.signal, isNewContext));
   }
 
-  /** Gives up the stream until the next refresh of a visible page. Over HTTP/1.1, all tabs share six connections to a node. */
+  /** Leaves the stream to other pages, until the next refresh of this one while it is visible. */
   rest(): void {
     this.push.close();
     if (this.isHealthy && !this.request) this.served.confirm(this.values?.heardAt, "polling");
-    if (this.isCurrent) this.stored?.set(this.values);
+    if (this.isCurrent) this.stored?.set(lasting(this.values));
   }
 
   stop(): void {
@@ -182,6 +192,8 @@ export class Bulk {
     this.accept(reply);
     const isHealthy = reply?.isCurrent === true && !this.isStale;
     this.failures = isHealthy ? 0 : this.failures + 1;
+    const lacksAttributes = Object.values(reply?.value.flags ?? {}).some(({ metadata }) => metadata?.[STORE_STATUS]);
+    this.storeFailures = lacksAttributes ? this.storeFailures + 1 : 0;
     this.schedule(reply, error);
     const changed = this.served.set(this.values?.flags, this.values?.heardAt, !isHealthy ? "none" : this.push.isLive ? "stream" : "polling");
     if (error) this.status.failed(this, error, this.values !== undefined);
@@ -201,7 +213,7 @@ export class Bulk {
       this.values = { owner: this.owners[0], flags: value.flags, etag: value.etag, at: Date.now(), position, heardAt };
     } else this.values = known;
     this.stream = reply?.value.stream;
-    this.stored?.set(this.values);
+    this.stored?.set(lasting(this.values));
   }
 
   /** Arranges the next refresh, and follows the node that answered. */
@@ -210,7 +222,8 @@ export class Bulk {
     // A phone does not say whether the app is on the screen.
     const isUrgent = isVisible && "document" in globalThis && !error?.rejected && !error?.faults.includes(429);
     const longest = Math.min(interval > 0 ? interval : Infinity, isUrgent ? LONGEST_VISIBLE_MS : LONGEST_RETRY_MS);
-    const ms = this.isDue && reply ? 0 : this.isHealthy ? (interval > 0 ? interval : undefined) : pause(this.failures + 2, longest);
+    const failures = this.failures || this.storeFailures;
+    const ms = this.isDue && reply ? 0 : failures > 0 ? pause(failures + 2, longest) : interval > 0 ? interval : undefined;
     if (ms !== undefined) this.timer = setTimeout(() => this.refresh(), ms);
     if (reply && this.stream && interval > 0 && isVisible) this.push.follow(reply.url, this.stream);
     else this.push.close();
@@ -238,8 +251,7 @@ export class Bulk {
     const known = stream !== undefined && values?.owner === this.owners[0] ? values : undefined;
     const read = async (response: Response): Promise<Fetched["value"]> => {
       if (response.status === 304 && known) return { flags: known.flags, etag: known.etag, stream };
-      const { flags, errorDetails, eventStreams }: Body = await response.json();
-      if (!flags) throw new Error(errorDetails ?? "not an OFREP answer");
+      const { flags, eventStreams } = await nodesAnswer<Body>(response, (content) => Array.isArray(content.flags));
       const offered = eventStreams?.find(({ type }) => type === "sse")?.endpoint?.requestUri;
       return { flags: byKey(flags), etag: response.headers.get("etag") ?? undefined, stream: offered?.startsWith("/") ? offered : "" };
     };

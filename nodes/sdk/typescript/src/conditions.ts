@@ -117,10 +117,11 @@ export function compileCondition(condition: Condition): (fields: unknown) => boo
   }
 
   const test = inAnyForm(condition);
+  const path = attribute.split(".");
   return (fields) => {
-    let value = valueAt(fields, attribute);
+    let value = valueAt(fields, path);
     if (condition.orClock) value ??= Date.now();
-    if (condition.orTargetingKey) value ??= valueAt(fields, "targetingKey");
+    if (condition.orTargetingKey) value ??= valueAt(fields, ["targetingKey"]);
     return (condition.anyItem && Array.isArray(value) ? value.some(test) : test(value)) !== negate;
   };
 }

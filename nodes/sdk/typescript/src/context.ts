@@ -5,18 +5,35 @@ export type Attributes = Record<string, unknown>;
 export type Fields = Attributes & { targetingKey?: string; anonymousId?: string };
 
 export const RECEIPT = "featureopsReceipt";
+export const EVENT_ID = "featureopsEventId";
 const IDS = ["targetingKey", "anonymousId"];
 const MAX_ATTRIBUTES = 63;
 const MAX_ATTRIBUTE_BYTES = 6_000;
+/** JSON takes at most this many bytes for one UTF-16 unit of a text, and for a number or a boolean. */
+const MAX_UNIT_BYTES = 6;
+const MAX_SCALAR_BYTES = 32;
+const NOT_ASCII = /[\u0080-\uffff]/;
+const SURROGATE = /[\ud800-\udfff]/;
 const encoder = new TextEncoder();
 
+export function isAscii(text: string): boolean {
+  return !NOT_ASCII.test(text);
+}
+
 export function bytes(text: string): number {
-  return encoder.encode(text).length;
+  return isAscii(text) ? text.length : encoder.encode(text).length;
+}
+
+/** Older browsers lack `isWellFormed`, and then take the slow path for every surrogate. */
+function isWellFormed(text: string): boolean {
+  return (text as { isWellFormed?(): boolean }).isWellFormed?.() ?? !SURROGATE.test(text);
 }
 
 /** A node would reject a whole batch for one lone surrogate. */
 export function text(value: unknown): string {
-  return String(value).replace(/[\ud800-\udbff][\udc00-\udfff]|[\ud800-\udfff]/g, (found) => (found.length === 2 ? found : "?"));
+  const given = String(value);
+  if (isWellFormed(given)) return given;
+  return given.replace(/[\ud800-\udbff][\udc00-\udfff]|[\ud800-\udfff]/g, (found) => (found.length === 2 ? found : "?"));
 }
 
 /** 42, 42n and "42" are one user. Null, NaN and a plain object are nobody, or all such users would be one. */
@@ -38,26 +55,82 @@ export function withTextKeys<T extends Attributes>(context: T): T & Fields {
   return { ...context, ...Object.fromEntries(ids) };
 }
 
-/** A copy in JSON's types, sorted by name. NaN and infinities are left out, which rules treat as missing. */
-export function flatten(context: Attributes, log: Log): Fields {
-  const fields: [string, unknown][] = [];
-  for (const [name, value] of Object.entries(withTextKeys(context))) {
-    try {
-      const copy: unknown = JSON.parse(JSON.stringify(value, plain) ?? "null");
-      if (Number.isInteger(copy) && !Number.isSafeInteger(copy)) {
-        log.once(`attribute '${name}' is a rounded number, so no flag can split by it: pass a string or a bigint`);
-      }
-      if (copy !== null) fields.push([text(name), copy]);
-    } catch {
-      log.once(`attribute '${name}' is left out: it is not valid JSON`);
+/** Whether a node takes this value as it is. */
+function isPlain(value: unknown): boolean {
+  if (typeof value === "string") return isWellFormed(value);
+  return typeof value === "boolean" || (typeof value === "number" && Math.abs(value) <= Number.MAX_SAFE_INTEGER);
+}
+
+/** The value in JSON's types. Null if it is left out. */
+function converted(name: string, value: unknown, log: Log): unknown {
+  if (value === undefined || value === null) return null;
+  if (Array.isArray(value) && value.every(isPlain)) return Array.from(value, (item) => item ?? null);
+  try {
+    const copy: unknown = JSON.parse(JSON.stringify(value, plain) ?? "null");
+    if (Number.isInteger(copy) && !Number.isSafeInteger(copy)) {
+      log.once(`attribute '${name}' is a rounded number, so no flag can split by it: pass a string or a bigint`);
     }
+    return copy;
+  } catch {
+    log.once(`attribute '${name}' is left out: it is not valid JSON`);
+    return null;
   }
-  return Object.fromEntries(fields.sort(([one], [other]) => (one < other ? -1 : 1)));
+}
+
+function setId(fields: Attributes, name: string, given: unknown): void {
+  const id = typeof given === "string" ? given || undefined : keyText(given);
+  if (fields[name] !== id) fields[name] = id;
+}
+
+/** A copy in JSON's types. NaN and infinities are left out, which rules treat as missing. Every read begins here. */
+export function copyOf(context: Attributes, log: Log): Fields {
+  const fields: Attributes = { ...context };
+  setId(fields, "targetingKey", context.targetingKey);
+  setId(fields, "anonymousId", context.anonymousId);
+  for (const name in fields) {
+    const given = fields[name];
+    if (isPlain(given) && isWellFormed(name)) continue;
+    const value = converted(name, given, log);
+    const wellFormedName = text(name);
+    if (value === null || wellFormedName !== name) delete fields[name];
+    if (value !== null) fields[wellFormedName] = value;
+  }
+  return fields;
+}
+
+/** Sorted by name, so that equal contexts have the same JSON. */
+export function sorted(fields: Fields): Fields {
+  return Object.fromEntries(Object.entries(fields).sort(([one], [other]) => (one < other ? -1 : 1)));
+}
+
+/** A sorted copy in JSON's types. */
+export function flatten(context: Attributes, log: Log): Fields {
+  return sorted(copyOf(context, log));
+}
+
+/** An event's user, and its properties: the attributes of its context and of its details. */
+export function eventFields(context: Attributes, details: Attributes, log: Log): Fields {
+  const { [EVENT_ID]: _id, ...attributes } = { ...context, ...details };
+  return flatten({ ...attributes, targetingKey: context.targetingKey }, log);
+}
+
+/** True only if a node takes all of these attributes. It spares most contexts an exact measurement. */
+function surelyFits(fields: Fields): boolean {
+  let attributes = 0;
+  let size = 0;
+  for (const name in fields) {
+    const value = fields[name];
+    const written = typeof value === "object" ? JSON.stringify(value) : value;
+    attributes += 1;
+    size += MAX_SCALAR_BYTES + MAX_UNIT_BYTES * (name.length + (typeof written === "string" ? written.length : 0));
+  }
+  return attributes <= MAX_ATTRIBUTES && size <= MAX_ATTRIBUTE_BYTES;
 }
 
 /** Leaves out the attributes for which a node would reject the event. The user's ids go first. */
 export function reportable(fields: Fields, log: Log): Fields {
-  const entries = Object.entries(fields).sort(([one], [other]) => Number(IDS.includes(other)) - Number(IDS.includes(one)));
+  if (surelyFits(fields)) return fields;
+  const entries = Object.entries(sorted(fields)).sort(([one], [other]) => Number(IDS.includes(other)) - Number(IDS.includes(one)));
   const kept: [string, unknown][] = [];
   let room = MAX_ATTRIBUTE_BYTES;
   for (const entry of entries) {

@@ -1,13 +1,15 @@
 // The operators that featureops adds to JsonLogic: native conditions, segments, prerequisites and experiments.
 import { compileCondition, type Condition } from "./conditions.js";
 import type { Fields } from "./context.js";
-import { type Choice, type Chooser, compile, compileChoice, type Operators, type Rule, type Setting } from "./logic.js";
+import { type Choice, type Chooser, compile, compileChoice, type Operators, type Rule, type Scope, type Setting } from "./logic.js";
+import { partName } from "./readers.js";
 import type { UserSets } from "./user-sets.js";
 import { idText, inexact, valueAt } from "./values.js";
 import { type Hashing, position } from "./vendor-buckets.js";
 
-/** What one evaluation knows besides the context. */
-export interface Reading {
+/** What one evaluation knows. */
+export interface Reading extends Scope {
+  data: Fields;
   sets: UserSets;
   /** Some users of the flag's experiments have signed in. */
   hasLinks: boolean;
@@ -19,9 +21,6 @@ export interface Reading {
   results?: Map<string, unknown>;
 }
 
-/** Where a rule's scope has the `Reading`. It is no text, so that no attribute has this name. */
-export const READING = Symbol("reading");
-export type Scope = Fields & { $flagd: { flagKey: string; timestamp: number }; [READING]: Reading };
 export type Prerequisite = { targeting: unknown; defaultVariant?: string | null };
 type VendorSplit = { hashing: Hashing; variants: string[]; ends: number[] };
 /** `links` has the variant for each user set. An experiment on accounts has an `attribute` instead. */
@@ -43,9 +42,8 @@ function needsNode({ mayGuess }: Reading): void {
   if (!mayGuess) inexact();
 }
 
-function isListed(name: string, scope: Scope): boolean {
-  const { sets, assumed } = scope[READING];
-  const user = idText(scope.targetingKey);
+function isListed(name: string, { data, sets, assumed }: Reading): boolean {
+  const user = idText(data.targetingKey);
   if (user === undefined) return false;
   if (sets.has(name)) return sets.contains(name, sets.hash(user));
   if (name in assumed) return assumed[name];
@@ -53,61 +51,76 @@ function isListed(name: string, scope: Scope): boolean {
 }
 
 function vendorSplit({ hashing, variants, ends }: VendorSplit, scope: Scope): Choice {
-  const place = position(hashing, scope);
+  const place = position(hashing, scope.data);
   if (place === undefined) return { variant: null };
   return { variant: variants.at(ends.findIndex((end) => place < end)), isSplit: true };
 }
 
 /** The variant that the user had as a visitor, if they have signed in since. */
-function linkedVariant(links: Record<string, string>, user: string, reading: Reading): string | undefined {
+function linkedVariant(links: [name: string, variant: string][], user: string, reading: Reading): string | undefined {
   const { sets } = reading;
-  const names = Object.keys(links);
-  if (names.length === 0 || !names.every((name) => sets.has(name))) {
+  if (links.length === 0 || !links.every((link) => sets.has(link[0]))) {
     if (reading.hasLinks) needsNode(reading);
     return undefined;
   }
+  // The hash would be the largest part of the read.
+  if (links.every((link) => sets.isEmpty(link[0]))) return undefined;
   const hash = sets.hash(user);
-  const found = names.find((name) => sets.contains(name, hash));
-  return found && links[found];
+  return links.find((link) => sets.contains(link[0], hash))?.[1];
 }
 
-function assign({ links = {}, attribute }: Experiment, byBucket: Rule, scope: Scope): Choice {
-  const user = scope.targetingKey;
-  if (user !== undefined && idText(user) === undefined) return { variant: null };
-  if (attribute) return { variant: idText(scope[attribute]) ? byBucket(scope) : null, isSplit: true };
+function compileExperiment({ rule, links = {}, attribute }: Experiment, setting: Setting): Chooser {
+  const byBucket = compile(rule, setting);
+  const linkedSets = Object.entries(links);
+  return (scope) => {
+    const reading = scope as Reading;
+    const fields = reading.data;
+    const user = fields.targetingKey;
+    if (user !== undefined && idText(user) === undefined) return { variant: null };
+    if (attribute) return { variant: idText(fields[attribute]) ? byBucket(scope) : null, isSplit: true };
 
-  const ofBucket = byBucket(scope);
-  if (ofBucket === null || user === undefined) return { variant: null };
-  const variant = linkedVariant(links, user, scope[READING]) ?? ofBucket;
+    const ofBucket = byBucket(scope);
+    if (ofBucket === null || user === undefined) return { variant: null };
+    const variant = linkedVariant(linkedSets, user, reading) ?? ofBucket;
 
-  // An enrolled visitor's variant comes first, and only a node knows who is enrolled.
-  const visitor = idText(scope.anonymousId) ?? user;
-  if (visitor !== user && byBucket({ ...scope, targetingKey: visitor }) !== variant) needsNode(scope[READING]);
-  return { variant, isSplit: true, isAssignment: true };
+    // An enrolled visitor's variant comes first, and only a node knows who is enrolled.
+    const visitor = idText(fields.anonymousId) ?? user;
+    if (visitor !== user && byBucket({ ...scope, data: { ...fields, targetingKey: visitor } }) !== variant) needsNode(reading);
+    return { variant, isSplit: true, isAssignment: true };
+  };
 }
 
-/** Compiles the operators of one document. Each segment and prerequisite is compiled when it is first read. */
+/** Compiles the operators of one set of rules. Each segment and prerequisite is compiled when it is first read. */
 export class Extension implements Operators {
   private readonly compiled = new Map<string, Rule>();
 
   constructor(
-    private readonly segments: Record<string, unknown>,
-    private readonly prerequisites: Record<string, Prerequisite>,
+    private readonly segments: ReadonlyMap<string, unknown>,
+    private readonly prerequisites: ReadonlyMap<string, Prerequisite>,
   ) {}
+
+  /** For a segment or a prerequisite that has changed. The rules that read it stay compiled. */
+  forget(part: string): void {
+    this.compiled.delete(part);
+  }
 
   rule(operator: string, operand: unknown, setting: Setting): Rule {
     switch (operator) {
-      case "$condition":
-        return compileCondition(operand as Condition);
-      case "$isId":
-        return (scope) => idText(valueAt(scope, operand as string)) !== undefined;
+      case "$condition": {
+        const holds = compileCondition(operand as Condition);
+        return (scope) => holds(scope.data);
+      }
+      case "$isId": {
+        const path = String(operand).split(".");
+        return (scope) => idText(valueAt(scope.data, path)) !== undefined;
+      }
       case "$listed":
-        return (scope) => isListed(operand as string, scope as Scope);
+        return (scope) => isListed(operand as string, scope as Reading);
       case "$segment":
-        return this.shared(`segment ${operand}`, () => compile(this.segments[operand as string], setting));
+        return this.shared(partName("segment", operand), () => compile(this.segments.get(operand as string), setting));
       case "$serves": {
         const [name, variants] = operand as [string, unknown[]];
-        const served = this.shared(`flag ${name}`, () => this.prerequisite(name, setting));
+        const served = this.shared(partName("prerequisite", name), () => this.prerequisite(name, setting));
         return (scope) => variants.includes(served(scope));
       }
       default: {
@@ -118,34 +131,28 @@ export class Extension implements Operators {
   }
 
   choice(operator: string, operand: unknown, setting: Setting): Chooser {
-    if (operator === "$split") return (scope) => vendorSplit(operand as VendorSplit, scope as Scope);
-    if (operator !== "$experiment") inexact();
-    const byBucket = compile((operand as Experiment).rule, setting);
-    return (scope) => assign(operand as Experiment, byBucket, scope as Scope);
+    if (operator === "$split") return (scope) => vendorSplit(operand as VendorSplit, scope);
+    return operator === "$experiment" ? compileExperiment(operand as Experiment, setting) : inexact();
   }
 
   /** A rule that is evaluated at most once in a read, however many others refer to it. */
-  private shared(name: string, compileIt: () => Rule): Rule {
+  private shared(part: string, compileIt: () => Rule): Rule {
     return (scope) => {
-      const results = ((scope as Scope)[READING].results ??= new Map());
-      if (!results.has(name)) {
-        const rule = this.compiled.get(name) ?? compileIt();
-        this.compiled.set(name, rule);
+      const results = ((scope as Reading).results ??= new Map());
+      if (!results.has(part)) {
+        let rule = this.compiled.get(part);
+        if (!rule) this.compiled.set(part, (rule = compileIt()));
         // As on a node, a rule that leads back to itself finds no result.
-        results.set(name, null);
-        results.set(name, rule(scope));
+        results.set(part, null);
+        results.set(part, rule(scope));
       }
-      return results.get(name);
+      return results.get(part);
     };
   }
 
   private prerequisite(name: string, setting: Setting): Rule {
-    const flag = this.prerequisites[name];
-    const flagKey = name.slice(name.indexOf("/") + 1);
-    const choose = compileChoice(flag.targeting, { ...setting, flag: flagKey });
-    return (given) => {
-      const scope = given as Scope;
-      return variantName(flag, choose({ ...scope, $flagd: { ...scope.$flagd, flagKey } }).variant);
-    };
+    const flag = this.prerequisites.get(name) ?? inexact();
+    const choose = compileChoice(flag.targeting, { ...setting, flag: name.slice(name.indexOf("/") + 1) });
+    return (scope) => variantName(flag, choose(scope).variant);
   }
 }

@@ -1,12 +1,18 @@
 // The provider for an application's tests: real rules from a file, without a server.
 import type { EvaluationContext, Provider, ResolutionDetails, TrackingEventDetails } from "@openfeature/server-sdk";
 import { Assignments } from "./assignments.js";
-import { flatten } from "./context.js";
-import { details, failure } from "./ofrep.js";
+import { copyOf, eventFields, type Fields, reportable } from "./context.js";
+import { type AllFlags, type Answer, details, detailsOfAnyType } from "./ofrep.js";
 import { Log } from "./options.js";
 import { fileSystem, fromTestFile, type Held } from "./rules-file.js";
 
-export type TrackedEvent = { name: string; user?: string; value?: number };
+export type TrackedEvent = {
+  name: string;
+  user?: string;
+  value?: number;
+  /** What metrics can filter on: the attributes of the context and of the details. It is not enumerable, so compare it by itself. */
+  properties?: Record<string, unknown>;
+};
 
 /**
  * Serves the flags in a file from `featureops flag export --for-tests`, as a node would to users who are new to it.
@@ -28,7 +34,17 @@ export class FeatureOpsFileProvider implements Provider {
   }
 
   track(name: string, context: EvaluationContext = {}, eventDetails?: TrackingEventDetails): void {
-    this.tracked.push({ name, user: flatten(context, this.log).targetingKey, value: eventDetails?.value });
+    const { value, ...given } = eventDetails ?? {};
+    const { targetingKey: user, ...properties } = eventFields(context, given, this.log);
+    // Tests that compare whole events with these three fields keep passing.
+    this.tracked.push(Object.defineProperty({ name, user, value }, "properties", { value: reportable(properties, this.log) }));
+  }
+
+  /** Every flag for this user. */
+  async allFlags(context: EvaluationContext = {}): Promise<AllFlags> {
+    const fields = copyOf(context, this.log);
+    const answers = this.assignments.withoutNotes(() => this.held.rules.keys.map((flag) => this.answer(flag, fields)));
+    return Object.fromEntries(answers.map((answer) => [answer.key, detailsOfAnyType(answer)]));
   }
 
   resolveBooleanEvaluation: Provider["resolveBooleanEvaluation"] = async (flag, fallback, context) => this.resolve(flag, fallback, context);
@@ -37,11 +53,14 @@ export class FeatureOpsFileProvider implements Provider {
   resolveObjectEvaluation: Provider["resolveObjectEvaluation"] = async (flag, fallback, context) => this.resolve(flag, fallback, context);
 
   private resolve<T>(flag: string, fallback: T, context: EvaluationContext = {}): ResolutionDetails<T> {
-    const { rules, sets } = this.held;
-    const fields = flatten(context, this.log);
+    return details(this.answer(flag, copyOf(context, this.log)), fallback);
+  }
+
+  private answer(flag: string, fields: Fields): Answer {
+    const { rules, sets, context } = this.held;
     // These rules never grow old.
-    const answer = rules.answer(flag, { ...fields, ...this.held.context }, 0, sets, true);
-    if (!answer) return failure(fallback, "GENERAL", `only a node can evaluate '${flag}': the file lacks a list, or it has a rare flagd operator`);
-    return details(this.assignments.keep(answer, fields, rules, true), fallback);
+    const answer = rules.answer(flag, { ...fields, ...context }, Infinity, sets, true);
+    if (answer) return this.assignments.keep(answer, fields, rules, true);
+    return { key: flag, errorDetails: `only a node can evaluate '${flag}': the file lacks a list, or it has a rare flagd operator` };
   }
 }

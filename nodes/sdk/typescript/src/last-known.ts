@@ -15,7 +15,7 @@ export interface Known {
 }
 
 /** A flag that is static, off, tripped or gone gives every context the same answer. */
-function isForEveryone({ reason, errorCode, metadata }: Answer): boolean {
+export function isForEveryone({ reason, errorCode, metadata }: Answer): boolean {
   return reason === "STATIC" || reason === "DISABLED" || errorCode === "FLAG_NOT_FOUND" || metadata?.featureopsReason === "TRIPPED";
 }
 
@@ -31,6 +31,8 @@ function audiences(context: string, hasKey: boolean): string[] {
 
 /** Holds answers as text, so that an application that changes an object value cannot change the cache. */
 export class LastKnown {
+  /** The highest position of an answer for every context. */
+  sharedPosition = -1;
   private readonly answers: LRUCache<string, string>;
 
   constructor(maxBytes: number) {
@@ -38,7 +40,12 @@ export class LastKnown {
     this.answers = new LRUCache({ maxSize: Math.max(maxBytes, 1), sizeCalculation });
   }
 
+  get isEmpty(): boolean {
+    return this.answers.size === 0;
+  }
+
   put(flag: string, context: string, hasKey: boolean, known: Known): void {
+    if (isForEveryone(known.answer)) this.sharedPosition = Math.max(this.sharedPosition, known.position);
     const [prefix, replaced, shared] = [JSON.stringify(flag), audiences(context, hasKey), audience(known.answer)];
     for (const one of replaced) this.answers.delete(prefix + one);
     this.answers.set(prefix + (replaced.find((one) => one === shared) ?? context), JSON.stringify(known));

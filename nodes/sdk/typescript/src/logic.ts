@@ -5,8 +5,14 @@ import { bucket, type Version } from "./hashing.js";
 import { inexact, isLongId } from "./values.js";
 import { compareVersions } from "./versions.js";
 
-/** Takes the context with `$flagd`, or an item of a list. */
-export type Rule = (scope: unknown) => unknown;
+/** What a rule reads. */
+export interface Scope {
+  /** The context, or in a loop an item of a list. */
+  data: unknown;
+  /** `$flagd.timestamp`, once a rule has read it. */
+  timestamp?: number;
+}
+export type Rule = (scope: Scope) => unknown;
 /** `version` is absent if it is unknown, and inside a loop, where the context is out of reach. */
 export type Setting = { flag: string; version?: Version; isInLoop?: boolean; extension: Operators };
 
@@ -19,7 +25,9 @@ export interface Choice {
   /** An experiment on users chose it, so a sign-in can change it. */
   isAssignment?: boolean;
 }
-export type Chooser = (scope: unknown) => Choice;
+export type Chooser = (scope: Scope) => Choice;
+/** The variants of `fractional`, with their weights. */
+type Split = { entries: { variant: unknown; weight: number }[]; sum: number };
 
 /** Compiles the operators whose names begin with `$`. */
 export interface Operators {
@@ -29,6 +37,7 @@ export interface Operators {
 
 /** Nodes up to 0.1.3 write "is on this segment's list" as an attribute with this prefix. */
 const LIST_PREFIX = "$list:";
+const TARGETING_KEY = ["targetingKey"];
 const MAX_SUM = 2 ** 31 - 1;
 /** A node limits the steps of an evaluation. Below this size, no loop comes near that. */
 const MAX_ITEMS = 1_000;
@@ -37,6 +46,10 @@ const FOUR_PARTS = /^[vV]?\d+(\.\d+){3}/;
 
 function isScalar(value: unknown): boolean {
   return value === null || typeof value !== "object";
+}
+
+function isLiteral(logic: unknown): boolean {
+  return isScalar(logic) || (Array.isArray(logic) && logic.every(isScalar));
 }
 
 function isTrue(value: unknown): boolean {
@@ -59,6 +72,7 @@ function toNumber(value: unknown): number {
 }
 
 function toText(value: unknown): string {
+  if (typeof value === "string") return value;
   if (Array.isArray(value)) return value.map(toText).join(",");
   return value === null ? "" : isScalar(value) ? String(value) : "[object Object]";
 }
@@ -114,7 +128,7 @@ const OPERATORS: Record<string, [number, number, (values: unknown[]) => unknown]
   min: [1, Infinity, fold(Math.min)],
   max: [1, Infinity, fold(Math.max)],
   in: [2, 2, contains],
-  cat: [1, Infinity, (values) => values.map(toText).join("")],
+  cat: [1, Infinity, (values) => values.reduce((all: string, value) => all + toText(value), "")],
   substr: [3, 3, substring],
   merge: [1, Infinity, (values) => values.flat()],
   starts_with: [2, 2, affix("startsWith")],
@@ -122,10 +136,10 @@ const OPERATORS: Record<string, [number, number, (values: unknown[]) => unknown]
   sem_ver: [3, 3, version],
 };
 
-/** The value at a dotted path, or null. */
-export function lookUp(scope: unknown, path: string): unknown {
-  let value = scope;
-  for (const key of path.split(".")) {
+/** The value at a path of keys, or null. */
+export function lookUp(data: unknown, path: string[]): unknown {
+  let value = data;
+  for (const key of path) {
     if (Array.isArray(value)) inexact();
     value = !isScalar(value) && Object.hasOwn(value as object, key) ? (value as Record<string, unknown>)[key] : null;
   }
@@ -134,35 +148,62 @@ export function lookUp(scope: unknown, path: string): unknown {
 
 function variable([path, fallback = null, ...rest]: unknown[], setting: Setting): Rule {
   if (typeof path !== "string" || rest.length > 0 || path === "$flagd") inexact();
-  if (path === "") return setting.isInLoop ? (item) => item : inexact();
+  if (path === "") return setting.isInLoop ? (scope) => scope.data : inexact();
   if (path.startsWith(LIST_PREFIX) && !setting.isInLoop) return setting.extension.rule("$listed", path, setting);
   const otherwise = compile(fallback, setting);
-  return (scope) => lookUp(scope, path) ?? otherwise(scope);
+  const keys = path.split(".");
+  if (keys[0] !== "$flagd" || setting.isInLoop) return (scope) => lookUp(scope.data, keys) ?? otherwise(scope);
+  return (scope) => {
+    const timestamp = (scope.timestamp ??= Math.floor(Date.now() / 1_000));
+    return lookUp({ $flagd: { flagKey: setting.flag, timestamp } }, keys) ?? otherwise(scope);
+  };
 }
 
-function fractional(values: unknown[], scope: unknown, { flag, version: hashVersion }: Setting): unknown {
-  const by = Array.isArray(values[0]) ? undefined : values[0];
-  const entries = values.slice(by === undefined ? 0 : 1).map((entry) => {
+function splitOf(values: unknown[]): Split {
+  const entries = values.map((entry) => {
     const [variant, weight = 1, ...rest] = Array.isArray(entry) && entry.length > 0 ? entry : inexact();
     return isScalar(variant) && Number.isInteger(weight) && rest.length === 0 ? { variant, weight: Math.max(weight, 0) } : inexact();
   });
-  if (!hashVersion || (by !== undefined && by !== null && typeof by !== "string")) inexact();
-  const [unit, sum] = [lookUp(scope, "targetingKey"), entries.reduce((total, { weight }) => total + weight, 0)];
-  const usesKey = by === undefined || (by === null && hashVersion === 2);
-  const parts = typeof by === "string" ? [by] : usesKey && typeof unit === "string" && unit !== "" ? [flag, unit] : undefined;
-  if (!parts || sum === 0 || sum > MAX_SUM) return null;
-  let place = bucket(hashVersion, parts, sum);
-  return entries.find(({ weight }) => (place -= weight) < 0)?.variant ?? null;
+  return { entries, sum: entries.reduce((total, { weight }) => total + weight, 0) };
 }
 
-function branch(rules: Rule[], scope: unknown): unknown {
+/** `by` is the text to hash. Without one, the flag's key and the user's are hashed. */
+function draw({ entries, sum }: Split, by: unknown, scope: Scope, { flag, version: hashVersion }: Setting): unknown {
+  if (!hashVersion || (by !== undefined && by !== null && typeof by !== "string")) inexact();
+  const usesKey = by === undefined || (by === null && hashVersion === 2);
+  const hashed = usesKey ? lookUp(scope.data, TARGETING_KEY) || null : by;
+  if (typeof hashed !== "string" || sum === 0 || sum > MAX_SUM) return null;
+  let place = bucket(hashVersion, usesKey ? flag : undefined, hashed, sum);
+  for (const { variant, weight } of entries) if ((place -= weight) < 0) return variant;
+  return null;
+}
+
+/** Weights that the rule states are checked once. Those of a ramp depend on the time. */
+function fractional(operands: unknown[], [first, ...others]: Rule[], setting: Setting): Rule {
+  const isFirstLiteral = isLiteral(operands[0]);
+  const areOthersLiteral = operands.slice(1).every(isLiteral);
+  let stated: Split | undefined;
+  return (scope) => {
+    const head = first(scope);
+    const by = Array.isArray(head) ? undefined : head;
+    const isStated = areOthersLiteral && (by !== undefined || isFirstLiteral);
+    if (isStated && stated) return draw(stated, by, scope, setting);
+
+    const rest = others.map((rule) => rule(scope));
+    const split = splitOf(by === undefined ? [head, ...rest] : rest);
+    if (isStated) stated = split;
+    return draw(split, by, scope, setting);
+  };
+}
+
+function branch(rules: Rule[], scope: Scope): unknown {
   let at = 0;
   for (; at + 1 < rules.length; at += 2) if (isTrue(rules[at](scope))) return rules[at + 1](scope);
   return at < rules.length ? rules[at](scope) : null;
 }
 
 /** The first value whose truth is `deciding`, or else the last. */
-function firstDeciding(rules: Rule[], deciding: boolean, scope: unknown): unknown {
+function firstDeciding(rules: Rule[], deciding: boolean, scope: Scope): unknown {
   let value: unknown = null;
   for (const rule of rules) if (isTrue((value = rule(scope))) === deciding) break;
   return value;
@@ -190,7 +231,7 @@ function numericCondition(operands: unknown[], setting: Setting): Rule | undefin
 }
 
 export function compile(logic: unknown, setting: Setting): Rule {
-  if (isScalar(logic) || (Array.isArray(logic) && logic.every(isScalar))) return () => logic;
+  if (isLiteral(logic)) return () => logic;
   if (Array.isArray(logic)) {
     const items = logic.map((item) => compile(item, setting));
     return (scope) => items.map((item) => item(scope));
@@ -204,7 +245,7 @@ export function compile(logic: unknown, setting: Setting): Rule {
     const [list, test] = [compile(operands[0], setting), compile(operands[1], { ...setting, version: undefined, isInLoop: true })];
     return (scope) => {
       const items = list(scope) ?? [];
-      return Array.isArray(items) && items.length <= MAX_ITEMS ? items.some((item) => isTrue(test(item))) : inexact();
+      return Array.isArray(items) && items.length <= MAX_ITEMS ? items.some((item) => isTrue(test({ data: item }))) : inexact();
     };
   }
   const condition = operator === "and" && numericCondition(operands, setting);
@@ -213,9 +254,11 @@ export function compile(logic: unknown, setting: Setting): Rule {
   if (rules.length === 0) inexact();
   if (operator === "if") return (scope) => branch(rules, scope);
   if (operator === "and" || operator === "or") return (scope) => firstDeciding(rules, operator === "or", scope);
-  if (operator === "fractional") return (scope) => fractional(rules.map((rule) => rule(scope)), scope, setting);
+  if (operator === "fractional") return fractional(operands, rules, setting);
   const [least, most, apply] = Object.hasOwn(OPERATORS, operator) ? OPERATORS[operator] : inexact();
   if (rules.length < least || rules.length > most) inexact();
+  const [first, second] = rules;
+  if (rules.length === 2) return (scope) => apply([first(scope), second(scope)]);
   return (scope) => apply(rules.map((rule) => rule(scope)));
 }
 

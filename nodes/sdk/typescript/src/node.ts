@@ -11,11 +11,12 @@ import {
   type ResolutionDetails,
   type TrackingEventDetails,
 } from "@openfeature/server-sdk";
-import { flatten, withTextKeys } from "./context.js";
+import { copyOf, type Fields, flatten, sorted, withTextKeys } from "./context.js";
 import { host } from "./host.js";
+import { userAgent } from "./identity.js";
 import { LastKnown } from "./last-known.js";
 import { delay, Nodes } from "./nodes.js";
-import { type Bootstrap, details } from "./ofrep.js";
+import { type AllFlags, type Bootstrap, details, detailsOfAnyType } from "./ofrep.js";
 import { Log, type Options, timeout } from "./options.js";
 import { Remote } from "./remote.js";
 import { Reporter } from "./reporter.js";
@@ -24,7 +25,7 @@ import { RulesFile } from "./rules-file.js";
 import { Status } from "./status.js";
 import { Sync } from "./sync.js";
 
-export type { Bootstrap };
+export type { AllFlags, Bootstrap };
 export { FeatureOpsFileProvider, type TrackedEvent } from "./file-provider.js";
 
 export interface NodeOptions extends Options {
@@ -38,7 +39,7 @@ export interface NodeOptions extends Options {
   rulesFile?: string;
 }
 
-type Call<T> = [flag: string, fallback: T, context: EvaluationContext, logger: Logger];
+type Resolver<T> = (flag: string, fallback: T, context: EvaluationContext, logger: Logger) => Promise<ResolutionDetails<T>>;
 
 const METHODS = {
   boolean: "resolveBooleanEvaluation",
@@ -73,14 +74,16 @@ export class FeatureOpsProvider implements Provider {
     this.events = options.local?.events ?? new OpenFeatureEventEmitter();
     this.log = new Log(options);
     this.health = new Status((state, event) => this.events.emit(ProviderEvents[state], event), this.log);
+    const mode = options.inProcess || options.local ? "in-process" : "remote";
+    const agent = userAgent("node", mode, options.appName ?? globalThis.process?.env?.OTEL_SERVICE_NAME);
     // Each job stays with its own node, because a node without a quorum still evaluates but takes no events.
-    this.reporter = new Reporter(options, new Nodes(options), this.log, 128_000);
+    this.reporter = new Reporter(options, new Nodes(options, agent), this.log, 128_000);
     this.isInProcess = options.inProcess ?? false;
-    const file = options.rulesFile ? new RulesFile(options.rulesFile, options.environment ?? "", this.log) : undefined;
+    const file = options.rulesFile ? new RulesFile(options.rulesFile, options, this.log) : undefined;
     const onChange = (flagsChanged: string[]): void => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged });
-    this.sync = new Sync(new Nodes(options), timeout(options), onChange, file);
+    this.sync = new Sync(new Nodes(options, agent), timeout(options), onChange, file);
     const lastKnown = new LastKnown(options.cacheBytes ?? 16 << 20);
-    this.remote = new Remote(new Nodes(options), this.health, this.reporter, lastKnown, this.sync, timeout(options));
+    this.remote = new Remote(new Nodes(options, agent), this.health, this.reporter, lastKnown, this.sync, timeout(options));
   }
 
   /** Events lost to a full queue, invalid input or a rejection. */
@@ -102,6 +105,23 @@ export class FeatureOpsProvider implements Provider {
     const fields = flatten(context, this.log);
     const flags = (await this.remote.clientFlags(fields)) ?? this.sync.clientFlags(fields);
     return { context: fields as EvaluationContext, ...(flags && { flags }) };
+  }
+
+  /**
+   * Every flag for this user. It is no read of any flag, so it records no exposure and no usage.
+   * Rejects if no node answers and the provider has no rules.
+   */
+  async allFlags(context: EvaluationContext = {}): Promise<AllFlags> {
+    this.open();
+    const fields = flatten(context, this.log);
+    const keys = this.isInProcess ? this.sync.held?.rules.keys : undefined;
+    const exact = this.sync.assignments.withoutNotes(() => keys?.flatMap((flag) => this.exactAnswer(flag, fields) ?? []) ?? []);
+    const others = exact.length === keys?.length ? [] : await this.remote.allFlags(fields);
+    this.keepRulesForOutages();
+    return Object.fromEntries([
+      ...others.map(({ answer, isStale }) => [answer.key, detailsOfAnyType(answer, isStale)]),
+      ...exact.map((answer) => [answer.key, detailsOfAnyType(answer)]),
+    ]);
   }
 
   track(metric: string, context?: EvaluationContext, details?: TrackingEventDetails): void {
@@ -126,10 +146,14 @@ export class FeatureOpsProvider implements Provider {
     await Promise.all([this.sync.stop(), this.reporter.close(), local?.onClose?.()]);
   }
 
-  resolveBooleanEvaluation: Provider["resolveBooleanEvaluation"] = (...call) => this.resolve("boolean", ...call);
-  resolveStringEvaluation: Provider["resolveStringEvaluation"] = (...call) => this.resolve("string", ...call);
-  resolveNumberEvaluation: Provider["resolveNumberEvaluation"] = (...call) => this.resolve("number", ...call);
-  resolveObjectEvaluation: Provider["resolveObjectEvaluation"] = (...call) => this.resolve("object", ...call);
+  resolveBooleanEvaluation: Provider["resolveBooleanEvaluation"] = (flag, fallback, context, logger) =>
+    this.resolve("boolean", flag, fallback, context, logger);
+  resolveStringEvaluation: Provider["resolveStringEvaluation"] = (flag, fallback, context, logger) =>
+    this.resolve("string", flag, fallback, context, logger);
+  resolveNumberEvaluation: Provider["resolveNumberEvaluation"] = (flag, fallback, context, logger) =>
+    this.resolve("number", flag, fallback, context, logger);
+  resolveObjectEvaluation: Provider["resolveObjectEvaluation"] = (flag, fallback, context, logger) =>
+    this.resolve("object", flag, fallback, context, logger);
 
   private async start(context?: EvaluationContext): Promise<void> {
     this.open();
@@ -143,27 +167,52 @@ export class FeatureOpsProvider implements Provider {
     this.hooks.push(hook);
   }
 
-  private async resolve<T extends FlagValue>(type: FlagValueType, ...call: Call<T>): Promise<ResolutionDetails<T>> {
-    const [flag, fallback, context = {}, logger] = call;
+  private async resolve<T extends FlagValue>(
+    type: FlagValueType,
+    flag: string,
+    fallback: T,
+    context: EvaluationContext = {},
+    logger: Logger,
+  ): Promise<ResolutionDetails<T>> {
     this.open();
-    const [fields, local] = [flatten(context, this.log), this.local];
+    const { local } = this;
+    const fields = copyOf(context, this.log);
     if ((this.isInProcess || local) && ++this.evaluations % YIELD_EVERY === 0) await delay(0);
-    const answer: LocalAnswer | undefined = this.isInProcess
-      ? (this.remote.aheadOfRules(flag) ?? this.sync.answer(flag, fields) ?? this.sync.notReady(flag))
-      : undefined;
-    if (!answer && !local) {
-      if (this.remote.isHealthy && fields.anonymousId !== undefined) await this.reporter.publish(String(fields.anonymousId));
-      // The default's type decides what the caller takes: `getObjectValue` accepts any JSON value as its default.
-      const resolved = await this.remote.resolve(flag, fallback, typeof fallback in METHODS ? typeof fallback : type, fields);
-      // An edge runtime is too short-lived for rules to be of use.
-      if (host && this.isOpen && !this.isInProcess && this.remote.isHealthy) void this.sync.keepRefreshing();
-      return resolved;
+    if (local) {
+      const resolveLocally = local[METHODS[type]] as unknown as Resolver<T>;
+      return this.byOtherProvider(flag, fields, () => resolveLocally.call(local, flag, fallback, withTextKeys(context), logger));
     }
+
+    const answer = this.isInProcess ? (this.exactAnswer(flag, fields) ?? this.sync.notReady(flag)) : undefined;
+    if (!answer) return this.byNode(type, flag, fallback, sorted(fields));
+    const resolved = details(answer, fallback);
+    const { needsContext, reason } = answer;
+    // A node would otherwise enroll the sampled reads of a tripped flag, if it is resumed before they arrive.
+    const noExposure = reason === "STALE" || !(needsContext || reason === "SPLIT");
+    const read = { errorCode: resolved.errorCode, needsContext, noExposure, version: this.sync.held?.version };
+    const waiting = this.reporter.evaluatedPatiently(flag, resolved.variant, fields, read);
+    if (waiting) await waiting;
+    return resolved;
+  }
+
+  /** Undefined if it takes a node. */
+  private exactAnswer(flag: string, fields: Fields): LocalAnswer | undefined {
+    return this.remote.aheadOfRules(flag) ?? this.sync.answer(flag, fields);
+  }
+
+  private async byNode<T>(type: FlagValueType, flag: string, fallback: T, fields: Fields): Promise<ResolutionDetails<T>> {
+    if (this.remote.isHealthy && fields.anonymousId !== undefined) await this.reporter.publish(String(fields.anonymousId));
+    // The default's type decides what the caller takes: `getObjectValue` accepts any JSON value as its default.
+    const resolved = await this.remote.resolve(flag, fallback, typeof fallback in METHODS ? typeof fallback : type, fields);
+    this.keepRulesForOutages();
+    return resolved;
+  }
+
+  private async byOtherProvider<T>(flag: string, fields: Fields, resolve: () => Promise<ResolutionDetails<T>>): Promise<ResolutionDetails<T>> {
     let resolved: ResolutionDetails<T> | undefined;
     let errorCode: string | undefined;
     try {
-      const resolveLocally = local?.[METHODS[type]] as unknown as (...call: Call<T>) => Promise<ResolutionDetails<T>>;
-      resolved = answer ? details(answer, fallback) : await resolveLocally.call(local, flag, fallback, withTextKeys(context), logger);
+      resolved = await resolve();
       errorCode = resolved.errorCode;
       return resolved;
     } catch (error) {
@@ -171,11 +220,13 @@ export class FeatureOpsProvider implements Provider {
       throw error;
     } finally {
       // Another provider does not say whether an experiment chose the value.
-      // A node would otherwise enroll the sampled reads of a tripped flag, if it is resumed before they arrive.
-      const noExposure = answer && (answer.reason === "STALE" || !(answer.needsContext || answer.reason === "SPLIT"));
-      const read = { errorCode, needsContext: answer ? answer.needsContext : true, noExposure };
-      await this.reporter.evaluatedPatiently(flag, errorCode ? undefined : resolved?.variant, fields, read);
+      await this.reporter.evaluatedPatiently(flag, errorCode ? undefined : resolved?.variant, fields, { errorCode, needsContext: true });
     }
+  }
+
+  /** An edge runtime is too short-lived for rules to be of use. */
+  private keepRulesForOutages(): void {
+    if (host && this.isOpen && !this.isInProcess && this.remote.isHealthy) void this.sync.keepRefreshing();
   }
 
   /** Any use opens the provider, because OpenFeature does not initialize one that is set again after `close`. */

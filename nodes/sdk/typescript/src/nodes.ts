@@ -1,19 +1,13 @@
 // Sends a request to the first node that answers and is current.
+import { describeError, describeResponse, type Fault, fault, foreign, isNodesError, nodesAnswer } from "./failures.js";
 import { type Freshness, freshnessOf } from "./freshness.js";
 import type { Options } from "./options.js";
-
-/** An HTTP status, or this. 0 if there was no response. */
-type Fault = number | "UNKNOWN_ENVIRONMENT";
-
-export function fault(status: Fault, message: string): Error {
-  return Object.assign(new Error(message), { status });
-}
 
 /** No node gave an answer. */
 export class Unavailable extends Error {
   /** A node refused the token or does not know the environment. */
   readonly rejected: boolean;
-  /** A node timed out or asked for a pause. */
+  /** A server timed out or asked for a pause. */
   readonly busy: boolean;
 
   constructor(
@@ -32,10 +26,11 @@ export type Reply<T> = Freshness & { value: T };
 export interface Call<T> {
   path: string;
   body: () => BodyInit;
-  /** Throws if the answer is not a node's. `extend` starts the timeout again. */
+  /** Gets a success, or an error that a node wrote. Throws if a success is not a node's. `extend` starts the timeout again. */
   read: (response: Response, url: string, extend: () => void) => Promise<T>;
   timeoutMs: number;
-  headers?: Record<string, string>;
+  /** A function is called for each node, just before the request. */
+  headers?: Record<string, string> | (() => Record<string, string>);
   signal?: AbortSignal;
   /** Called when a node may have died, or is cut off. */
   onFailure?: () => void;
@@ -49,7 +44,8 @@ export interface Call<T> {
 export const BRIEFLY = 1 / 3;
 /** A failure that took this long, as when a host is gone, costs a caller as much as a timeout. */
 const SLOW_FAILURE_MS = 1_000;
-const MAX_MESSAGE_CHARACTERS = 300;
+/** Another node may answer, or this one later. */
+const NOT_NOW = [401, 403, 408, 429];
 const ABSOLUTE_URL = /^https?:\/\//;
 
 /** Unlike `sleep`, keeps a Node.js process alive. */
@@ -67,22 +63,6 @@ export function pause(failures: number, longest = 2_000): number {
   return (Math.min(100 * 2 ** failures, longest) * (1 + Math.random())) / 2;
 }
 
-/** A JSON error's message, or a short plain text. Empty for anything else, such as a proxy's error page. */
-function messageIn(body: string): string {
-  try {
-    const { errorDetails, message } = JSON.parse(body);
-    const explanation: unknown = errorDetails || message;
-    return typeof explanation === "string" ? explanation.slice(0, MAX_MESSAGE_CHARACTERS) : "";
-  } catch {
-    return body.length > MAX_MESSAGE_CHARACTERS || /<[a-z!?/]/i.test(body) ? "" : body;
-  }
-}
-
-/** One line about a failed response, for a warning. */
-export function describeResponse(status: number, body: string): string {
-  return `HTTP ${status} ${messageIn(body)}`.replace(/\s+/g, " ").trim();
-}
-
 /** In a browser, a path is on the page's origin. */
 function absoluteUrl(url: string): string {
   if (ABSOLUTE_URL.test(url)) return url;
@@ -94,12 +74,31 @@ function absoluteUrl(url: string): string {
 }
 
 async function readCheck(response: Response): Promise<void> {
-  const content = await response.text();
   // A node from before this endpoint lists those that it has.
-  if (response.status === 404 && content.includes("/ofrep/v1 ")) return;
-  const { errorCode, errorDetails } = content.startsWith("{") ? JSON.parse(content) : { errorCode: "GENERAL", errorDetails: undefined };
+  if (response.status === 404 && (await response.clone().text()).includes("/ofrep/v1 ")) return;
+  type Check = { errorCode?: string; errorDetails: string };
+  const isCheck = ({ environment, errorCode }: Record<string, unknown>): boolean => typeof environment === "string" || errorCode === "UNKNOWN_ENVIRONMENT";
+  const { errorCode, errorDetails } = await nodesAnswer<Check>(response, isCheck);
   if (errorCode === "UNKNOWN_ENVIRONMENT") throw fault(errorCode, errorDetails);
-  if (errorCode || !response.ok) throw new Error(errorDetails ?? `HTTP ${response.status} is not a node's answer`);
+}
+
+/** Follows only a redirect that keeps the request, such as one to HTTPS. A browser does not say which kind it got. */
+async function send(url: string, init: RequestInit): Promise<Response> {
+  const response = await fetch(url, { ...init, redirect: "manual" });
+  if (response.status !== 307 && response.status !== 308 && response.type !== "opaqueredirect") return response;
+  await response.body?.cancel();
+  return fetch(url, init).catch((error: Error) => {
+    throw new Error(`a gateway or proxy redirects the request (${describeError(error)})`);
+  });
+}
+
+/** Throws for an outage. What is left is a success, or a node's verdict on this request. */
+async function checkStatus(response: Response): Promise<void> {
+  const { ok, status } = response;
+  if (ok || status === 304) return;
+  const body = await response.clone().text();
+  if (!isNodesError(response, body)) throw foreign(response, body);
+  if (status >= 500 || NOT_NOW.includes(status)) throw fault(status, describeResponse(status, body));
 }
 
 /** Stays with a node until it fails or is stale. */
@@ -110,13 +109,14 @@ export class Nodes {
   /** The nodes whose last request was answered, so that a connection may be open. */
   private readonly connected = new Set<string>();
 
-  constructor({ url, token, environment }: Options) {
+  constructor({ url, token, environment }: Options, userAgent: string) {
     const listed = Array.isArray(url) ? url : String(url).split(",");
     this.urls = listed.map((one) => absoluteUrl(String(one).trim()).replace(/\/+$/, ""));
     if (this.urls.length === 0 || !this.urls.every((one) => ABSOLUTE_URL.test(one))) {
       throw new Error(`url '${url}' must start with http:// or https://`);
     }
     this.current = this.urls[0];
+    this.headers["x-user-agent"] = userAgent;
     if (token) this.headers.authorization = `Bearer ${token.trim()}`;
     if (environment) this.headers["flagd-selector"] = `source=${environment}`;
   }
@@ -156,8 +156,8 @@ export class Nodes {
         if (reply.isCurrent || call.acceptsStale) break;
         call.onFailure?.();
       } catch (error) {
-        const { message, status = 0 } = error as Error & { status?: Fault };
-        problems.push(`${url}: ${message}`);
+        const { status = 0 } = error as { status?: Fault };
+        problems.push(`${url}: ${describeError(error as Error)}`);
         faults.push(status);
         // fetch reports every network failure as a TypeError.
         if (status === 0 && this.connected.delete(url) && repeatable && error instanceof TypeError) {
@@ -182,11 +182,10 @@ export class Nodes {
     };
     signal?.addEventListener("abort", abort);
     try {
-      const init = { method: "POST", headers: { ...this.headers, ...headers }, body: body(), signal: request.signal };
-      const response = await fetch(url + path, init);
-      const { status } = response;
-      if (status < 500 && ![401, 403, 408, 429].includes(status)) return { ...freshnessOf(response, url), value: await read(response, url, extend) };
-      throw fault(status, describeResponse(status, await response.text()));
+      const allHeaders = { ...this.headers, ...(typeof headers === "function" ? headers() : headers) };
+      const response = await send(url + path, { method: "POST", headers: allHeaders, body: body(), signal: request.signal });
+      await checkStatus(response);
+      return { ...freshnessOf(response, url), value: await read(response, url, extend) };
     } catch (error) {
       throw request.signal.aborted ? fault(408, "timed out") : error;
     } finally {

@@ -1,5 +1,5 @@
 // OFREP's answer for one flag, and what it means to OpenFeature.
-import type { ErrorCode, EvaluationContext, FlagMetadata, ResolutionDetails } from "@openfeature/core";
+import type { ErrorCode, EvaluationContext, FlagMetadata, FlagValue, ResolutionDetails } from "@openfeature/core";
 import { RECEIPT } from "./context.js";
 
 export const PATH = "/ofrep/v1/evaluate/flags";
@@ -22,6 +22,17 @@ export interface Answer {
   };
 }
 
+/** What `allFlags` returns, by flag. The value is null where the code default applies. */
+export type AllFlags = Record<string, ResolutionDetails<FlagValue>>;
+
+/** Metadata of an answer whose attributes from Redis were expired (`STALE`) or missing (`UNAVAILABLE`). It is never reused. */
+export const STORE_STATUS = "featureopsFeatureStore";
+
+/** Whether a rule could not be checked, for lack of an attribute from Redis. */
+export function isUnchecked({ metadata }: Answer): boolean {
+  return metadata?.[STORE_STATUS] === "UNAVAILABLE";
+}
+
 /** Names the type that the caller takes. A node records no exposure for another. */
 export const TYPE_HEADER = "featureops-type";
 
@@ -39,6 +50,11 @@ export function expired({ key, metadata, featureops }: Answer): Answer {
 
 export function failure<T>(fallback: T, code: string, errorMessage: string): ResolutionDetails<T> {
   return { value: fallback, reason: "ERROR", errorCode: code as ErrorCode, errorMessage };
+}
+
+/** For a caller who takes a value of any type. */
+export function detailsOfAnyType(answer: Answer, isStale = false): ResolutionDetails<FlagValue> {
+  return details(answer, (answer.value ?? null) as FlagValue, isStale);
 }
 
 export function details<T>(answer: Answer, fallback: T, isStale = false): ResolutionDetails<T> {

@@ -9,6 +9,8 @@ export interface Options {
   token?: string;
   /** Default: the token's environment if it has only one, or else `production`. */
   environment?: string;
+  /** The name under which nodes list this application. Default: `OTEL_SERVICE_NAME`, or in a browser the page's host. */
+  appName?: string;
   /** How many outcomes, and how many distinct exposures, may wait. Default: 10,000. */
   maxQueue?: number;
   /** Limits a remote evaluation, the first load, a wait for room in the queue and the flush on close. Default: 5,000. */

@@ -2,8 +2,8 @@
 //
 // Tabs share the storage without a lock, so each batch has a key of its own, and no tab rewrites a shared list.
 // Two tabs may send the same batch, which counts once because it keeps its id.
+import type { Batch } from "./batch.js";
 import type { Options } from "./options.js";
-import type { Batch } from "./reporter.js";
 import { digest, type Storage } from "./storage.js";
 
 interface Entry {
@@ -31,7 +31,8 @@ function parse(text: string): Entry | undefined {
   try {
     const entry: Entry = JSON.parse(text);
     const { fields, events, metrics } = entry.batch;
-    const isValid = typeof fields.batchId === "string" && Number.isInteger(events) && events > 0 && Array.isArray(metrics);
+    const hasLists = [fields.evaluations, fields.outcomes, metrics].every(Array.isArray);
+    const isValid = typeof fields.batchId === "string" && Number.isInteger(events) && events > 0 && hasLists;
     return isValid && Number.isFinite(entry.savedAt) ? entry : undefined;
   } catch {
     return undefined;

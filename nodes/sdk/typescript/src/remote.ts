@@ -2,10 +2,11 @@
 import type { ResolutionDetails } from "@openfeature/server-sdk";
 import { RECOVERY_MS } from "./assignments.js";
 import { type Fields, RECEIPT, text } from "./context.js";
+import { nodesAnswer } from "./failures.js";
 import { type Freshness, RESTORED_MS, Timeline } from "./freshness.js";
-import type { Known, LastKnown } from "./last-known.js";
+import { isForEveryone, type Known, type LastKnown } from "./last-known.js";
 import { BRIEFLY, type Nodes, pause, type Reply, sleep, type Unavailable } from "./nodes.js";
-import { type Answer, details, expired, failure, PATH, TYPE_HEADER } from "./ofrep.js";
+import { type Answer, details, expired, failure, isUnchecked, PATH, STORE_STATUS, TYPE_HEADER } from "./ofrep.js";
 import type { Reporter } from "./reporter.js";
 import type { LocalAnswer } from "./rules.js";
 import type { Status } from "./status.js";
@@ -13,7 +14,8 @@ import type { Sync } from "./sync.js";
 
 type Exposure = { at: number; flag: string; variant?: string; fields: Fields; receipt: unknown };
 /** `body` is the request, which also names the context. */
-type Question<T> = { flag: string; fallback: T; type: string; fields: Fields; body: string };
+type Subject = { flag: string; fields: Fields; body: string };
+type Question<T> = Subject & { fallback: T; type: string };
 
 /** A node that dies loses the exposures in its queue. Those of its last seconds are reported again. */
 const REPLAY_MS = 10_000;
@@ -31,10 +33,21 @@ const REUSE_MS = 60_000;
 const UNROUTABLE_KEYS = ["", ".", ".."];
 const MAX_KEY_LENGTH = 1_024;
 
-async function read(response: Response): Promise<Answer> {
-  const answer = await response.json();
-  if (!((response.ok ? "reason" : "errorDetails") in answer)) throw new Error("not an OFREP answer");
-  return answer;
+function read(response: Response): Promise<Answer> {
+  const isAnswer = ({ key, reason, errorDetails }: Record<string, unknown>): boolean =>
+    response.ok ? typeof key === "string" && typeof reason === "string" : typeof errorDetails === "string";
+  return nodesAnswer(response, isAnswer);
+}
+
+/** A node that refuses the context gives only `errorDetails`. */
+type BulkAnswer = { flags?: Answer[]; errorDetails?: string };
+
+function readAll(response: Response): Promise<BulkAnswer> {
+  return nodesAnswer(response, ({ flags, errorDetails }) => (response.ok ? Array.isArray(flags) : typeof errorDetails === "string"));
+}
+
+function bodyOf(fields: Fields): string {
+  return JSON.stringify({ context: fields });
 }
 
 export class Remote {
@@ -97,20 +110,32 @@ export class Remote {
 
   /** The flags that are marked for clients. Undefined while no node answers. */
   async clientFlags(fields: Fields): Promise<Answer[] | undefined> {
-    if (this.outage?.busy) return undefined;
-    const readAll = async (response: Response): Promise<Answer[] | undefined> => (await response.json()).flags;
-    const body = (): string => JSON.stringify({ context: fields });
-    const headers = { "flagd-selector": this.nodes.selector("audience=clients"), [TYPE_HEADER]: "any" };
-    const call = { path: PATH, body, read: readAll, timeoutMs: this.timeoutMs, headers, repeatable: true, acceptsStale: this.isBehind };
-    const reply = await this.nodes.post(call).catch((error: Unavailable) => void this.failed(error));
-    if (reply) this.evaluated(reply);
-    return reply?.value;
+    return (await this.askForAll(fields, { "flagd-selector": this.nodes.selector("audience=clients") }))?.value.flags;
+  }
+
+  /** Every flag, from a node or else from memory. It reports no read, and throws if the flags are unknown. */
+  async allFlags(fields: Fields): Promise<{ answer: Answer; isStale: boolean }[]> {
+    const reply = await this.askForAll(fields, {});
+    const { assignments, held } = this.sync;
+    const body = bodyOf(fields);
+    if (reply && (reply.isCurrent || reply.position >= (held?.position ?? 0))) {
+      if (!reply.value.flags) throw new Error(`cannot evaluate the flags (${reply.value.errorDetails})`);
+      return reply.value.flags.map((answer) => {
+        const checked = this.checkedEarlier({ flag: answer.key, fields, body }, answer);
+        return { answer: checked ?? answer, isStale: checked !== undefined };
+      });
+    }
+
+    if (!held) throw new Error(`no node answers, and the provider has no rules (${this.outage?.message})`);
+    return assignments.withoutNotes(() => held.rules.keys.map((flag) => ({ answer: this.recalled({ flag, fields, body }), isStale: true })));
   }
 
   /** A node's answer for every context, such as a trip, that has not arrived in the rules yet. */
   aheadOfRules(flag: string): Answer | undefined {
-    const [known, { held }] = [this.lastKnown.forEveryone(flag), this.sync];
-    const isAhead = known && held && known.position >= held.position && held.at < known.at + RESTORED_MS;
+    const { held } = this.sync;
+    if (!held || this.lastKnown.sharedPosition < held.position) return undefined;
+    const known = this.lastKnown.forEveryone(flag);
+    const isAhead = known && known.position >= held.position && held.at < known.at + RESTORED_MS;
     return isAhead && !this.sync.isExpired(flag) ? known.answer : undefined;
   }
 
@@ -119,7 +144,7 @@ export class Remote {
     if (UNROUTABLE_KEYS.includes(key) || key.length > MAX_KEY_LENGTH) {
       return failure(fallback, "FLAG_NOT_FOUND", `flag '${key.slice(0, 100)}' does not exist`);
     }
-    const question = { flag, fallback, type, fields, body: JSON.stringify({ context: fields }) };
+    const question = { flag, fallback, type, fields, body: bodyOf(fields) };
     if (!this.sync.isFollowing) return this.ask(question);
     const name = JSON.stringify(flag) + question.body;
     if (this.asking.has(name)) await this.asking.get(name);
@@ -130,6 +155,17 @@ export class Remote {
     const asked = this.ask(question).finally(() => this.asking.delete(name));
     this.asking.set(name, asked);
     return asked;
+  }
+
+  /** Undefined while no node answers. */
+  private async askForAll(fields: Fields, selector: Record<string, string>): Promise<Reply<BulkAnswer> | undefined> {
+    if (this.outage?.busy) return undefined;
+    const headers = { ...selector, [TYPE_HEADER]: "any" };
+    const call = { path: PATH, body: () => bodyOf(fields), read: readAll, timeoutMs: this.timeoutMs, headers, repeatable: true };
+    const reply = await this.nodes.post({ ...call, acceptsStale: this.isBehind }).catch((error: Unavailable) => void this.failed(error));
+    if (reply) this.evaluated(reply);
+    // For an unknown environment, a node answers with no flags.
+    return this.outage ? undefined : reply;
   }
 
   private async ask<T>(question: Question<T>): Promise<ResolutionDetails<T>> {
@@ -153,11 +189,13 @@ export class Remote {
     const [{ value: answer, position }, isInOrder] = [reply, this.timeline.advance(reply)];
     const newer = isInOrder && reply.isCurrent ? undefined : this.remembered(question, position);
     if (newer) return this.serve(question, newer, true);
-    const kept = this.keepAssignment(question, answer);
+    const isGuess = isUnchecked(answer) && !isForEveryone(answer);
+    const kept = isGuess ? this.checkedEarlier(question, answer) : this.keepAssignment(question, answer);
     if (kept) return this.serve(question, kept, true);
     // A mismatch is about this call, not about the flag.
-    if (isInOrder && answer.errorCode !== "TYPE_MISMATCH") {
-      const isReusable = this.sync.isFollowing && reply.isCurrent && position >= this.sync.changedAt && !answer.errorCode;
+    if (isInOrder && !isGuess && answer.errorCode !== "TYPE_MISMATCH") {
+      const isSound = reply.isCurrent && !answer.errorCode && !answer.metadata?.[STORE_STATUS];
+      const isReusable = this.sync.isFollowing && isSound && position >= this.sync.changedAt;
       this.lastKnown.put(flag, body, "targetingKey" in fields, { answer, position, at, digest: isReusable ? this.sync.held?.version : undefined });
     }
     const resolved = details(answer, fallback);
@@ -165,6 +203,13 @@ export class Remote {
     if (receipt) this.exposures.push({ at, flag, variant: answer.variant, fields, receipt });
     if (this.exposures.length > REPLAY_MAX) this.exposures.shift();
     return resolved;
+  }
+
+  /** In place of an answer that could not check a rule: the last one that could, unless the rules have changed since. */
+  private checkedEarlier(subject: Subject, answer: Answer): Answer | undefined {
+    if (!isUnchecked(answer) || isForEveryone(answer) || !this.sync.held) return undefined;
+    const known = this.known(subject);
+    return known && known.position >= this.sync.changedAt ? known.answer : undefined;
   }
 
   /** Notes a server's assignment, or replaces one that moves a visitor whom it may not have heard of. */
@@ -199,12 +244,12 @@ export class Remote {
     this.nextAttempt = performance.now() + this.timeoutMs + ATTEMPT_MS;
   }
 
-  private known({ flag, body, fields }: Question<unknown>): Known | undefined {
+  private known({ flag, body, fields }: Subject): Known | undefined {
     return this.lastKnown.get(flag, body, "targetingKey" in fields);
   }
 
   /** The newer of the last known answer and that of the rules, as far as they are from beyond this position. */
-  private remembered(question: Question<unknown>, beyond = -1): LocalAnswer | undefined {
+  private remembered(question: Subject, beyond = -1): LocalAnswer | undefined {
     const [known, { held }] = [this.known(question), this.sync];
     const hasRules = held !== undefined && held.position > beyond;
     const ruled = hasRules && held.position > (known?.position ?? -1) ? this.sync.answerInOutage(question.flag, question.fields, false) : undefined;
@@ -213,10 +258,17 @@ export class Remote {
     return ageMs > (known.answer.featureops?.staleAfterMs ?? Infinity) ? expired(known.answer) : known.answer;
   }
 
+  /** The best answer without a node, or an error. */
+  private recalled(subject: Subject): LocalAnswer {
+    const answer = this.remembered(subject) ?? this.sync.answerInOutage(subject.flag, subject.fields);
+    const errorDetails = `no node answers, and this context has no last known value (${this.outage?.message})`;
+    return answer ?? { key: subject.flag, errorDetails };
+  }
+
   private async recall<T>(question: Question<T>): Promise<ResolutionDetails<T>> {
-    const answer = this.remembered(question) ?? this.sync.answerInOutage(question.flag, question.fields);
-    if (answer) return this.serve(question, answer, true);
-    return failure(question.fallback, "GENERAL", `no node answers, and this context has no last known value (${this.outage?.message})`);
+    const answer = this.recalled(question);
+    const isUnknown = answer.errorDetails !== undefined && answer.errorCode === undefined;
+    return isUnknown ? details(answer, question.fallback) : this.serve(question, answer, true);
   }
 
   /** Reports the read, because no node saw it. */
@@ -255,7 +307,7 @@ export class Remote {
   private failed(error: Unavailable): void {
     this.outage = error;
     this.probe();
-    this.status.failed(this, error);
+    this.status.failed(this, error, this.sync.held !== undefined || !this.lastKnown.isEmpty, true);
   }
 
   private recover(): void {

@@ -1,14 +1,25 @@
-// Sends events in batches. A batch keeps its id across retries, so it counts once.
-import { type Attributes, bytes, type Fields, flatten, RECEIPT, reportable, text } from "./context.js";
-import { delay, describeResponse, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
+// Queues reads and outcomes, and sends them in batches until a node has answered for each.
+import { type Batch, batchOf, halves, randomId, stamped } from "./batch.js";
+import { type Attributes, EVENT_ID, eventFields, type Fields, RECEIPT, reportable, text } from "./context.js";
+import { describeResponse, nodesAnswer } from "./failures.js";
+import { delay, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
 import { type Log, type Options, timeout } from "./options.js";
 import type { Outbox } from "./outbox.js";
+import { type Event, type Kind, Queue } from "./queue.js";
+import { Reported } from "./reported.js";
 
-/** `samples` and `counts` are reads that no experiment chose, with and without their context. */
-type Kind = "exposures" | "samples" | "counts" | "outcomes";
-type Event = { kind: Kind; body: string; count: number; at: number };
-export type Batch = { fields: Attributes; events: number; metrics: string[] };
 type Verdict = { index: number; verdict: string; detail: string; stored?: boolean };
+type Receipt = { verdicts: Verdict[]; duplicate: boolean };
+/** A batch that no node has answered for. */
+type Pending = {
+  batch: Batch;
+  /** A node may have counted it, as when the reply was cut. */
+  mayHaveArrived: boolean;
+  /** When a gateway first refused it as too large. */
+  tooLargeSince?: number;
+  /** The other parts of a batch with this id that may have arrived whole. */
+  rest?: Pending[];
+};
 
 /** What a provider knows about a read. */
 export interface Read {
@@ -19,6 +30,8 @@ export interface Read {
   /** No experiment chose the value, and the node need not evaluate the flag again. */
   noExposure?: boolean;
   errorCode?: string;
+  /** The version of the rules, if they alone chose the value. */
+  version?: string;
   at?: number;
 }
 
@@ -26,38 +39,39 @@ const PATH = "/featureops.v1.TrackingService/ReportActivity";
 const LINGER_MS = 250;
 /** Shared by the nodes, so that a flush of 5 s gets past one that hangs. */
 const REQUEST_MS = 6_000;
-const BATCH_EVENTS = 4_096;
+/** The halves of a batch that has arrived could count twice. A limit that lasts this long has also stopped its earlier attempts. */
+const LASTING_LIMIT_MS = 30_000;
 /** How many batches a closing page can send. */
 const UNLOAD_BATCHES = 4;
-/** Nodes predict the impact of a change from these contexts, and compare their variants with their own. */
+/** In each batch. Nodes predict the impact of a change from these contexts, and compare their variants with their own. */
 const MAX_SAMPLES = 100;
 /** Distinct flags and variants. Only an application that makes up keys has more, and those are not counted. */
 const MAX_COUNTS = 20_000;
-const MAX_COUNT = 2 ** 32 - 1;
-const EVENT_ID = "featureopsEventId";
+const MAX_KEY_LENGTH = 1_024;
 const MISTAKES = ["UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM", "MISSING_VALUE"];
 
-function stamped({ fields }: Batch): string {
-  return JSON.stringify({ ...fields, sendTime: new Date().toISOString() });
+/** A context with `anonymousId` links a visitor to a user. */
+function isExposure(fields: Fields, { receipt, needsContext, errorCode }: Read): boolean {
+  return fields.anonymousId !== undefined || (errorCode === undefined && Boolean(receipt || needsContext));
 }
 
-/** React Native has no `crypto`, and pages without TLS no `randomUUID`. The time keeps weak generators apart. */
-function randomId(): string {
-  const weak = (): number[] => [Date.now(), Math.random(), Math.random()];
-  return (globalThis.crypto?.getRandomValues?.(new Uint32Array(4)) ?? weak()).join("-").padEnd(16, "-");
+/** Whether the request surely reached no node that could count it. */
+function wasTurnedAway({ faults }: Unavailable): boolean {
+  return faults.every((fault) => fault === "GATEWAY" || fault === 413 || fault === 429);
 }
 
 export class Reporter {
   dropped = 0;
   /** Starts the id of each batch, so that a server can learn this clock's offset. */
   private readonly sender = randomId();
-  private readonly queue = new Map<string | number, Event>();
-  private readonly sizes = { exposures: 0, samples: 0, counts: 0, outcomes: 0 };
-  private readonly batches: Batch[] = [];
+  private readonly queue: Queue;
+  private readonly reported = new Reported();
+  private readonly pending: Pending[] = [];
   /** By user: how many events had been queued with their last exposure. */
   private readonly exposed = new Map<unknown, number>();
-  private added = 0;
   private finished = 0;
+  /** The reads whose contexts were offered as samples since the last batch. */
+  private sampled = 0;
   /** `dropped` at the end of the previous flush. */
   private droppedBefore = 0;
   /** When the first of the latest failed attempts began. */
@@ -72,13 +86,15 @@ export class Reporter {
     private readonly log: Log,
     private readonly batchBytes: number,
     private readonly outbox?: Outbox,
-  ) {}
+  ) {
+    this.queue = new Queue({ exposures: this.maxQueue, outcomes: this.maxQueue, samples: Infinity, counts: MAX_COUNTS });
+  }
 
   track(name: string, context: Attributes = {}, { value: given, ...details }: Attributes = {}): void {
     const value = typeof given === "string" && given.trim() ? Number(given) : given;
     const metric = text(name);
-    const { [EVENT_ID]: id, ...attributes } = { ...context, ...details };
-    const { targetingKey: unit, ...fields } = flatten({ ...attributes, targetingKey: context.targetingKey }, this.log);
+    const id = { ...context, ...details }[EVENT_ID];
+    const { targetingKey: unit, ...fields } = eventFields(context, details, this.log);
     if (value !== undefined && !Number.isFinite(value)) {
       return this.drop(1, `the value of '${metric}' must be a finite number`);
     }
@@ -88,18 +104,14 @@ export class Reporter {
     const isId = typeof id === "string" || typeof id === "bigint" || Number.isSafeInteger(id);
     if (!isId && id !== undefined && id !== null) this.log.once(`the ${EVENT_ID} of '${metric}' is left out: it must be text or a whole number`);
     const outcome = { metric: text(metric.slice(0, 1_024)), unit, value, attributes: reportable(fields, this.log) };
-    this.add("outcomes", { ...outcome, id: isId ? text(id) : undefined });
+    this.add("outcomes", { ...outcome, id: isId ? text(id) : undefined }, Date.now());
   }
 
-  evaluated(key: string, variant: string | undefined, fields: Fields, read: Read): void {
-    const [flag, kind] = [text(String(key).slice(0, 1_024)), this.kindOf(fields, read)];
-    const wrongType = read.errorCode === "TYPE_MISMATCH" || undefined;
-    const noExposure = kind === "counts" || read.noExposure || read.errorCode !== undefined || undefined;
-    const context = kind === "counts" ? undefined : { ...reportable(fields, this.log), [RECEIPT]: read.receipt };
-    this.add(kind, { flag, variant, context, noExposure, wrongType }, read.at);
-    if (kind !== "exposures" || read.receipt) return;
-    this.exposed.set(fields.targetingKey, this.added);
-    if (this.exposed.size > this.maxQueue) this.exposed.delete(this.exposed.keys().next().value);
+  evaluated(flag: string, variant: string | undefined, fields: Fields, read: Read): void {
+    const at = read.at ?? Date.now();
+    if (isExposure(fields, read)) this.expose(flag, variant, fields, read, at);
+    else if (this.queue.sizes.samples < MAX_SAMPLES && this.sampled++ < MAX_SAMPLES) this.addRead("samples", flag, variant, fields, read, at);
+    else this.count(flag, variant, read, at);
   }
 
   /** Waits for a visitor's queued exposures. A node must have them to keep the variant at the sign-in. */
@@ -109,12 +121,16 @@ export class Reporter {
     if (isQueued && this.failingSince === undefined) await this.drain(timeout(this.options) / 5);
   }
 
-  /** As `evaluated`, but a full queue first waits for a node that is taking events, so that a fast loop loses none. */
-  async evaluatedPatiently(flag: string, variant: string | undefined, fields: Fields, read: Read): Promise<void> {
-    while (this.kindOf(fields, read) === "exposures" && this.isCrowded && performance.now() < this.patienceEnd) {
-      await (this.makingRoom ??= this.makeRoom());
+  /**
+   * As `evaluated`, but a full queue first waits for a node that is taking events, so that a fast loop loses none.
+   * Returns a promise only if it waits.
+   */
+  evaluatedPatiently(flag: string, variant: string | undefined, fields: Fields, read: Read): Promise<void> | undefined {
+    if (this.isCrowded && isExposure(fields, read) && performance.now() < this.patienceEnd) {
+      return (this.makingRoom ??= this.makeRoom()).then(() => this.evaluatedPatiently(flag, variant, fields, read));
     }
     this.evaluated(flag, variant, fields, read);
+    return undefined;
   }
 
   /** Resolves to false on timeout, and if an event was dropped since the previous flush. */
@@ -145,7 +161,8 @@ export class Reporter {
     if (unsent > 0) this.drop(unsent, `${unsent} were not acknowledged before shutdown`);
     this.interrupt();
     this.queue.clear();
-    this.batches.length = this.sizes.exposures = this.sizes.samples = this.sizes.counts = this.sizes.outcomes = 0;
+    this.reported.clear();
+    this.pending.length = this.sampled = 0;
     this.finished = this.added;
   }
 
@@ -162,8 +179,11 @@ export class Reporter {
 
   /** Starts requests that outlive the page. If the page survives, the usual retries continue. */
   sendBeforeUnload(isOutageKnown = false): void {
-    while (this.queue.size > 0 && this.batches.length < UNLOAD_BATCHES) this.batches.push(this.nextBatch());
-    for (const batch of this.batches.slice(0, UNLOAD_BATCHES)) this.nodes.beacon(PATH, stamped(batch));
+    while (!this.queue.isEmpty && this.pending.length < UNLOAD_BATCHES) this.pending.push(this.nextBatch());
+    for (const pending of this.pending.slice(0, UNLOAD_BATCHES)) {
+      pending.mayHaveArrived = true;
+      this.nodes.beacon(PATH, stamped(pending.batch));
+    }
     const isOutage = isOutageKnown || this.failingSince !== undefined;
     const endangeredEvents = this.saveAll(isOutage ? 0 : UNLOAD_BATCHES);
     if (endangeredEvents > 0) this.log.once("some events are lost if the page closes now: the storage is full or missing");
@@ -174,10 +194,10 @@ export class Reporter {
     if (!this.outbox) return;
     const { batches, expiredEvents } = this.outbox.load();
     if (expiredEvents > 0) this.drop(expiredEvents, `${expiredEvents} from an earlier page were not acknowledged within an hour`);
-    const heldIds = new Set(this.batches.map(({ fields }) => fields.batchId));
+    const heldIds = new Set(this.pending.map(({ batch }) => batch.fields.batchId));
     for (const batch of batches.filter(({ fields }) => !heldIds.has(fields.batchId))) {
-      this.batches.push(batch);
-      this.added += batch.events;
+      this.pending.push({ batch, mayHaveArrived: true });
+      this.queue.added += batch.events;
       this.sendSoon();
     }
   }
@@ -185,14 +205,25 @@ export class Reporter {
   /** Saves waiting events until the storage is full. Returns how many are neither saved nor in the first `sentBatches` batches. */
   private saveAll(sentBatches: number): number {
     let unsavedEvents = this.added - this.finished;
-    for (let index = 0; this.outbox && (index < this.batches.length || this.queue.size > 0); index++) {
-      const batch = (this.batches[index] ??= this.nextBatch());
+    for (let index = 0; this.outbox && (index < this.pending.length || !this.queue.isEmpty); index++) {
+      const pending = (this.pending[index] ??= this.nextBatch());
       const isSent = index < sentBatches;
-      const isSaved = this.outbox.save(batch, isSent);
+      const isSaved = this.save(pending, isSent);
       if (!isSaved && !isSent) break;
-      unsavedEvents -= batch.events;
+      unsavedEvents -= pending.batch.events;
     }
     return unsavedEvents;
+  }
+
+  /** Another page may send a saved batch. */
+  private save(pending: Pending, isProbablyDelivered: boolean): boolean {
+    const isSaved = this.outbox?.save(pending.batch, isProbablyDelivered) ?? false;
+    pending.mayHaveArrived ||= isSaved;
+    return isSaved;
+  }
+
+  private get added(): number {
+    return this.queue.added;
   }
 
   private get maxQueue(): number {
@@ -201,7 +232,8 @@ export class Reporter {
 
   /** `track` cannot wait, so the evaluation before it leaves room for its outcomes. */
   private get isCrowded(): boolean {
-    return this.finished < this.added && (this.sizes.exposures >= this.maxQueue || this.sizes.outcomes > this.maxQueue / 2);
+    const { exposures, outcomes } = this.queue.sizes;
+    return this.finished < this.added && (exposures >= this.maxQueue || outcomes > this.maxQueue / 2);
   }
 
   private get patienceEnd(): number {
@@ -221,30 +253,41 @@ export class Reporter {
     this.makingRoom = undefined;
   }
 
-  /** A context with `anonymousId` links a visitor to a user. */
-  private kindOf(fields: Fields, { receipt, needsContext, errorCode }: Read): Kind {
-    if (fields.anonymousId !== undefined || (errorCode === undefined && (receipt || needsContext))) return "exposures";
-    return this.sizes.samples < MAX_SAMPLES ? "samples" : "counts";
+  private expose(flag: string, variant: string | undefined, fields: Fields, read: Read, at: number): void {
+    const { version } = read;
+    const exposure = version !== undefined && fields.anonymousId === undefined ? { variant, fields, version, at } : undefined;
+    if (exposure && this.reported.has(flag, exposure)) return this.count(flag, variant, read, at);
+    const event = this.addRead("exposures", flag, variant, fields, read, at);
+    if (!event || read.receipt) return;
+    if (exposure) this.reported.note(flag, exposure, event.bytes);
+
+    this.exposed.set(fields.targetingKey, this.added);
+    if (this.exposed.size <= 2 * this.maxQueue) return;
+    for (const user of [...this.exposed.keys()].slice(0, this.maxQueue)) this.exposed.delete(user);
   }
 
-  /** Each kind has its own limit, so none can displace another. */
-  private add(kind: Kind, event: Attributes, at = Date.now()): void {
-    const body = JSON.stringify(event);
-    const key = kind === "outcomes" ? this.added : body;
-    const queued = this.queue.get(key);
-    if (queued) {
-      queued.count = Math.min(queued.count + 1, MAX_COUNT);
-      queued.at = Math.min(queued.at, at);
-    } else if (kind === "counts" && this.sizes.counts >= MAX_COUNTS) {
-      this.log.once("some reads are not counted: too many different flags are waiting");
-    } else if ((kind === "exposures" || kind === "outcomes") && this.sizes[kind] >= this.maxQueue) {
-      this.drop(1, "the queue is full; check that the server is reachable, or raise maxQueue");
-    } else {
-      this.queue.set(key, { kind, body, count: 1, at });
-      this.sizes[kind] += 1;
-      this.added += 1;
-    }
+  private count(flag: string, variant: string | undefined, { errorCode }: Read, at: number): void {
+    const isRightType = errorCode !== "TYPE_MISMATCH";
+    if (isRightType && this.queue.increment(flag, variant)) return this.sendSoon();
+    const event = this.addRead("counts", flag, variant, undefined, { errorCode, noExposure: true }, at);
+    if (event && isRightType && event.fields.flag === flag) this.queue.keepCounter(flag, variant, event);
+  }
+
+  private addRead(kind: Kind, key: string, variant: string | undefined, fields: Fields | undefined, read: Read, at: number): Event | undefined {
+    const flag = text(String(key).slice(0, MAX_KEY_LENGTH));
+    const wrongType = read.errorCode === "TYPE_MISMATCH" || undefined;
+    const noExposure = read.noExposure || read.errorCode !== undefined || undefined;
+    let context = fields && reportable(fields, this.log);
+    if (context && (read.receipt || RECEIPT in context)) context = { ...context, [RECEIPT]: read.receipt };
+    return this.add(kind, { flag, variant, context, noExposure, wrongType }, at);
+  }
+
+  private add(kind: Kind, fields: Attributes, at: number): Event | undefined {
+    const event = this.queue.add(kind, fields, at);
+    if (!event && kind === "counts") this.log.once("some reads are not counted: too many different flags are waiting");
+    else if (!event) this.drop(1, "the queue is full; check that the server is reachable, or raise maxQueue");
     this.sendSoon();
+    return event;
   }
 
   private sendSoon(): void {
@@ -256,71 +299,100 @@ export class Reporter {
     });
   }
 
-  private nextBatch(): Batch {
-    const events: Record<"evaluations" | "outcomes", Attributes[]> = { evaluations: [], outcomes: [] };
-    let size = 0;
-    for (const [key, { kind, body, count, at }] of this.queue) {
-      this.queue.delete(key);
-      this.sizes[kind] -= 1;
-      const event = { ...JSON.parse(body), eventTime: new Date(at).toISOString() };
-      if (kind === "outcomes") events.outcomes.push(event);
-      else events.evaluations.push({ ...event, count });
-      size += bytes(body);
-      if (size >= this.batchBytes || events.evaluations.length + events.outcomes.length >= BATCH_EVENTS) break;
-    }
-    const batchId = `${this.sender}~${randomId()}`;
-    return {
-      fields: { environment: this.options.environment ?? "", batchId, ...events },
-      events: events.evaluations.length + events.outcomes.length,
-      metrics: events.outcomes.map((outcome) => String(outcome.metric)),
-    };
+  private nextBatchId(): string {
+    return `${this.sender}~${randomId()}`;
+  }
+
+  private nextBatch(): Pending {
+    this.sampled = 0;
+    const fields = { environment: this.options.environment ?? "", batchId: this.nextBatchId(), ...this.queue.take(this.batchBytes) };
+    return { batch: batchOf(fields), mayHaveArrived: false };
   }
 
   private async send(): Promise<void> {
     if (this.sending) return;
     const [target, { signal }] = [this.added, (this.sending = new AbortController())];
     for (let failures = 0; this.finished < target; ) {
-      const batch = (this.batches[0] ??= this.nextBatch());
+      const pending = (this.pending[0] ??= this.nextBatch());
       const start = performance.now();
-      const isDone = await this.deliver(batch, signal);
-      this.failingSince = isDone ? undefined : (this.failingSince ?? start);
-      if (isDone) this.outbox?.remove(batch);
-      // A phone's app ends without notice.
-      else if (failures === 0) this.outbox?.save(batch, false);
-      if (!isDone) await sleep(pause(failures++));
+      const error = await this.deliver(pending, signal);
       if (signal.aborted) return;
-      if (isDone) {
-        this.batches.shift();
-        this.finished += batch.events;
+      if (!error) {
+        this.finish(pending);
+        this.failingSince = undefined;
         failures = 0;
+        continue;
       }
+
+      if (error.faults.includes(413) && this.halve(pending)) {
+        this.log.once(`sending events in smaller batches (${error.message})`);
+        continue;
+      }
+      this.log.once(`cannot report events (${error.message}); retrying`);
+      this.failingSince ??= start;
+      // A phone's app ends without notice.
+      if (failures === 0) this.save(pending, false);
+      await sleep(pause(failures++));
+      if (signal.aborted) return;
     }
     this.sending = undefined;
     if (this.finished < this.added) this.sendSoon();
   }
 
-  /** Resolves to false if the batch should be sent again. */
-  private async deliver(batch: Batch, signal: AbortSignal): Promise<boolean> {
+  private finish(pending: Pending): void {
+    const index = this.pending.indexOf(pending);
+    if (index < 0) return;
+    this.pending.splice(index, 1);
+    this.outbox?.remove(pending.batch);
+    this.finished += pending.batch.events;
+  }
+
+  /** Replaces the first batch, which is too large for a gateway. False if it has to wait as it is. */
+  private halve(pending: Pending): boolean {
+    const { batch, mayHaveArrived } = pending;
+    const tooLargeSince = (pending.tooLargeSince ??= performance.now());
+    if (batch.events < 2 || (mayHaveArrived && performance.now() - tooLargeSince < LASTING_LIMIT_MS)) return false;
+    const [first, second] = halves(batch, this.nextBatchId()).map((half): Pending => ({ batch: half, mayHaveArrived: false, tooLargeSince }));
+    if (mayHaveArrived || pending.rest) first.rest = [second, ...(pending.rest ?? [])];
+    this.outbox?.remove(batch);
+    this.pending.splice(0, 1, first, second);
+    return true;
+  }
+
+  /** Resolves to the error if the batch should be sent again. */
+  private async deliver(pending: Pending, signal: AbortSignal): Promise<Unavailable | undefined> {
+    const { batch, rest = [] } = pending;
+    let isFirstAttempt = !pending.mayHaveArrived;
+    const onFailure = (): void => void (isFirstAttempt = false);
     const read = async (response: Response): Promise<void> => {
-      const content = await response.text();
-      if (!response.ok) return this.drop(batch.events, describeResponse(response.status, content));
-      for (const { index, verdict, detail, stored } of JSON.parse(content).verdicts as Verdict[]) {
+      if (!response.ok) return this.reject(batch, describeResponse(response.status, await response.text()));
+      const isReceipt = (content: Attributes): boolean => Array.isArray(content.verdicts) && typeof content.duplicate === "boolean";
+      const { verdicts, duplicate } = await nodesAnswer<Receipt>(response, isReceipt);
+      // Only the whole batch can have brought this id to a node.
+      if (duplicate && isFirstAttempt) for (const part of rest) this.finish(part);
+      for (const { index, verdict, detail, stored } of verdicts) {
         if (!MISTAKES.includes(verdict)) continue;
         const reason = `'${batch.metrics[index]}': ${detail}`;
         if (stored) this.log.once(reason);
         else this.drop(1, reason);
       }
     };
+
     try {
-      await this.nodes.post({ path: PATH, body: () => stamped(batch), read, timeoutMs: REQUEST_MS, signal });
-      return true;
-    } catch (error) {
-      const { message, rejected } = error as Unavailable;
-      if (signal.aborted) return false;
-      if (rejected) this.drop(batch.events, message);
-      else this.log.once(`cannot report events (${message}); retrying`);
-      return rejected;
+      await this.nodes.post({ path: PATH, body: () => stamped(batch), read, timeoutMs: REQUEST_MS, signal, onFailure });
+      return undefined;
+    } catch (caught) {
+      const error = caught as Unavailable;
+      pending.mayHaveArrived ||= !wasTurnedAway(error);
+      if (signal.aborted || !error.rejected) return error;
+      this.reject(batch, error.message);
+      return undefined;
     }
+  }
+
+  private reject(batch: Batch, reason: string): void {
+    this.reported.clear();
+    this.drop(batch.events, reason);
   }
 
   private drop(events: number, reason: string): void {

@@ -46,12 +46,14 @@ export class Status {
     this.announce();
   }
 
-  failed(job: object, error: Unavailable, hasValues = true): void {
+  /** Without values, a job fails at once, unless it `canServe` all the same. */
+  failed(job: object, error: Unavailable, hasValues: boolean, canServe = hasValues): void {
     const { since = performance.now(), state } = this.problems.get(job) ?? READY;
     const message = error.rejected ? `a node refuses this provider (${error.message})` : `no node answers (${error.message})`;
-    const isError = error.rejected || !hasValues || state === "Error" || performance.now() - since >= GRACE_MS;
-    const errorCode = hasValues || error.rejected ? "GENERAL" : "PROVIDER_NOT_READY";
-    this.problems.set(job, isError ? { state: "Error", message, errorCode, since } : { state: "Stale", message: `${message}; serving last known values`, since });
+    const isError = error.rejected || !canServe || state === "Error" || performance.now() - since >= GRACE_MS;
+    const errorCode = canServe || error.rejected ? "GENERAL" : "PROVIDER_NOT_READY";
+    const served = hasValues ? "last known values" : "fallback values";
+    this.problems.set(job, isError ? { state: "Error", message, errorCode, since } : { state: "Stale", message: `${message}; serving ${served}`, since });
     this.announce();
   }
 

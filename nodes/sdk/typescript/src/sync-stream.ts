@@ -1,7 +1,7 @@
 // A node's sync stream, read over HTTP, because flagd's gRPC client sends no token and knows one address.
 import type { Fields } from "./context.js";
-import { fault } from "./nodes.js";
-import type { Document } from "./rules.js";
+import { describeResponse, fault, foreign, isNodesError } from "./failures.js";
+import type { Difference, Document } from "./rules.js";
 import type { SetsUpdate } from "./user-sets.js";
 
 export interface NodeStatus {
@@ -16,22 +16,31 @@ export interface NodeStatus {
   /** The digest of its user sets, if it sends any. */
   sets?: string | null;
 }
-export type Message = { status: NodeStatus } | { sets: SetsUpdate } | { document: Document; context: Fields };
+export type Message =
+  | { status: NodeStatus }
+  | { sets: SetsUpdate }
+  | { document: Document; context: Fields }
+  | { difference: Difference; context: Fields };
+
+/** The node sent a change that does not fit the rules that are held. */
+export class Mismatch extends Error {}
 
 export const PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags";
 /** A Connect message starts with a byte of flags and four of length. */
 const PREFIX_BYTES = 5;
 const MESSAGE = '{"providerId":"featureops-sdk"}';
 export const REQUEST = String.fromCharCode(0, 0, 0, 0, MESSAGE.length) + MESSAGE;
+const MEDIA_TYPE = "application/connect+json";
 const MAX_MESSAGE_BYTES = 256 << 20;
 const STATUSES: Record<string, number> = { unauthenticated: 401, permission_denied: 403 };
 
 /** The node sends only what differs from these digests. Without the second, it sends no user sets. */
 export function headers(digest: string | undefined, setsDigest: string | undefined): Record<string, string> {
   return {
-    "content-type": "application/connect+json",
+    "content-type": MEDIA_TYPE,
     "featureops-sync": "2",
     "featureops-operators": "1",
+    "featureops-differences": "1",
     ...(digest && { "featureops-rules": digest }),
     ...(setsDigest && { "featureops-sets": setsDigest }),
   };
@@ -40,13 +49,22 @@ export function headers(digest: string | undefined, setsDigest: string | undefin
 function parse(text: string): Message {
   const { flagConfiguration, syncContext = {}, error } = JSON.parse(text);
   if (flagConfiguration === undefined) throw fault(STATUSES[error?.code] ?? 0, error?.message ?? "the sync stream ended");
-  const content = JSON.parse(flagConfiguration);
-  return content.status || content.sets ? content : { document: content, context: syncContext };
+  let content;
+  try {
+    content = JSON.parse(flagConfiguration);
+  } catch {
+    throw new Mismatch("the rules are not valid JSON");
+  }
+  if (content.status || content.sets) return content;
+  return "difference" in content ? { difference: content.difference, context: syncContext } : { document: content, context: syncContext };
 }
 
 /** Throws when the stream ends. */
 export async function* messages(response: Response, onData: () => void): AsyncGenerator<Message> {
-  if (!response.ok) throw new Error(`HTTP ${response.status}`);
+  if (!response.ok || !response.headers.get("content-type")?.startsWith(MEDIA_TYPE)) {
+    const body = await response.text();
+    throw isNodesError(response, body) ? new Error(describeResponse(response.status, body)) : foreign(response, body);
+  }
   let [chunks, size, end]: [Uint8Array[], number, number] = [[], 0, PREFIX_BYTES];
   for await (const chunk of response.body as unknown as AsyncIterable<Uint8Array>) {
     onData();

@@ -3,14 +3,16 @@ import { Assignments } from "./assignments.js";
 import type { Fields } from "./context.js";
 import { SILENCE_MS, Timeline } from "./freshness.js";
 import { type Call, type Nodes, pause, type Reply, sleep, Unavailable } from "./nodes.js";
-import type { Answer } from "./ofrep.js";
+import { type Answer, STORE_STATUS } from "./ofrep.js";
 import type { Held, RulesFile } from "./rules-file.js";
-import { type LocalAnswer, Rules } from "./rules.js";
+import { type Difference, isDifference, type LocalAnswer, Rules } from "./rules.js";
 import type { Status } from "./status.js";
-import { headers, type Message, messages, type NodeStatus, PATH, REQUEST } from "./sync-stream.js";
+import { headers, type Message, messages, Mismatch, type NodeStatus, PATH, REQUEST } from "./sync-stream.js";
 import { CAN_USE_SETS, NO_SETS, type SetsUpdate, UserSets } from "./user-sets.js";
 
 type Follower = { status: Status; onHang: (error: Unavailable) => void };
+/** What a node has sent of an update so far. `difference` is not yet applied to `rules`. */
+type Received = Partial<Held> & { difference?: Difference };
 
 /** Often enough that an outage soon after a trip does not undo it. */
 const REFRESH_MS = 3_000;
@@ -26,6 +28,12 @@ const HASHES_PER_MS = 2;
 /** A node of an earlier version sends rules without a status. */
 const UNSTATED: NodeStatus = { position: 0, current: true, ageMs: 0 };
 
+/** The context with the attributes that nodes add to every evaluation. Most add none. */
+function completed(fields: Fields, { context }: Held): Fields {
+  for (const _name in context) return { ...fields, ...context };
+  return fields;
+}
+
 export class Sync {
   held?: Held;
   readonly assignments = new Assignments();
@@ -39,6 +47,8 @@ export class Sync {
   private running = new AbortController();
   private isRefreshing = false;
   private setsDue = 0;
+  /** A difference did not fit, so the next request asks for the whole document. */
+  private needsDocument = false;
 
   constructor(
     private readonly nodes: Nodes,
@@ -106,12 +116,19 @@ export class Sync {
   answerInOutage(key: string, fields: Fields, mayGuess = true): LocalAnswer | undefined {
     const exact = this.fromRules(key, fields, false);
     const answer = exact ?? (mayGuess ? this.fromRules(key, fields, true) : undefined);
-    return answer && this.assignments.keep(answer, fields, this.held!.rules, !exact);
+    if (!answer || !this.held) return undefined;
+    const { rules } = this.held;
+    const isUnchecked = !exact && rules.lacksAttributes(key, completed(fields, this.held));
+    if (!isUnchecked || this.assignments.isFromNode(key, fields, rules)) return this.assignments.keep(answer, fields, rules, !exact);
+
+    // The rule that could not be checked may exclude this user from the experiment.
+    const outside = answer.isAssignment ? rules.defaultAnswer(key) : answer;
+    return outside && { ...outside, needsContext: false, metadata: { ...outside.metadata, [STORE_STATUS]: "UNAVAILABLE" } };
   }
 
   fromRules(key: string, fields: Fields, approximate: boolean): LocalAnswer | undefined {
     const { held } = this;
-    return held?.rules.answer(key, { ...fields, ...held.context }, Date.now() - held.at, held.sets, approximate);
+    return held?.rules.answer(key, completed(fields, held), held.at, held.sets, approximate);
   }
 
   /** The flags that are marked for clients, as a relay without a node answers. Undefined if the rules do not name them. */
@@ -131,12 +148,12 @@ export class Sync {
 
   /** The error for every flag until there are rules. */
   notReady(key: string): LocalAnswer | undefined {
-    const error: Answer = { key, errorCode: "PROVIDER_NOT_READY", errorDetails: `the flags are not loaded yet (${this.problem})` };
-    return this.held ? undefined : error;
+    if (this.held) return undefined;
+    return { key, errorCode: "PROVIDER_NOT_READY", errorDetails: `the flags are not loaded yet (${this.problem})` };
   }
 
   isExpired(key: string): boolean {
-    return this.held?.rules.isExpired(key, Date.now() - this.held.at) ?? false;
+    return this.held?.rules.isExpired(key, this.held.at) ?? false;
   }
 
   /** Finds a current node and follows it. However that ends, the next load tells whether the node has failed. */
@@ -173,16 +190,23 @@ export class Sync {
   }
 
   /** Reads one status, and the rules if they differ. */
-  private load(signal: AbortSignal): Promise<Reply<boolean>> {
-    return this.nodes.post({ ...this.call(signal, false), repeatable: true });
+  private async load(signal: AbortSignal): Promise<Reply<boolean>> {
+    const askedForDocument = this.needsDocument;
+    const post = (): Promise<Reply<boolean>> => this.nodes.post({ ...this.call(signal, false), repeatable: true });
+    return post().catch((error) => (this.needsDocument && !askedForDocument ? post() : Promise.reject(error)));
   }
 
   private call(signal: AbortSignal, follows: boolean): Call<boolean> {
-    const known = this.held;
     const wantsSets = CAN_USE_SETS && (this.isFollowing || performance.now() >= this.setsDue);
-    const read: Call<boolean>["read"] = async (response, url, extend) => {
-      // One call may go to several nodes. Each takes what the request named, or what it sent last, for known.
-      let latest: Partial<Held> = { sets: new UserSets(), ...known };
+    // One call may go to several nodes, and each request names what is held by then.
+    let known: Held | undefined;
+    const named = (): Record<string, string> => {
+      known = this.held;
+      return headers(this.needsDocument ? undefined : known?.digest, wantsSets ? (known?.sets.digest ?? NO_SETS) : undefined);
+    };
+
+    const receive: Call<boolean>["read"] = async (response, url, extend) => {
+      let latest: Received = { sets: new UserSets(), ...known };
       let status = UNSTATED;
       let heardAt = Date.now();
       for await (const message of messages(response, extend)) {
@@ -191,26 +215,40 @@ export class Sync {
           heardAt = Date.now();
         }
         const server = { url, position: status.position, isCurrent: status.current };
-        if (!this.timeline.allows(server)) break;
+        if (signal.aborted || !this.timeline.allows(server)) break;
         latest = this.withMessage(latest, message, status, wantsSets);
 
         // A status announces the rules and the sets that follow it.
-        const { rules, sets, context = {}, digest } = latest;
+        const { rules, sets, context = {}, digest, difference } = latest;
         if (!rules || !sets || digest !== status.rules || sets.digest !== (status.sets ?? sets.digest)) continue;
         this.timeline.advance(server);
-        this.hold({ rules, sets, context, digest, version: status.answers ?? digest, position: status.position, at: heardAt - status.ageMs });
+        const version = status.answers ?? digest;
+        this.hold({ rules, sets, context, digest, version, position: status.position, at: heardAt - status.ageMs }, difference);
+        latest.difference = undefined;
         if (!follows || !status.current) return status.current;
         // The node may have caught up only after it wrote the headers of the last load.
         this.follower?.status.answered(this, true);
       }
       return false;
     };
-    const sent = headers(known?.digest, wantsSets ? (known?.sets.digest ?? NO_SETS) : undefined);
-    return { path: PATH, body: () => REQUEST, headers: sent, timeoutMs: follows ? SILENCE_MS : this.timeoutMs, read, signal };
+
+    const read: Call<boolean>["read"] = (...reply) =>
+      receive(...reply).catch((error) => {
+        if (error instanceof Mismatch) this.needsDocument = true;
+        throw error;
+      });
+    return { path: PATH, body: () => REQUEST, headers: named, timeoutMs: follows ? SILENCE_MS : this.timeoutMs, read, signal };
   }
 
-  private withMessage(latest: Partial<Held>, message: Message, status: NodeStatus, wantsSets: boolean): Partial<Held> {
-    if ("document" in message) return { ...latest, rules: new Rules(message.document), context: message.context, digest: status.rules };
+  private withMessage(latest: Received, message: Message, status: NodeStatus, wantsSets: boolean): Received {
+    if ("document" in message) return { sets: latest.sets, rules: new Rules(message.document), context: message.context, digest: status.rules };
+    if ("difference" in message) {
+      const { difference, context } = message;
+      const isOnHeld = latest.rules === this.held?.rules && latest.digest === this.held?.digest;
+      const fits = isOnHeld && isDifference(difference) && difference.base === latest.digest && difference.digest === status.rules;
+      if (!fits) throw new Mismatch("a change is for other rules");
+      return { ...latest, difference, context, digest: status.rules };
+    }
     if ("sets" in message) return { ...latest, sets: this.updated(latest.sets ?? new UserSets(), message.sets) };
     // If this server sends no sets, those that are held would grow old.
     const dropsSets = wantsSets && !status.sets && latest.sets?.digest !== NO_SETS;
@@ -223,12 +261,17 @@ export class Sync {
     return sets;
   }
 
-  private hold(held: Held): void {
+  /** A difference is applied here, together with its status and sets, so that no read sees half an update. */
+  private hold(held: Held, difference?: Difference): void {
     const earlier = this.held;
+    const { rules } = held;
+    const isReplaced = earlier !== undefined && rules !== earlier.rules;
+    const parts = difference ? rules.apply(difference) : isReplaced ? rules.partsChangedSince(earlier.rules) : [];
     this.held = held;
-    this.file?.save(held);
-    if (held.rules !== earlier?.rules || held.version !== earlier.version) this.changedAt = held.position;
-    const changed = earlier ? held.rules.changedSince(earlier.rules, held.sets.listsChangedSince(earlier.sets)) : [];
+    this.needsDocument = false;
+    this.file?.save(held, difference);
+    if (!earlier || isReplaced || held.version !== earlier.version) this.changedAt = held.position;
+    const changed = earlier ? rules.flagsAffectedBy(parts, held.sets.listsChangedSince(earlier.sets)) : [];
     if (changed.length > 0) this.onChange(changed);
   }
 }

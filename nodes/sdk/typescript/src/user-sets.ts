@@ -88,6 +88,10 @@ export class UserSets {
     return CAN_USE_SETS && this.byName.has(name);
   }
 
+  isEmpty(name: string): boolean {
+    return !this.byName.get(name)?.length;
+  }
+
   hash(user: string): Hash {
     const longest = this.key.length + BYTES_PER_UNIT * user.length;
     const input = longest <= SHORT_INPUT.length ? SHORT_INPUT : new Uint8Array(longest);
@@ -134,6 +138,7 @@ export class UserSets {
   }
 
   listsChangedSince(earlier: UserSets): string[] {
+    if (earlier === this) return [];
     const hasChanged = ([name, hashes]: [string, BigUint64Array]): boolean => {
       const held = earlier.byName.get(name);
       if (name.split("/")[1] !== "lists" || held === hashes) return false;

@@ -23,10 +23,10 @@ export function isLongId(value: unknown): boolean {
   return typeof value === "string" && /^-?[1-9]\d*$/.test(value) && !Number.isSafeInteger(Number(value));
 }
 
-/** The value at a dotted path, or null. A path leads only through objects. */
-export function valueAt(fields: unknown, path: string): unknown {
+/** The value at a path of keys, or null. A path leads only through objects. */
+export function valueAt(fields: unknown, path: string[]): unknown {
   let value = fields;
-  for (const key of path.split(".")) {
+  for (const key of path) {
     const isObject = typeof value === "object" && value !== null && !Array.isArray(value);
     value = isObject && Object.hasOwn(value as object, key) ? (value as Record<string, unknown>)[key] : null;
   }

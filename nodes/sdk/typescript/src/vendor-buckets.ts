@@ -61,7 +61,7 @@ const FUNCTIONS: Record<string, (seed: string, user: string, buckets: number) =>
 export function position({ function: name, seed, attributes, buckets }: Hashing, fields: unknown): number | undefined {
   const positionOf = FUNCTIONS[name] ?? inexact();
   for (const path of attributes) {
-    const value = valueAt(fields, path);
+    const value = valueAt(fields, path.split("."));
     const user = typeof value === "number" ? idText(value) : value;
     if (typeof user === "string" && (user !== "" || name === "LAUNCHDARKLY")) return positionOf(seed, user, buckets);
   }

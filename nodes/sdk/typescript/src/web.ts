@@ -13,8 +13,9 @@ import {
 } from "@openfeature/web-sdk";
 import { Bulk, type WebOptions } from "./bulk.js";
 import { type Fields, flatten, RECEIPT, withTextKeys } from "./context.js";
+import { userAgent } from "./identity.js";
 import { Nodes } from "./nodes.js";
-import { type Answer, type Bootstrap, details, failure } from "./ofrep.js";
+import { type Answer, type Bootstrap, details, failure, STORE_STATUS } from "./ofrep.js";
 import { Log } from "./options.js";
 import { Outbox } from "./outbox.js";
 import { renderingClient } from "./rendering.js";
@@ -42,9 +43,11 @@ export class FeatureOpsProvider implements Provider {
   readonly hooks: Hook[] = [
     {
       finally: ({ flagKey }, { errorCode, variant, flagMetadata }) => {
-        const receipt = this.bulk.isCurrent ? flagMetadata[RECEIPT] : undefined;
+        // Nodes up to 0.1.4 give a receipt although a rule that they could not check may exclude the user.
+        const mayExpose = this.bulk.isCurrent && flagMetadata[STORE_STATUS] !== "UNAVAILABLE";
+        const receipt = mayExpose ? flagMetadata[RECEIPT] : undefined;
         // A relay that cannot reach a node marks an experiment's answer in place of a receipt.
-        const exposes = Boolean(receipt) || (this.bulk.isCurrent && flagMetadata.featureopsExperiment === true);
+        const exposes = Boolean(receipt) || (mayExpose && flagMetadata.featureopsExperiment === true);
         if (exposes) this.exposed = this.bulk.fields.targetingKey;
         if (exposes && variant && this.exposed) this.recent.note(this.exposed, flagKey, variant);
         const read = { receipt, needsContext: exposes, noExposure: !exposes, errorCode };
@@ -71,7 +74,7 @@ export class FeatureOpsProvider implements Provider {
     this.log = new Log(options);
     this.health = new Status((state, event) => this.events.emit(ProviderEvents[state], event), this.log);
     // Shared, because a closing page has one attempt, which should go to a node that answered.
-    const nodes = new Nodes(options);
+    const nodes = new Nodes(options, userAgent("web", "remote", options.appName ?? globalThis.location?.host));
     this.bulk = new Bulk(options, nodes, this.health, (flagsChanged) => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged }));
     // A closing page may send 64 KiB in all.
     this.reporter = new Reporter(options, nodes, this.log, 14_000, new Outbox(nodes.urls, options, options.storage));
