@@ -8,7 +8,7 @@ from urllib.parse import quote
 import grpc
 
 from harness import IS_LONG, Client, wait_for
-from relay.deployment import REPORT, empty_cluster, start_cluster, start_relay
+from relay.deployment import REPORT, empty_cluster, new_relay, start_cluster, start_relay
 
 OFREP = "/ofrep/v1/evaluate/flags/banner"
 EVALUATE = "/featureops.v1.EvaluationService/Evaluate"
@@ -148,11 +148,13 @@ class Applications(unittest.TestCase):
     def test_a_silent_stream_stays_listed_and_a_silent_relay_is_named(self) -> None:
         self.start()
         relay = start_relay(self.cluster, "--name", "osaka")
+        new_relay(self.cluster, "idle", "--name", "lima").start()
         self.evaluate(relay, "distant", self.shop)
         self.open_stream(self.node, "stream", self.shop)
         wait_for("both applications", lambda: len(self.rows()) == 2)
         before = self.rows()
 
+        # The idle relay must keep reporting.
         relay.kill()
         wait_for("the silence", lambda: self.gaps("shop") == [("SILENT", "osaka")], seconds=150, pause=2)
         after = self.rows()

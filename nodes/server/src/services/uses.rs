@@ -44,10 +44,10 @@ pub(super) fn with_uses(host: &Host, coverage: &Coverage, mut token: Token) -> T
         .replica
         .read(|state| state.token_uses(key_of(&token.name)));
     let recorded = stored.uses.unwrap_or_default().secrets;
-    let last_use_ms = |key_id: &str| match coverage.known_ms {
-        // Without a record, a node knows only its own callers.
-        0 => host.access.last_use_ms(key_id),
-        _ => recorded.get(key_id).copied().unwrap_or(0),
+    // This node's own callers count even if it cannot report them, or if the cluster keeps no record.
+    let last_use_ms = |key_id: &str| {
+        let recorded_ms = recorded.get(key_id).copied().unwrap_or(0);
+        recorded_ms.max(host.access.last_use_ms(key_id))
     };
 
     let current_ms = last_use_ms(&token.key_id);

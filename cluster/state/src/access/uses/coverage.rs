@@ -31,7 +31,7 @@ impl Resource for UseGaps {
     const COLLECTION: &'static str = "use-gaps";
     const LEVEL: u32 = LEVEL;
     const MAX_RECORDS: usize = 1;
-    const MAX_BYTES: usize = 64 << 10;
+    const MAX_BYTES: usize = MAX_GAPS << 10;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
 }
 
