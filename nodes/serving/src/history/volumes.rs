@@ -108,17 +108,18 @@ fn refresh(gauge: &Arc<Mutex<Gauge>>, name: &'static str, url: &str) {
     });
 }
 
+/// `None` while the history is off.
+fn recorded_root(host: &Host) -> Option<String> {
+    host.replica
+        .read(|state| state.records_history().then(|| home(state)))
+}
+
 pub(super) fn measure_shared(host: &Host) {
     if !host.observe_process {
         return;
     }
     let store = &host.history_store;
-    let root = host.replica.read(|state| {
-        state
-            .records_history()
-            .then(|| home(state))
-            .unwrap_or_default()
-    });
+    let root = recorded_root(host).unwrap_or_default();
 
     refresh(&store.gauges.history, HISTORY, &root);
     refresh(&store.gauges.warehouse, WAREHOUSE, &store.warehouse.url);
@@ -126,9 +127,7 @@ pub(super) fn measure_shared(host: &Host) {
 
 fn history_volume(host: &Host, data: &Path) -> Option<Volume> {
     let gauges = &host.history_store.gauges;
-    let root = host
-        .replica
-        .read(|state| state.records_history().then(|| home(state)))?;
+    let root = recorded_root(host)?;
 
     // The folder within the data folder may be a volume of its own.
     let mut volume = if root.is_empty() {
