@@ -173,8 +173,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
     }
 
     export.add_inverse_flags(out);
-    add_segments(root, out);
-    out.name_unread(root, &KNOWN_PARTS);
+    add_rest(root, out);
     Ok(())
 }
 
@@ -196,12 +195,14 @@ fn choose_environment<'a>(
     Ok(chosen)
 }
 
-fn add_segments(root: &Value, out: &mut Builder) {
+/// Adds the segments that no flag uses, and names the parts that are not imported.
+fn add_rest(root: &Value, out: &mut Builder) {
     for (_, given) in entries(root.at("segments")) {
         let id = given.at("id");
         let name = plain(given.get("name").unwrap_or(id));
         out.add_segment(&name, |out| segment(id, Some(given), out));
     }
+    out.name_unread(root, &KNOWN_PARTS);
 }
 
 /// A feature export lists segments by name only, which must not be read as "everyone".
