@@ -35,7 +35,7 @@ use prost::Message as _;
 use prost_types::value::Kind;
 use tonic::{Request, Response, Status};
 
-use super::import_merge::{self, Merge};
+use super::import_merge;
 use crate::services::compiled::settled;
 use crate::services::promotion;
 
