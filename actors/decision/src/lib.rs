@@ -25,6 +25,7 @@ pub mod draft;
 mod drift;
 pub mod error;
 mod estimator;
+mod exclusions;
 mod finding;
 mod guardrails;
 mod harms;

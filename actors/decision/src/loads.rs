@@ -18,7 +18,7 @@ pub(crate) fn reads_history(inputs: &v1::DecisionInputs, metric: &str) -> bool {
 }
 
 fn lacks_excluded_users(inputs: &v1::DecisionInputs, metric: &str) -> bool {
-    !crate::result::excluded::applied(inputs).is_empty()
+    !crate::exclusions::applied(inputs).is_empty()
         && sums_of(inputs, metric).is_some_and(|sums| sums.unavailable.is_empty())
 }
 
@@ -30,7 +30,7 @@ pub fn without_excluded(inputs: &v1::DecisionInputs, metric: &str) -> Option<v1:
 
 /// The inputs as they would be if the experiment excluded nobody. `None` if guardrails read the ledger anyway.
 pub(crate) fn with_excluded(inputs: &v1::DecisionInputs) -> Option<v1::DecisionInputs> {
-    crate::result::excluded::applied(inputs).first()?;
+    crate::exclusions::applied(inputs).first()?;
 
     let mut everyone = inputs.clone();
     let result = everyone.optimizer.as_mut()?.result.as_mut()?;

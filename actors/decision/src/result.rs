@@ -174,7 +174,7 @@ pub(crate) fn judge(
     result.data_time = timestamp_if_set(read_ms);
     result.notes.extend(coverage::notes(&sums));
     result.notes.splice(..0, excluded::notes(inputs));
-    result.excluded_segments = excluded::applied(inputs).to_vec();
+    result.excluded_segments = crate::exclusions::applied(inputs).to_vec();
     result.last_look_time = last_look(inputs).map(|look| timestamp(look.time_ms));
     result.warnings = findings::warnings(inputs, &sums, context, method.guardrails.estimator);
     result.open_guardrails = open

@@ -5,32 +5,13 @@ use featureops_proto::internal::number::count;
 use featureops_proto::v1::{self, ExcludedSegment, ExcludedSegmentChange, MetricSums, ResultNote};
 use featureops_proto::{timestamp, unix_ms};
 
+use crate::exclusions::{applied, scanned, wanted};
 use crate::inputs::{is_from_history, result_inputs};
 use crate::sample_ratio::{ALPHA, same_shares};
 use crate::sums::{followed, users_of};
 
 /// The shares of fewer excluded users are not tested.
 const TESTED_USERS_MIN: u64 = 30;
-
-fn wanted(inputs: &v1::DecisionInputs) -> &[String] {
-    result_inputs(inputs).map_or(&[], |result| &result.excluded_segments)
-}
-
-/// The history's sums of the primary metric. All metrics of a scan leave out the same users.
-fn scanned(inputs: &v1::DecisionInputs) -> Option<&MetricSums> {
-    let history = result_inputs(inputs)?.history.as_ref()?;
-    history.metrics.first().filter(|_| is_from_history(inputs))
-}
-
-/// The segments whose users the result's sums lack. It is empty unless that is true of all that the experiment excludes.
-pub(crate) fn applied(inputs: &v1::DecisionInputs) -> &[ExcludedSegment] {
-    let sums = scanned(inputs).filter(|sums| {
-        let mut segments = sums.excluded_segments.iter();
-        sums.follows_exclusions(wanted(inputs))
-            && segments.all(|segment| segment.unavailable.is_empty())
-    });
-    sums.map_or(&[], |sums| &sums.excluded_segments)
-}
 
 /// Why nothing may be decided from the result, if its exclusions are the cause.
 #[must_use]
