@@ -115,7 +115,7 @@ class Assistant(unittest.TestCase):
             "Will simplifying the checkout form improve conversion?",
         ):
             text = self.ask(question)["text"]
-            for part in ("fewer-fields", "one-column", "1 of these 2 results"):
+            for part in ("fewer-fields", "one-column", "1 of these 2 experiments had a winner"):
                 self.assertIn(part, text, question)
 
     def test_an_answer_covers_the_question_or_says_what_it_left_out(self):

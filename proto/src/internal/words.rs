@@ -161,7 +161,7 @@ mod tests {
         assert_texts!(
             FindingId,
             "ahead_of_exposure, changed_split, diluted, dominated, early, \
-             edited, history_gap, incomplete_windows, late, link_conflicts, \
+             edited, history_gap, incomplete_windows, interaction, late, link_conflicts, \
              loaded_ramp, lost_links, missing_column, moved, no_interval, \
              no_outcomes, no_traffic, no_values, outside_window, sample_ratio, \
              shared_devices, short_load_period, silent_guardrail, skipped_load, units_in_two_arms, \
