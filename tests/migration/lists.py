@@ -53,7 +53,8 @@ def flipt(export: Export, name: str, users: list[str], is_used: bool) -> None:
     export["segments"].append({"key": name, "match_type": "ALL_MATCH_TYPE", "constraints": constraints})
     if is_used:
         rollouts = [{"segment": {"key": name, "value": True}}]
-        export["flags"].append({"key": f"in-{name}", "type": "BOOLEAN_FLAG_TYPE", "enabled": False, "rollouts": rollouts})
+        flag = {"key": f"in-{name}", "type": "BOOLEAN_FLAG_TYPE", "enabled": False, "rollouts": rollouts}
+        export["flags"].append(flag)
 
 
 def flagsmith(export: Export, name: str, users: list[str], is_used: bool) -> None:

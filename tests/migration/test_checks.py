@@ -103,7 +103,8 @@ class Checks(MovingTest):
             self.assertEqual((ended.returncode, reads), (4, ["typo.py", "menu.rb", "old.js"]))
             self.assertRegex(ended.stderr, "(?s)typo.py:1: crat is not defined.*old.js:1: old-menu is archived")
 
-        self.assertRegex(node.run(f"{scan} --upload", "ci"), r"but archived\s+old-menu\s+Referenced but not defined\s+crat\s+missing\s+Flags")
+        sections = r"but archived\s+old-menu\s+Referenced but not defined\s+crat\s+missing\s+Flags"
+        self.assertRegex(node.run(f"{scan} --upload", "ci"), sections)
         self.assertIn("'old-menu' is archived", node.run(f"{scan} --upload -o sarif", "ci"))
         node.run(f"{scan} --strict --exclude old.js --exclude typo.py --exclude menu.rb", "ci")
         node.run(f"{scan} --strict --exclude '*'", "ci", code=2)

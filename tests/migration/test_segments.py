@@ -11,6 +11,8 @@ from migration.moving import MovingTest
 # For each product: the request that release 0.1.4 sends for `lists.alone(vendor, EARLIER_LISTS, ["idle"])`.
 EARLIER_REQUESTS = Path(__file__).with_name("requests_of_0.1.4.json")
 EARLIER_LISTS = {"beta": ["user-1", "user-2"], "idle": ["user-3"]}
+# These features of Flagsmith have no value, so the import makes no second flag.
+WITHOUT_VALUES = ("in-used.value", "in-idle.value")
 
 
 class Segments(MovingTest):
@@ -51,7 +53,7 @@ class Segments(MovingTest):
         for number in range(20):
             fields = vendors.user(rng, number) | {"targetingKey": f"user-{number}"}
             ours = self.values(fields)
-            theirs = {key: value for key, value in answers(fields).items() if not key.endswith(("used.value", "idle.value"))}
+            theirs = {key: value for key, value in answers(fields).items() if key not in WITHOUT_VALUES}
             self.assertEqual({key: ours.get(key) for key in theirs}, theirs, fields)
 
     def import_as_before(self, vendor: str, case: str) -> None:
@@ -117,7 +119,8 @@ class Segments(MovingTest):
         everyone = {"clauses": [{"attribute": "key", "op": "startsWith", "values": ["user"]}]}
         export["segments"]["beta"] |= {"excluded": vendors.keys(2, 5_000), "rules": [everyone], "description": "Pilots"}
         self.load(export, "--strict")
-        self.assertEqual((self.holders("in-beta", 6), self.counts()), ({1, 2, 3, 5}, {"beta": 1, "beta-excluded": 5_000}))
+        self.assertEqual(self.holders("in-beta", 6), {1, 2, 3, 5})
+        self.assertEqual(self.counts(), {"beta": 1, "beta-excluded": 5_000})
         self.assertEqual(self.client.read("segment get beta")["description"], "Pilots")
 
         groups = {"some": ["user-1"], "most": vendors.keys(1, 4_000)}
