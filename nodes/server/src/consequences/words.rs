@@ -1,6 +1,7 @@
 //! The sentence of each finding. It is true both before and after the write, so a question, a dry run and a warning share it.
 
 use featureops_automation::insights::standing_text;
+use featureops_core::gather::gaps_text;
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
@@ -63,9 +64,7 @@ pub fn sentence(finding: &Finding) -> String {
             sent,
             written,
         } => wrong_type(id, attribute, sent, written),
-        Kind::TrafficMissing { gaps } => {
-            featureops_core::gather::gaps_text(gaps).unwrap_or_default()
-        }
+        Kind::TrafficMissing { gaps } => gaps_text(gaps).unwrap_or_default(),
         Kind::RolloutEnded { .. } => {
             format!("This ends the rollout of {flag}, and its guardrails.")
         }
