@@ -209,7 +209,7 @@ fn play<'a>(seed: u64, story: &'a Story, peers: &'a [Peer<'a>]) {
         println!("seed {seed}, {} nodes: {fault:?}", peers.len() + 1);
         site.swap_volume(fault);
         let before = contents(&site.mount_point);
-        if rng.random_bool(0.6) {
+        if rng.gen_bool(0.6) {
             site.replace_writer();
         }
 
@@ -220,7 +220,7 @@ fn play<'a>(seed: u64, story: &'a Story, peers: &'a [Peer<'a>]) {
         });
         story.wait(12 * SECOND);
 
-        let count = rng.random_range(1..200);
+        let count = rng.gen_range(1..200);
         site.send(count);
         site.check_during(fault, count);
         if fault != Fault::Low {
