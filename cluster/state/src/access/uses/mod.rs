@@ -82,6 +82,7 @@ impl Moment {
 impl State {
     /// The uses of the token with this id, without those of an earlier token of its name.
     #[must_use]
+    #[doc(hidden)]
     pub fn token_uses(&self, id: &str) -> StoredUses {
         let create_ms = self.tokens.get(id).map(|token| token.create_ms);
         self.stored::<StoredUses>(CLUSTER, id)
