@@ -263,14 +263,7 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
 
             return session.show(&response, |page| moves(page, &response, request.dry_run));
         }
-        ClusterCommand::Members => {
-            let request = v1::GetClusterRequest {
-                digest: false,
-                ask_members: true,
-            };
-            let cluster = session.urgent().read(request).await?;
-            return session.show(&cluster, |page| members(page, &cluster));
-        }
+        ClusterCommand::Members => return list_members(session).await,
         ClusterCommand::Status { digest } => fetch(session, digest).await?,
     };
 
@@ -282,6 +275,15 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
         describe(page, &cluster);
         members(page, &cluster);
     })
+}
+
+async fn list_members(session: &Session) -> Result<(), Failure> {
+    let request = v1::GetClusterRequest {
+        digest: false,
+        ask_members: true,
+    };
+    let cluster = session.urgent().read(request).await?;
+    session.show(&cluster, |page| members(page, &cluster))
 }
 
 fn has_member(cluster: &v1::Cluster, node: u64) -> bool {

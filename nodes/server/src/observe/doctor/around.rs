@@ -304,6 +304,25 @@ mod tests {
     }
 
     #[test]
+    fn a_node_blames_its_own_clock_only_if_all_others_differ_in_one_direction() {
+        for (third_ms, blames_itself) in [(5_010, true), (-5_000, false), (0, false)] {
+            let members =
+                [(1, 0), (2, 5_000), (3, third_ms)].map(|(node, clock_ahead_ms)| Surveyed {
+                    node,
+                    clock_ahead_ms,
+                    ..Surveyed::default()
+                });
+
+            let told = fault(clock_finding(1, &members)).unwrap();
+            assert_eq!(
+                told.starts_with("node 1 disagrees"),
+                blames_itself,
+                "{told}"
+            );
+        }
+    }
+
+    #[test]
     fn slow_old_silent_and_skewed_components_are_each_reported() {
         assert_eq!(fault(sync_finding(None)), None);
         assert_eq!(fault(sync_finding(Some((3, 900)))), None);
@@ -413,18 +432,6 @@ mod tests {
         assert!(
             told.contains("node 2's clock is 1500 ms ahead") && told.contains("5000 ms behind"),
             "{told}"
-        );
-
-        let outvoted = [
-            member(1, 0, None),
-            member(2, 5_000, None),
-            member(3, 5_010, None),
-        ];
-        assert!(!told.contains("disagrees"), "{told}");
-        assert!(
-            fault(clock_finding(1, &outvoted))
-                .unwrap()
-                .starts_with("node 1 disagrees")
         );
 
         let members =
