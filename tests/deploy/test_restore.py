@@ -9,7 +9,7 @@ from typing import Any
 from harness import Client, Node, wait_for
 from history.calls import stamp
 
-DUE_SECONDS = 8
+DUE_SECONDS = 15
 
 
 def flags_of(things: list[dict[str, Any]]) -> set[tuple[str, str, bool]]:
@@ -18,7 +18,7 @@ def flags_of(things: list[dict[str, Any]]) -> set[tuple[str, str, bool]]:
 
 class Restore(unittest.TestCase):
     def setUp(self) -> None:
-        """Makes a backup with two launches, of which one is cancelled afterwards. Both are overdue when this returns."""
+        """Makes a backup with two launches, and then cancels one. Both are overdue when this returns."""
         node = self.node = Node(self.enterContext(ExitStack()), "--data=data").start()
         for flag in ("sale", "wanted", "cart", "later"):
             node.run(f"flag create {flag}")

@@ -1,4 +1,4 @@
-"""The history and the export on a small volume of their own. Without user namespaces the node does not start, and this fails."""
+"""The history and the export on a small volume of their own, which needs user namespaces."""
 
 import json
 import os
