@@ -56,8 +56,10 @@ class Requests(WorldTest):
         }
         worlds = {name: self.released(name, each(30, make)) for name, make in cases.items()}
         self.assertIn("ms on average", self.reason(worlds["slower"]))
+        self.reason(worlds["failing"])
+        incidents = self.until("an incident", lambda: worlds["failing"].listed("Incident"))
         self.until(
-            "the route",
+            f"the route, after {incidents}",
             lambda: "of POST /rows failed, against 0% for control" in str(worlds["failing"].listed("Incident")),
         )
         time.sleep(8)
