@@ -5,7 +5,7 @@ import unittest
 from typing import Any
 
 import requests
-from featureops.nodes import Unavailable, raise_for_outage
+from featureops.failures import Unavailable, raise_for_outage
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.exception import ErrorCode
 from openfeature.track import TrackingEventDetails

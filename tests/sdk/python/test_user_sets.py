@@ -140,3 +140,8 @@ class UserSetsTest(NodeTest):
             self.assertEqual(client.get_string_value(flag, "", user), variant)
         client.track("orders", EvaluationContext("ada"), TrackingEventDetails(19.5))
         self.assertEqual(provider.tracked, [("orders", "ada", 19.5)])
+
+        details = TrackingEventDetails(attributes={"currency": "EUR", "featureopsEventId": 7, "targetingKey": "bob"})
+        client.track("orders", EvaluationContext("ada", {"plan": "pro"}), details)
+        self.assertEqual(provider.tracked[1], ("orders", "ada", None))
+        self.assertEqual([event.properties for event in provider.tracked], [{}, {"plan": "pro", "currency": "EUR"}])

@@ -2,6 +2,7 @@
 
 import time
 from enum import Enum, auto
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from .answers import Read
@@ -39,6 +40,12 @@ class Entry(NamedTuple):
 Generation = dict[int, Entry]
 
 
+@lru_cache(maxsize=1_000)
+def _from_rules(variant: str, fingerprint: int, second: int) -> Entry:
+    """The users who get a variant in the same second share an entry."""
+    return Entry(variant, Source.RULES, fingerprint, second + 1 + RECOVERY_SECONDS)
+
+
 def _visitor(read: Read) -> Any:
     """The anonymous id, if it is another one than the user's."""
     visitor = read.fields.get("anonymousId")
@@ -51,6 +58,7 @@ class Assignments:
     def __init__(self) -> None:
         self._young: Generation = {}
         self._old: Generation = {}
+        self._has_sign_ins = False
 
     def note_from_node(self, read: Read, variant: str, rules: Rules | None) -> None:
         source = Source.SIGN_IN if _visitor(read) else Source.NODE
@@ -58,10 +66,11 @@ class Assignments:
         self._note(read, Entry(variant, source, fingerprint, 0, _visitor(read)))
 
     def note_from_rules(self, read: Read, variant: str, rules: Rules) -> None:
-        in_transit_until = time.monotonic() + RECOVERY_SECONDS
-        self._note(read, Entry(variant, Source.RULES, rules.fingerprint(read.flag), in_transit_until))
+        self._note(read, _from_rules(variant, rules.fingerprint(read.flag), int(time.monotonic())))
 
     def _note(self, read: Read, entry: Entry) -> None:
+        if entry.source is Source.SIGN_IN:
+            self._has_sign_ins = True
         if len(self._young) >= GENERATION:
             self._old, self._young = self._young, {}
         if user := read.fields.get("targetingKey"):
@@ -82,19 +91,31 @@ class Assignments:
 
     def contradicts(self, read: Read, variant: str, rules: Rules) -> bool:
         """Whether the user signed in here with another variant than the rules give."""
-        entry = self._find(read, read.fields.get("targetingKey"), rules)
+        entry = self._find(read, read.fields.get("targetingKey"), rules) if self._has_sign_ins else None
         return entry is not None and entry.source is Source.SIGN_IN and entry.variant != variant
 
-    def keep(self, read: Read, answer: dict[str, Any], rules: Rules, *, is_guess: bool) -> dict[str, Any]:
-        """An answer of the rules. As on a node, a user keeps the variant that they had as a visitor, or else their own."""
+    def from_node(self, read: Read, rules: Rules) -> str | None:
+        """The variant that a node gave this user."""
+        entry = self._find(read, read.fields.get("targetingKey"), rules)
+        return entry.variant if entry and entry.source is not Source.RULES else None
+
+    def keep(
+        self, read: Read, answer: dict[str, Any], rules: Rules, *, is_guess: bool, is_served: bool = True
+    ) -> dict[str, Any]:
+        """An answer of the rules. As on a node, a user keeps the variant that they had as a visitor, or else their own.
+
+        Only an answer that `is_served` to the user is noted.
+        """
         if not answer.get(IS_ASSIGNMENT):
             return answer
         if is_guess and (visit := self.visit(read, rules)):
-            self._note(read, visit._replace(source=Source.SIGN_IN))
+            if is_served:
+                self._note(read, visit._replace(source=Source.SIGN_IN))
             return rules.assigned(read.flag, visit.variant) or answer
 
         earlier = self._find(read, read.fields.get("targetingKey"), rules)
         if earlier and (earlier.source is Source.SIGN_IN or (is_guess and earlier.source is Source.NODE)):
             return rules.assigned(read.flag, earlier.variant) or answer
-        self.note_from_rules(read, answer["variant"], rules)
+        if is_served:
+            self.note_from_rules(read, answer["variant"], rules)
         return answer

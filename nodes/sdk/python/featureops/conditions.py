@@ -35,7 +35,7 @@ def _comparable(value: Any) -> object:
 
 def _is_in(values: list[Any]) -> Test:
     wanted = frozenset(map(_comparable, values))
-    return lambda value: _comparable(value) in wanted
+    return lambda value: (value if type(value) is str else _comparable(value)) in wanted
 
 
 def _contains(values: list[Any]) -> Test:
@@ -152,14 +152,16 @@ def compile_condition(condition: Mapping[str, Any]) -> Callable[[dict[str, Any]]
         return is_in_buckets
 
     test, path = _in_any_form(condition), condition["attribute"]
+    is_nested, is_for_any_item = "." in path, condition.get("anyItem")
 
     def holds(fields: dict[str, Any]) -> bool:
-        value = value_at(fields, path)
+        value = value_at(fields, path) if is_nested else fields.get(path)
         if value is None and condition.get("orClock"):
             value = time.time_ns() // 1_000_000
         elif value is None and condition.get("orTargetingKey"):
             value = fields.get("targetingKey")
-        is_any_item = isinstance(value, list) and condition.get("anyItem")
-        return bool(any(map(test, value)) if is_any_item else test(value)) != is_negated
+        if is_for_any_item and isinstance(value, list):
+            return any(map(test, value)) != is_negated
+        return bool(test(value)) != is_negated
 
     return holds

@@ -20,11 +20,17 @@ IDS = ("targetingKey", "anonymousId")
 MAX_ATTRIBUTES = 63
 MAX_ATTRIBUTE_BYTES = 6_000
 MAX_DEPTH = 32
+# A node would round a larger whole number.
+MAX_EXACT = 2**53 - 1
 
 encode = json.JSONEncoder(allow_nan=False, ensure_ascii=False, sort_keys=True).encode
+# Quicker, for a flattened context whose order does not matter.
+_encode_unsorted = json.JSONEncoder(allow_nan=False, ensure_ascii=False, check_circular=False).encode
 
 
 def text(value: object) -> str:
+    if type(value) is str and value.isascii():
+        return value
     # A node would reject a whole batch for one lone surrogate.
     return str(value).encode(errors="replace").decode()
 
@@ -48,11 +54,15 @@ def _plain(value: object, depth: int = 0) -> Any:
     """A number that JSON cannot hold becomes null, which rules treat as missing."""
     if depth > MAX_DEPTH:
         raise RecursionError
+    if type(value) is str:
+        return text(value)
+    if type(value) is float:
+        return value if math.isfinite(value) else None
     if isinstance(value, Enum):
         return _plain(value.value, depth + 1)
     if value is None or isinstance(value, bool):
         return value
-    if isinstance(value, int) and 2**53 <= abs(value) < 2**128:
+    if isinstance(value, int) and MAX_EXACT < abs(value) < 2**128:
         # Such a number is an id, and a node would round it.
         return str(value)
     if isinstance(value, Real | Decimal):
@@ -70,16 +80,35 @@ def _plain(value: object, depth: int = 0) -> Any:
 def flatten(context: EvaluationContext | None, more: Mapping[str, object] | None = None) -> dict[str, Any]:
     """The context as OFREP has it: its attributes, `more` attributes, and `targetingKey`."""
     context = context or EvaluationContext()
+    given: dict[Any, Any] = {"targetingKey": context.targeting_key, **context.attributes}
+    if more:
+        given.update(more)
     fields: dict[str, Any] = {}
-    for name, value in {"targetingKey": context.targeting_key, **context.attributes, **(more or {})}.items():
-        try:
-            plain = (key_text(value) or None) if name in IDS else _plain(value)
-        except RecursionError:
-            warn(f"attribute {name!r} is left out: it is nested too deeply")
+    for name, value in given.items():
+        # Most attributes need no conversion.
+        kind = type(value)
+        if kind is str:
+            is_plain = value and value.isascii()
         else:
-            if plain is not None:
-                fields[text(name)] = plain
+            is_plain = (kind is bool or (kind is int and -MAX_EXACT <= value <= MAX_EXACT)) and name not in IDS
+        if is_plain and type(name) is str and name.isascii():
+            fields[name] = value
+        elif (plain := _attribute(name, value)) is not None:
+            fields[text(name)] = plain
     return fields
+
+
+def _attribute(name: object, value: object) -> Any:
+    try:
+        return (key_text(value) or None) if name in IDS else _plain(value)
+    except RecursionError:
+        warn(f"attribute {name!r} is left out: it is nested too deeply")
+        return None
+
+
+def event_fields(context: EvaluationContext | None, properties: Mapping[str, object]) -> dict[str, Any]:
+    """A tracked event's properties outrank the context's attributes, but cannot name another user."""
+    return flatten(context, {name: value for name, value in properties.items() if name != "targetingKey"})
 
 
 def with_text_keys(context: EvaluationContext | None, fields: Mapping[str, Any]) -> EvaluationContext:
@@ -88,8 +117,13 @@ def with_text_keys(context: EvaluationContext | None, fields: Mapping[str, Any])
     return EvaluationContext(ids.pop("targetingKey", None), {**(context.attributes if context else {}), **ids})
 
 
-def reportable(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Leaves out the attributes for which a node would reject the event. The user's ids go first."""
+def reportable(fields: dict[str, Any]) -> str:
+    """The attributes as JSON, without those for which a node would reject the event. The user's ids go first."""
+    whole = _encode_unsorted(fields)
+    # The sizes below add up to that of the whole.
+    if len(fields) <= MAX_ATTRIBUTES and len(whole.encode()) <= MAX_ATTRIBUTE_BYTES:
+        return whole
+
     kept: dict[str, Any] = {}
     room = MAX_ATTRIBUTE_BYTES
     for name in sorted(fields, key=lambda name: name not in IDS):
@@ -99,4 +133,4 @@ def reportable(fields: Mapping[str, Any]) -> dict[str, Any]:
             room -= size
         else:
             warn(f"attribute {name!r} is not reported: the context is too large")
-    return kept
+    return encode(kept)

@@ -1,11 +1,12 @@
 """The operators that featureops adds to JsonLogic: native conditions, segments, prerequisites and experiments."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from .conditions import compile_condition
-from .logic import Choice, Rule, Setting, compile_choice, compile_rule
+from .logic import Choice, Rule, Setting, compile_choice, compile_rule, split_choice
+from .table import PREREQUISITE, SEGMENT, Part, Table, reference
 from .user_sets import UserSets
 from .values import Inexact, id_text, value_at
 from .vendor_buckets import position
@@ -22,19 +23,38 @@ class UnknownList(Exception):
         self.name = name
 
 
-@dataclass(slots=True)
+class Shared(Part):
+    """A segment or a prerequisite. It is compiled when it is first read."""
+
+    __slots__ = ("rules",)
+
+    def __init__(self, definition: Any) -> None:
+        super().__init__(definition)
+        # By the version of `fractional`, which can change while the definition stays.
+        self.rules: dict[int | None, Rule] = {}
+
+
 class Reading:
     """What one evaluation knows besides the context."""
 
-    sets: UserSets
-    # Some users of the flag's experiments have signed in.
-    has_links: bool
-    # Whether to guess where only a node knows the answer.
-    may_guess: bool
-    # For lists that the provider does not have: whether to take the user for listed.
-    assumed: Mapping[str, bool]
-    # The results of the segments and prerequisites that were evaluated so far.
-    results: dict[tuple[str, str], Any] = field(default_factory=dict)
+    __slots__ = ("assumed", "has_links", "may_guess", "results", "sets", "shared")
+
+    def __init__(self, shared: Table[Shared], sets: UserSets, has_links: bool, may_guess: bool) -> None:
+        # Rules find these by name in each read, so a flag stays compiled when a segment changes.
+        self.shared = shared
+        self.sets = sets
+        # Some users of the flag's experiments have signed in.
+        self.has_links = has_links
+        # Whether to guess where only a node knows the answer.
+        self.may_guess = may_guess
+        # For lists that the provider does not have: whether to take the user for listed.
+        self.assumed: Mapping[str, bool] = {}
+        # The results of the segments and prerequisites that were evaluated so far.
+        self.results: dict[str, Any] = {}
+
+    def assume(self, assumed: Mapping[str, bool]) -> None:
+        self.assumed = assumed
+        self.results = {}
 
     def needs_node(self) -> None:
         if not self.may_guess:
@@ -71,41 +91,72 @@ def _vendor_split(split: Mapping[str, Any], scope: Any) -> Choice:
 def _linked_variant(links: Mapping[str, str], user: str, reading: Reading) -> str | None:
     """The variant that the user had as a visitor, if they have signed in since."""
     sets = reading.sets
-    if not all(name in sets.by_name for name in links):
+    if not links.keys() <= sets.by_name.keys():
         if reading.has_links:
             reading.needs_node()
         return None
+    if not any(map(sets.by_name.get, links)):
+        return None
     user_hash = sets.hash(user)
-    return next((variant for name, variant in links.items() if sets.contains(name, user_hash)), None)
+    for name, variant in links.items():
+        if sets.contains(name, user_hash):
+            return variant
+    return None
 
 
-def _assign(experiment: Mapping[str, Any], by_bucket: Rule, scope: Any) -> Choice:
+def _account_experiment(attribute: str, by_bucket: Rule, scope: Any) -> Choice:
     user = scope.get("targetingKey")
     if user is not None and id_text(user) is None:
         return Choice(None)
-    if attribute := experiment.get("attribute"):
-        variant = by_bucket(scope) if id_text(scope.get(attribute)) else None
-        return Choice(variant, is_split=True)
+    return Choice(by_bucket(scope) if id_text(scope.get(attribute)) else None, is_split=True)
 
+
+def _user_experiment(links: Mapping[str, str], by_bucket: Rule, scope: Any) -> Choice:
+    user = scope.get("targetingKey")
+    if user is not None and id_text(user) is None:
+        return Choice(None)
     variant = by_bucket(scope)
     if variant is None:
         return Choice(None)
     reading: Reading = scope[READING]
-    variant = _linked_variant(experiment["links"], user, reading) or variant
+    if reading.has_links or reading.sets.by_name:
+        variant = _linked_variant(links, user, reading) or variant
 
     # An enrolled visitor's variant comes first, and only a node knows who is enrolled.
-    visitor = id_text(scope.get("anonymousId"))
+    visitor = id_text(scope["anonymousId"]) if "anonymousId" in scope else None
     if visitor not in (None, user) and by_bucket(scope | {"targetingKey": visitor}) != variant:
         reading.needs_node()
-    return Choice(variant, is_split=True, is_assignment=True)
+    return split_choice(variant, True)
+
+
+def _shared(name: str, version: int | None, compile_it: Callable[[Any], Rule]) -> Rule:
+    """A rule that is evaluated at most once in a read, however many others refer to it."""
+
+    def evaluate(scope: Any) -> Any:
+        reading: Reading = scope[READING]
+        results = reading.results
+        if name not in results:
+            part = reading.shared.get(name)
+            if part is None:
+                raise Inexact
+            if version not in part.rules:
+                part.rules[version] = compile_it(part.definition)
+            # As on a node, a rule that leads back to itself finds no result.
+            results[name] = None
+            results[name] = part.rules[version](scope)
+        return results[name]
+
+    return evaluate
+
+
+def _prerequisite(name: str, setting: Setting, flag: Mapping[str, Any]) -> Rule:
+    key = name.partition("/")[2]
+    choose = compile_choice(flag["targeting"], setting._replace(flag=key))
+    return lambda scope: variant_name(flag, choose(scope | {"$flagd": scope["$flagd"] | {"flagKey": key}}).variant)
 
 
 class Extension:
-    """Compiles the operators of one document. Each segment and prerequisite is compiled when it is first read."""
-
-    def __init__(self, segments: Mapping[str, Any], prerequisites: Mapping[str, Any]) -> None:
-        self._segments, self._prerequisites = segments, prerequisites
-        self._compiled: dict[tuple[str, str], Rule] = {}
+    """Compiles the operators."""
 
     def rule(self, operator: str, operand: Any, setting: Setting) -> Rule:
         match operator:
@@ -116,10 +167,10 @@ class Extension:
             case "$listed":
                 return lambda scope: _is_listed(operand, scope)
             case "$segment":
-                return self._shared(("segment", operand), lambda: compile_rule(self._segments[operand], setting))
+                return _shared(reference(SEGMENT, operand), setting.version, partial(compile_rule, setting=setting))
             case "$serves":
                 name, variants = operand
-                served = self._shared(("flag", name), lambda: self._prerequisite(name, setting))
+                served = _shared(reference(PREREQUISITE, name), setting.version, partial(_prerequisite, name, setting))
                 return lambda scope: served(scope) in variants
         choose = self.choice(operator, operand, setting)
         return lambda scope: choose(scope).variant
@@ -129,25 +180,10 @@ class Extension:
             return lambda scope: _vendor_split(operand, scope)
         if operator == "$experiment":
             by_bucket = compile_rule(operand["rule"], setting)
-            return lambda scope: _assign(operand, by_bucket, scope)
+            if attribute := operand.get("attribute"):
+                return partial(_account_experiment, attribute, by_bucket)
+            return partial(_user_experiment, operand["links"], by_bucket)
         raise Inexact
 
-    def _shared(self, name: tuple[str, str], compile_it: Callable[[], Rule]) -> Rule:
-        """A rule that is evaluated at most once in a read, however many others refer to it."""
 
-        def evaluate(scope: Any) -> Any:
-            results = scope[READING].results
-            if name not in results:
-                if name not in self._compiled:
-                    self._compiled[name] = compile_it()
-                # As on a node, a rule that leads back to itself finds no result.
-                results[name] = None
-                results[name] = self._compiled[name](scope)
-            return results[name]
-
-        return evaluate
-
-    def _prerequisite(self, name: str, setting: Setting) -> Rule:
-        flag, key = self._prerequisites[name], name.partition("/")[2]
-        choose = compile_choice(flag["targeting"], setting._replace(flag=key))
-        return lambda scope: variant_name(flag, choose(scope | {"$flagd": scope["$flagd"] | {"flagKey": key}}).variant)
+EXTENSION = Extension()

@@ -4,6 +4,7 @@ import json
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, NamedTuple, TypeVar
 
 from openfeature.evaluation_context import EvaluationContext
@@ -12,19 +13,26 @@ from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType
 from openfeature.provider import AbstractProvider, Metadata
 from openfeature.track import TrackingEventDetails
 
-from .answers import Kind, Read
+from .answers import Kind, Read, untyped_details
 from .assignments import Assignments
-from .context import flatten, text
+from .context import EVENT_ID, event_fields, flatten, text
 from .rules_file import TEST_FORMAT, from_test_file
 
 T = TypeVar("T")
 Object = Sequence[FlagValueType] | Mapping[str, FlagValueType]
 
 
-class TrackedEvent(NamedTuple):
+class _Tracked(NamedTuple):
     name: str
     user: str | None
     value: float | None
+
+
+class TrackedEvent(_Tracked):
+    """Equals the tuple of its name, user and value."""
+
+    # What metrics can filter on: the attributes of the context and of the event's details.
+    properties: Mapping[str, Any] = MappingProxyType({})
 
 
 class FeatureOpsFileProvider(AbstractProvider):
@@ -51,16 +59,34 @@ class FeatureOpsFileProvider(AbstractProvider):
         evaluation_context: EvaluationContext | None = None,
         tracking_event_details: TrackingEventDetails | None = None,
     ) -> None:
-        user = flatten(evaluation_context).get("targetingKey")
-        value = tracking_event_details.value if tracking_event_details else None
-        self.tracked.append(TrackedEvent(tracking_event_name, user, value))
+        details = tracking_event_details or TrackingEventDetails()
+        fields = event_fields(evaluation_context, details.attributes)
+        fields.pop(EVENT_ID, None)
+        event = TrackedEvent(tracking_event_name, fields.pop("targetingKey", None), details.value)
+        event.properties = fields
+        self.tracked.append(event)
 
-    def _resolve(self, kind: Kind, flag: str, default: T, context: EvaluationContext | None) -> FlagResolutionDetails[Any]:
-        read = Read(kind, text(flag), default, flatten(context))
+    def all_flags(self, context: EvaluationContext | None = None) -> dict[str, FlagResolutionDetails[Any]]:
+        """All of a user's flags by key, as `FeatureOpsProvider.all_flags` gives them."""
+        fields = flatten(context)
+        reads = (Read("object", key, None, fields) for key in self._snapshot.rules.flag_keys)
+        return {read.flag: untyped_details(self._answer(read, is_served=False)) for read in reads}
+
+    def _answer(self, read: Read, *, is_served: bool) -> dict[str, Any]:
         answer = self._snapshot.answer(read.flag, read.fields, approximate=True)
         if answer is None:
-            raise GeneralError(f"only a node can evaluate {flag!r}: the file lacks a list, or it has a rare flagd operator")
-        return read.details(self._assignments.keep(read, answer, self._snapshot.rules, is_guess=True))
+            cause = "the file lacks a list, or it has a rare flagd operator"
+            return {"errorDetails": f"only a node can evaluate {read.flag!r}: {cause}"}
+        return self._assignments.keep(read, answer, self._snapshot.rules, is_guess=True, is_served=is_served)
+
+    def _resolve(
+        self, kind: Kind, flag: str, default: T, context: EvaluationContext | None
+    ) -> FlagResolutionDetails[Any]:
+        read = Read(kind, text(flag), default, flatten(context))
+        answer = self._answer(read, is_served=True)
+        if "errorDetails" in answer and "errorCode" not in answer:
+            raise GeneralError(answer["errorDetails"])
+        return read.details(answer)
 
     def resolve_boolean_details(
         self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None

@@ -7,7 +7,8 @@ from contextlib import closing
 
 from openfeature.exception import ProviderNotReadyError
 
-from .nodes import Unavailable, pauses
+from .failures import Unavailable
+from .nodes import pauses
 from .process import is_uwsgi_loader
 from .status import Status
 from .sync import Sync
@@ -68,9 +69,12 @@ class InProcess:
         self._stop, self._catch_up_until = None, time.monotonic() + min(CATCH_UP_SECONDS, self._timeout)
         self.start()
 
+    @property
+    def is_catching_up(self) -> bool:
+        return time.monotonic() < self._catch_up_until
+
     def catch_up(self) -> None:
-        if (remaining := self._catch_up_until - time.monotonic()) > 0:
-            self._settled.wait(remaining)
+        self._settled.wait(max(self._catch_up_until - time.monotonic(), 0))
 
     def _run(self, stop: threading.Event) -> None:
         waits = pauses(longest=RETRY_SECONDS)

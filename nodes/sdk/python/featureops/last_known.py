@@ -23,6 +23,8 @@ class Known(NamedTuple):
     stamp: Stamp
     # The version of the rules and lists that the provider held when it asked.
     digest: str
+    # False if the node used expired attributes from Redis. Such an answer serves only in an outage.
+    may_reuse: bool
 
     def answer(self, silence: float) -> dict[str, Any]:
         """The answer, or the safe one if no server has been current for longer than the flag's `--stale-after`."""
@@ -52,6 +54,10 @@ class LastKnown:
     def __init__(self, max_bytes: int) -> None:
         self._lock = threading.Lock()
         self._answers = LRUCache[tuple[str, str | bytes], Known](max_bytes, lambda own: len(own.content) + ENTRY_BYTES)
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._answers
 
     def after_fork(self) -> None:
         """A thread that was writing at the fork may have left the cache half updated."""

@@ -6,9 +6,10 @@ version, and converts types in its own way.
 
 import math
 import operator
+from bisect import bisect_right
 from collections.abc import Callable
-from functools import partial, reduce
-from itertools import pairwise
+from functools import lru_cache, partial, reduce
+from itertools import accumulate, pairwise
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from .conditions import ORDERS
@@ -23,6 +24,8 @@ MAX_SUM = 2**31 - 1
 MAX_ITEMS = 1_000
 # Nodes up to 0.1.3 write "is on this segment's list" as an attribute with this prefix.
 LIST_PREFIX = "$list:"
+# The test that a node writes before a split.
+HAS_USER = {"and": [{"starts_with": [{"var": "targetingKey"}, ""]}, {"!==": [{"var": "targetingKey"}, ""]}]}
 
 
 class Choice(NamedTuple):
@@ -34,6 +37,12 @@ class Choice(NamedTuple):
     is_split: bool = False
     # An experiment on users chose it, so a sign-in can change it.
     is_assignment: bool = False
+
+
+@lru_cache(maxsize=1_000, typed=True)
+def split_choice(variant: str | float | None, is_assignment: bool = False) -> Choice:
+    """Finding one is quicker than building it."""
+    return Choice(variant, True, is_assignment)
 
 
 class Operators(Protocol):
@@ -59,6 +68,10 @@ def _is_scalar(value: object) -> bool:
     return not isinstance(value, list | dict)
 
 
+def _is_constant(logic: object) -> bool:
+    return _is_scalar(logic) or (isinstance(logic, list) and all(map(_is_scalar, logic)))
+
+
 def _is_whole(value: Any) -> bool:
     return is_number(value) and float(value).is_integer()
 
@@ -81,6 +94,8 @@ def _number(value: Any) -> float:
 
 
 def _text(value: Any) -> str:
+    if isinstance(value, str):
+        return value
     if isinstance(value, list):
         return ",".join(map(_text, value))
     if is_number(value):
@@ -90,7 +105,7 @@ def _text(value: Any) -> str:
         return repr(value) if 1e-4 <= abs(value) < 1e15 else _inexact()
     if isinstance(value, bool):
         return str(value).lower()
-    return "[object Object]" if isinstance(value, dict) else value or ""
+    return "[object Object]" if isinstance(value, dict) else ""
 
 
 def _order(holds: Callable[[float, float], bool], *values: Any) -> bool:
@@ -179,6 +194,8 @@ def _variable(operands: list[Any], setting: Setting) -> Rule:
         return (lambda item: item) if setting.version is None else _inexact()
     if path.startswith(LIST_PREFIX) and setting.version is not None:
         return setting.extension.rule("$listed", path, setting)
+    if fallback is None and "." not in path and setting.version is not None:
+        return operator.methodcaller("get", path)
     otherwise = compile_rule(fallback, setting)
     return lambda scope: otherwise(scope) if (value := look_up(scope, path)) is None else value
 
@@ -188,28 +205,74 @@ def _entry(given: Any) -> tuple[Any, int]:
     return (variant, max(int(weight), 0)) if _is_scalar(variant) and _is_whole(weight) else _inexact()
 
 
-def _fractional(rules: list[Rule], setting: Setting, scope: Any) -> Any:
-    values = [rule(scope) for rule in rules]
-    is_short = isinstance(values[0], list)
-    by, entries = None if is_short else values[0], [_entry(entry) for entry in values[0 if is_short else 1 :]]
-    if not setting.version or not isinstance(by, str | None):
+class Shares(NamedTuple):
+    variants: list[Any]
+    # Where the share of each variant ends. The last is the sum of the weights.
+    ends: list[int]
+
+    @classmethod
+    def of(cls, values: list[Any]) -> "Shares":
+        entries = [_entry(value) for value in values]
+        return cls([variant for variant, _ in entries], list(accumulate(weight for _, weight in entries)))
+
+
+def _share_of(shares: Shares, by: Any, is_short: bool, setting: Setting, scope: Any) -> Any:
+    """The variant for the text `by`. The short form has none, and hashes the flag's key and the user."""
+    flag, version, _ = setting
+    if not version:
         raise Inexact
-    unit, total = scope.get("targetingKey"), sum(weight for _, weight in entries)
-    uses_key = (is_short or setting.version == 2) and isinstance(unit, str) and unit
-    parts = [by] if by is not None else [setting.flag, unit] if uses_key else []
-    if parts and 0 < total <= MAX_SUM:
-        place = bucket(setting.version, parts, total)
-        for variant, weight in entries:
-            if (place := place - weight) < 0:
-                return variant
-    return None
+    if isinstance(by, str):
+        parts = [by]
+    elif by is not None:
+        raise Inexact
+    elif (is_short or version == 2) and isinstance(unit := scope.get("targetingKey"), str) and unit:
+        parts = [flag, unit]
+    else:
+        return None
+    variants, ends = shares
+    if not ends or not 0 < ends[-1] <= MAX_SUM:
+        return None
+    return variants[bisect_right(ends, bucket(version, parts, ends[-1]))]
 
 
-def _branch(rules: list[Rule], scope: Any) -> Any:
-    for at in range(0, len(rules) - 1, 2):
-        if rules[at](scope):
-            return rules[at + 1](scope)
-    return rules[-1](scope) if len(rules) % 2 else None
+def _fractional(operands: list[Any], rules: list[Rule], setting: Setting) -> Rule:
+    def with_computed_shares(scope: Any) -> Any:
+        values = [rule(scope) for rule in rules]
+        if isinstance(values[0], list):
+            return _share_of(Shares.of(values), None, True, setting, scope)
+        return _share_of(Shares.of(values[1:]), values[0], False, setting, scope)
+
+    def with_fixed_shares(scope: Any) -> Any:
+        by = rules[0](scope)
+        return with_computed_shares(scope) if isinstance(by, list) else _share_of(shares, by, False, setting, scope)
+
+    is_short = isinstance(operands[0], list)
+    entries = operands if is_short else operands[1:]
+    if not all(map(_is_constant, entries)):
+        return with_computed_shares
+    try:
+        shares = Shares.of(entries)
+    except Inexact:
+        # Only the reads that reach this rule take a node.
+        return with_computed_shares
+    return partial(_share_of, shares, None, True, setting) if is_short else with_fixed_shares
+
+
+def _branch(rules: list[Rule], otherwise: Any) -> Rule:
+    """`if`: conditions that are each followed by a result, and perhaps a last result that has no condition."""
+    cases = list(zip(rules[::2], rules[1::2], strict=False))
+    last = rules[-1] if len(rules) % 2 else lambda _scope: otherwise
+    if len(cases) == 1:
+        ((only_test, only_result),) = cases
+        return lambda scope: only_result(scope) if only_test(scope) else last(scope)
+
+    def first_result(scope: Any) -> Any:
+        for holds, result in cases:
+            if holds(scope):
+                return result(scope)
+        return last(scope)
+
+    return first_result
 
 
 def _first_deciding(rules: list[Rule], deciding: bool, scope: Any) -> Any:
@@ -219,6 +282,11 @@ def _first_deciding(rules: list[Rule], deciding: bool, scope: Any) -> Any:
         if bool(value := rule(scope)) == deciding:
             break
     return value
+
+
+def _has_user(scope: Any) -> bool | None:
+    user = scope.get("targetingKey")
+    return user != "" if isinstance(user, str) else None
 
 
 def _some(source: Rule, test: Rule, scope: Any) -> bool:
@@ -255,8 +323,10 @@ def _numeric_condition(operands: list[Any], setting: Setting) -> Rule | None:
 
 
 def compile_rule(logic: Any, setting: Setting) -> Rule:
-    if _is_scalar(logic) or (isinstance(logic, list) and all(map(_is_scalar, logic))):
+    if _is_constant(logic):
         return lambda _scope: logic
+    if logic == HAS_USER and setting.version is not None:
+        return _has_user
     if isinstance(logic, list):
         items = [compile_rule(item, setting) for item in logic]
         return lambda scope: [item(scope) for item in items]
@@ -275,14 +345,22 @@ def compile_rule(logic: Any, setting: Setting) -> Rule:
         return condition
     rules = [compile_rule(operand, setting) for operand in operands]
     if name == "if":
-        return partial(_branch, rules)
+        return _branch(rules, None)
     if name in ("and", "or"):
         return partial(_first_deciding, rules, name == "or")
     if name == "fractional":
-        return partial(_fractional, rules, setting)
+        return _fractional(operands, rules, setting)
+    if name == "cat" and len(rules) == 2 and isinstance(prefix := operands[0], str):
+        # A split hashes a salt and an id.
+        return lambda scope: prefix + _text(rules[1](scope))
     least, most, apply = OPERATORS.get(name) or _inexact()
     if not least <= len(rules) <= most:
         raise Inexact
+    if len(rules) == 1:
+        return lambda scope: apply(rules[0](scope))
+    if len(rules) == 2:
+        first, second = rules
+        return lambda scope: apply(first(scope), second(scope))
     return lambda scope: apply(*[rule(scope) for rule in rules])
 
 
@@ -297,6 +375,11 @@ def compile_choice(logic: Any, setting: Setting) -> Callable[[Any], Choice]:
             (compile_rule if at in conditions else compile_choice)(operand, setting)
             for at, operand in enumerate(operands)
         ]
-        return lambda scope: _branch(rules, scope) or Choice(None)
+        return _branch(rules, Choice(None))
+    if _is_scalar(logic):
+        choice = Choice(logic)
+        return lambda _scope: choice
     rule = compile_rule(logic, setting)
-    return lambda scope: Choice(rule(scope), is_split=names == ["fractional"])
+    if names == ["fractional"]:
+        return lambda scope: split_choice(rule(scope))
+    return lambda scope: Choice(rule(scope))

@@ -1,7 +1,6 @@
 """Sends a request to the first current server that answers."""
 
 import random
-import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TypeVar
@@ -10,6 +9,7 @@ import requests
 from requests.adapters import HTTPAdapter
 from urllib3.exceptions import ProtocolError
 
+from .failures import FAILURES, Unavailable, describe_failure, describe_response, raise_for_outage
 from .freshness import Stamp
 
 T = TypeVar("T")
@@ -17,51 +17,23 @@ CONNECTIONS = 32
 # A failure that took this long, as when a host is gone, costs a caller as much as a timeout.
 SLOW_FAILURE_SECONDS = 1
 CHECK_PATH = "/ofrep/v1/check"
-MAX_MESSAGE_CHARACTERS = 300
-MARKUP = re.compile(r"<[a-zA-Z!?/]")
-# What a lost connection raises, and an answer that is not a node's.
-# TLS raises RecursionError if gevent patched `ssl` after its import.
-FAILURES = (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
-class Unavailable(Exception):
-    """No current server gave an answer.
-
-    `refusal` is the HTTP status with which one refused the token, or 400 for an unknown environment.
-    `busy`: one timed out or asked for a pause. `stale`: one answers, but it has lost touch with the leader.
-    """
-
-    def __init__(self, message: str, *, refusal: int = 0, busy: bool = False, stale: bool = False) -> None:
-        super().__init__(message)
-        self.refusal, self.busy, self.stale = refusal, busy, stale
-
-    @classmethod
-    def behind(cls, url: str) -> "Unavailable":
-        return cls(f"{url} has lost touch with the leader", stale=True)
+class _Session(requests.Session):
+    def get_redirect_target(self, resp: requests.Response) -> str | None:
+        """Only 307 and 308 repeat the request. Any other redirect leads to a page, such as a gateway's sign-in."""
+        return super().get_redirect_target(resp) if resp.status_code in (307, 308) else None
 
 
-def _message_in(response: requests.Response) -> str:
-    """A JSON error's message, or a short plain text. Empty for anything else, such as a proxy's error page."""
-    body = response.text
+def _answer_in(response: requests.Response, read: Callable[[requests.Response], T]) -> T:
+    """`read` raises one of `FAILURES` for a body that is not a server's."""
+    # A reply that is cut fails here, as a lost connection.
+    _ = response.content
+    raise_for_outage(response)
     try:
-        error = response.json()
+        return read(response)
     except FAILURES:
-        return "" if len(body) > MAX_MESSAGE_CHARACTERS or MARKUP.search(body) else body
-    message = (error.get("errorDetails") or error.get("message")) if isinstance(error, dict) else None
-    return message[:MAX_MESSAGE_CHARACTERS] if isinstance(message, str) else ""
-
-
-def describe_response(response: requests.Response) -> str:
-    """One line about a failed response, for a warning."""
-    return " ".join(["HTTP", str(response.status_code), *_message_in(response).split()])
-
-
-def raise_for_outage(response: requests.Response) -> None:
-    """Raises for a response after which another server is worth trying."""
-    status = response.status_code
-    if status >= 500 or status in (401, 403, 408, 429):
-        refusal = status if status in (401, 403) else 0
-        raise Unavailable(describe_response(response), refusal=refusal, busy=status in (408, 429))
+        raise Unavailable.from_gateway(response, describe_response(response)) from None
 
 
 def _read_check(response: requests.Response) -> None:
@@ -69,6 +41,8 @@ def _read_check(response: requests.Response) -> None:
     if answer.get("errorCode") == "UNKNOWN_ENVIRONMENT":
         raise Unavailable(answer["errorDetails"], refusal=400)
     if "environment" not in answer:
+        if "errorDetails" not in answer:
+            raise ValueError("not the answer to a check")
         raise Unavailable(describe_response(response))
 
 
@@ -103,7 +77,7 @@ class Nodes:
 
     def reset(self) -> None:
         """Takes new connections. One that a forked child shared with its parent would mix up their responses."""
-        self._session = requests.Session()
+        self._session = _Session()
         self._connected: set[str] = set()
         for scheme in ("http://", "https://"):
             self._session.mount(scheme, HTTPAdapter(pool_maxsize=CONNECTIONS))
@@ -150,8 +124,7 @@ class Nodes:
             share = max((deadline - time.monotonic()) / (len(urls) - tried), 0.001)
             try:
                 with self.send(url + path, body(), share, headers or {}) as response:
-                    raise_for_outage(response)
-                    answer, stamp = read(response), Stamp.of(url, response.headers)
+                    answer, stamp = _answer_in(response, read), Stamp.of(url, response.headers)
             except Unavailable as error:
                 problems.append((url, error))
                 if error.refusal or error.busy:
@@ -161,7 +134,7 @@ class Nodes:
                     urls.insert(tried + 1, url)
                     repeatable = False
                 self._connected.discard(url)
-                problems.append((url, Unavailable(type(error).__name__, busy=isinstance(error, requests.Timeout))))
+                problems.append((url, Unavailable(describe_failure(error), busy=isinstance(error, requests.Timeout))))
             else:
                 self._connected.add(url)
                 if stamp.is_current:
@@ -172,7 +145,7 @@ class Nodes:
             if on_failure:
                 on_failure()
         if answers:
-            answer, stamp = max(answers, key=lambda own: own[1].position)
+            answer, stamp = max(answers, key=lambda stamped: stamped[1].position)
             self.current = stamp.url
             return answer, stamp
         was_slow = time.monotonic() - (deadline - timeout) >= SLOW_FAILURE_SECONDS
@@ -180,4 +153,6 @@ class Nodes:
             "; ".join(f"{url}: {problem}" for url, problem in problems),
             refusal=max(problem.refusal for _, problem in problems),
             busy=was_slow or any(problem.busy for _, problem in problems),
+            too_large=any(problem.too_large for _, problem in problems),
+            turned_away=all(problem.turned_away for _, problem in problems),
         )

@@ -31,6 +31,11 @@ class Runtime(NamedTuple):
     def current(cls) -> "Runtime":
         return cls(os.getpid(), threading.get_ident, is_uwsgi_loader())
 
+    def is_current(self) -> bool:
+        """Each read asks this, so it builds nothing."""
+        pid, get_ident, is_loader = self
+        return pid == os.getpid() and get_ident is threading.get_ident and is_loader == is_uwsgi_loader()
+
     def lock(self) -> "threading.RLock":
         """A lock that was made in this runtime, so that no thread of an earlier one can hold it."""
         return _locks.setdefault(self, threading.RLock())
@@ -51,6 +56,8 @@ class WorkerExit:
     def watch(self) -> None:
         """Call this on each use: either library may be imported late, and a new child discards its finalizers."""
         util, signals = sys.modules.get("multiprocessing.util"), sys.modules.get("celery.signals")
+        if util is None and signals is None:
+            return
         # A module that another thread is still importing may lack these names.
         finalize, shutdown = getattr(util, "Finalize", None), getattr(signals, "worker_process_shutdown", None)
         if finalize and not (self._pid == os.getpid() and self._finalizer.still_active()):

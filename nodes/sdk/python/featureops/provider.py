@@ -22,16 +22,20 @@ from openfeature.hook import Hook
 from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 from openfeature.track import TrackingEventDetails
 
-from .answers import Kind, Read
-from .context import flatten, text, with_text_keys
+from .all_flags import all_answers
+from .answers import Kind, Read, untyped_details
+from .context import event_fields, flatten, text, with_text_keys
+from .failures import Unavailable
+from .identity import HEADER, identity
 from .in_process import InProcess
 from .log import logger
-from .nodes import CONNECTIONS, Nodes, Unavailable, parse_urls
+from .nodes import CONNECTIONS, Nodes, parse_urls
 from .process import Runtime, WorkerExit
 from .remote import Remote
 from .reporter import Reporter
 from .rules import IS_ASSIGNMENT
 from .rules_file import RulesFile
+from .snapshot import Snapshot
 from .start import Start
 from .status import ERROR, READY, Status, renew_lock
 from .sync import Sync
@@ -87,6 +91,7 @@ class FeatureOpsProvider(AbstractProvider):
     `timeout` limits an evaluation, the first load of the rules and the flush at exit, in seconds.
     `cache_bytes` limits the last known values, which are served while no node answers.
     `rules_file` keeps the latest rules, for a start while no node answers.
+    `app_name` is the name under which servers list this application. The default is `OTEL_SERVICE_NAME`.
 
     The start fails if a server refuses the token or does not know the environment.
     """
@@ -103,6 +108,7 @@ class FeatureOpsProvider(AbstractProvider):
         max_queue: int = 10_000,
         cache_bytes: int = 16 << 20,
         rules_file: str | os.PathLike[str] | None = None,
+        app_name: str | None = None,
     ) -> None:
         super().__init__()
         if in_process and local:
@@ -110,7 +116,9 @@ class FeatureOpsProvider(AbstractProvider):
         if rules_file and local:
             raise ValueError("pass either rules_file or local, not both")
         urls = parse_urls(url)
-        headers = {"authorization": f"Bearer {token.strip()}"} if token else {}
+        headers = {HEADER: identity(app_name, is_in_process=in_process or local is not None)}
+        if token:
+            headers["authorization"] = f"Bearer {token.strip()}"
         if environment:
             headers["flagd-selector"] = f"source={environment}"
         self._timeout = timeout
@@ -120,10 +128,13 @@ class FeatureOpsProvider(AbstractProvider):
         self._urls, self._headers = urls, headers
         self._local = local
         self._local_has_grpc = local is not None and _has_grpc(local)
-        self._sync = None if local else self._new_sync(rules_file, environment)
+        file = RulesFile(rules_file, environment or "", (token or "").strip()) if rules_file else None
+        self._sync = None if local else self._new_sync(file)
         self._in_process: InProcess | None = None
         refresh = self._sync.refresh if self._sync and not in_process else None
-        self._remote = Remote(Nodes(urls, headers), self._status, self._reporter, timeout, cache_bytes, refresh)
+        self._remote = Remote(
+            Nodes(urls, headers), self._status, self._reporter, timeout, cache_bytes, self._held, refresh
+        )
         if in_process and self._sync:
             self._follow(self._sync)
         self._start: Start | None = None
@@ -159,9 +170,20 @@ class FeatureOpsProvider(AbstractProvider):
         self._open()
         fields = flatten(context)
         flags = self._remote.client_flags(fields)
-        if flags is None and self._sync and (held := self._sync.snapshot):
+        if flags is None and (held := self._held()):
             flags = self._remote.client_flags_from(held, fields)
         return {"context": fields} | ({} if flags is None else {"flags": flags})
+
+    def all_flags(self, context: EvaluationContext | None = None) -> dict[str, FlagResolutionDetails[Any]]:
+        """All of a user's flags by key. It enrolls nobody, and does not count as a read of any flag.
+
+        The value is None where a read would get its fallback value, and `error_code` says if that is for an error.
+        While no node answers, the flags come from the provider's rules. Without rules it raises `GeneralError`.
+        """
+        self._open()
+        fields = flatten(context)
+        answers = all_answers(fields, self._remote, self._held, is_in_process=self._in_process is not None)
+        return {key: untyped_details(answer) for key, answer in answers.items()}
 
     def track(
         self,
@@ -172,8 +194,8 @@ class FeatureOpsProvider(AbstractProvider):
         try:
             self._open()
             details = tracking_event_details or TrackingEventDetails()
-            properties = {name: value for name, value in details.attributes.items() if name != "targetingKey"}
-            self._reporter.track(tracking_event_name, flatten(evaluation_context, properties), details.value)
+            fields = event_fields(evaluation_context, details.attributes)
+            self._reporter.track(tracking_event_name, fields, details.value)
         except Exception as error:  # noqa: BLE001 - OpenFeature passes errors of `track` on to the application.
             self._reporter.drop(1, f"tracking failed with {type(error).__name__}")
 
@@ -255,11 +277,11 @@ class FeatureOpsProvider(AbstractProvider):
         lacks_code = event == ERROR and not details.error_code
         self.emit(event, replace(details, error_code=ErrorCode.GENERAL) if lacks_code else details)
 
-    def _new_sync(
-        self, path: str | os.PathLike[str] | None = None, environment: str | None = None, selector: str | None = None
-    ) -> Sync:
+    def _held(self) -> Snapshot | None:
+        return self._sync.snapshot if self._sync else None
+
+    def _new_sync(self, file: RulesFile | None = None, selector: str | None = None) -> Sync:
         headers = self._headers | ({"flagd-selector": selector} if selector else {})
-        file = RulesFile(path, environment or "") if path else None
         return Sync(Nodes(self._urls, headers), file, self._status.flags_changed)
 
     def _follow(self, sync: Sync) -> None:
@@ -299,9 +321,9 @@ class FeatureOpsProvider(AbstractProvider):
 
         Each use checks this, because uWSGI forks without Python's hooks, and gunicorn lets gevent patch after them.
         """
-        runtime = Runtime.current()
-        if runtime == self._runtime:
+        if self._runtime.is_current():
             return
+        runtime = Runtime.current()
         with runtime.lock():
             if runtime == self._adopting:
                 return
@@ -361,25 +383,27 @@ class FeatureOpsProvider(AbstractProvider):
         if details := self._resolve_here(read, context):
             return details
         deadline = (queued_at or time.monotonic()) + self._timeout
-        return self._remote.resolve(read, deadline, lambda: self._sync.snapshot if self._sync else None)
+        return self._remote.resolve(read, deadline)
 
     def _resolve_here(self, read: Read, context: EvaluationContext | None) -> FlagResolutionDetails[Any] | None:
         """None if it takes a node."""
         self._open()
         self._status.release()
         in_process = self._in_process
-        if in_process and not _in_asyncio():
+        if in_process and in_process.is_catching_up and not _in_asyncio():
             in_process.catch_up()
         if in_process and (held := in_process.sync.snapshot):
-            if details := self._remote.newer_than(read, held):
-                return details
+            if newer := self._remote.newer_than(read.flag, held):
+                return self._usage.from_memory(read, newer, held.rules)
             answer = held.answer(read.flag, read.fields)
             if answer and answer.get(IS_ASSIGNMENT):
                 # A sign-in takes a moment to reach the user sets.
                 if self._remote.assignments.contradicts(read, answer["variant"], held.rules):
                     return None
                 self._remote.assignments.note_from_rules(read, answer["variant"], held.rules)
-            return self._usage.from_rules(read, answer, held.rules) if answer else self._remote.reuse(read, held)
+            if answer:
+                return self._usage.from_rules(read, answer, held.rules, held.version)
+            return self._remote.reuse(read, held)
         if self._local:
             resolve = getattr(self._local, f"resolve_{read.kind}_details")
             call = partial(resolve, read.flag, read.default, with_text_keys(context, read.fields))

@@ -14,12 +14,13 @@ from openfeature.exception import FlagNotFoundError, GeneralError
 from openfeature.flag_evaluation import Reason
 from requests import Response
 
-from .answers import Read
+from .answers import FEATURE_STORE, UNAVAILABLE, Read, is_unchecked
 from .assignments import RECOVERY_SECONDS, Assignments
 from .context import RECEIPT, encode
+from .failures import Unavailable
 from .freshness import Stamp
 from .last_known import Known, LastKnown, is_for_everyone
-from .nodes import Nodes, Unavailable, pauses
+from .nodes import Nodes, pauses
 from .process import is_uwsgi_loader
 from .reporter import Reporter
 from .rules import IS_ASSIGNMENT
@@ -54,12 +55,17 @@ def _read(response: Response) -> tuple[dict[str, Any], bytes]:
 
 
 def _read_all(response: Response) -> list[dict[str, Any]] | None:
-    flags: list[dict[str, Any]] | None = response.json().get("flags")
+    """None if the server rejects the request."""
+    if not response.ok:
+        return None
+    flags: list[dict[str, Any]] = response.json()["flags"]
+    if not isinstance(flags, list) or not all("key" in answer for answer in flags):
+        raise ValueError("not an OFREP answer")
     return flags
 
 
 class Remote:
-    """`on_answer` gets the address of each server that evaluated a flag."""
+    """`rules` gives those that the provider holds. `on_answer` gets the address of each server that evaluated a flag."""
 
     def __init__(
         self,
@@ -68,8 +74,10 @@ class Remote:
         reporter: Reporter,
         timeout: float,
         cache_bytes: int,
+        rules: "Callable[[], Snapshot | None]",
         on_answer: Callable[[str], None] | None,
     ) -> None:
+        self._rules = rules
         self._nodes, self._status, self._reporter, self._timeout = nodes, status, reporter, timeout
         self._usage, self._last_known, self._on_answer = Usage(reporter), LastKnown(cache_bytes), on_answer
         self._exposures: deque[tuple[float, str, str, dict[str, Any], str]] = deque(maxlen=REPLAY_MAX)
@@ -120,7 +128,7 @@ class Remote:
 
     def failed(self, error: Unavailable) -> None:
         """Reports the outage, and probes until it is over."""
-        self._status.failed("evaluations", error)
+        self._status.failed("evaluations", error, has_values=bool(self._rules()) or not self._last_known.is_empty)
         self._begin_outage(error)
 
     def stream_hung(self, error: Unavailable) -> None:
@@ -142,15 +150,37 @@ class Remote:
 
     def client_flags(self, fields: dict[str, Any]) -> list[dict[str, Any]] | None:
         """The flags that are marked for clients. None while no node answers."""
+        answered = self._ask_all(fields, {"flagd-selector": self._nodes.selector("audience=clients")})
+        return answered and answered[0]
+
+    def all_flags(self, fields: dict[str, Any]) -> dict[str, dict[str, Any]] | None:
+        """By key. None while no node answers, and if the provider's rules are newer than the server that does."""
+        if not (answered := self._ask_all(fields, {})):
+            return None
+        flags, stamp = answered
+        held = self._rules()
+        is_unknown_environment = self._outage and self._outage.refusal == 400
+        if is_unknown_environment or (held and not stamp.may_replace(held.stamp)):
+            return None
+        return {answer["key"]: answer for answer in flags}
+
+    def _ask_all(self, fields: dict[str, Any], headers: dict[str, str]) -> tuple[list[dict[str, Any]], Stamp] | None:
+        """A server enrolls nobody for such a request."""
         if self._outage and self._outage.busy:
             return None
-        headers = {"flagd-selector": self._nodes.selector("audience=clients"), "featureops-type": "any"}
         try:
-            flags, stamp = self._ask(PATH, fields, _read_all, self._timeout, headers)
+            flags, stamp = self._ask(PATH, fields, _read_all, self._timeout, headers | {"featureops-type": "any"})
         except Unavailable:
             return None
         self._evaluated(stamp, is_found=bool(flags))
-        return flags
+        return None if flags is None else (flags, stamp)
+
+    def peek(self, read: Read, held: "Snapshot") -> dict[str, Any] | None:
+        """What a read would get in an outage. Unlike a read, it is neither reported nor remembered."""
+        known = self._last_known.get(read)
+        if known and (known.stamp.position >= held.stamp.position or not held.answer(read.flag, read.fields)):
+            return known.answer(self._silence(held))
+        return self._from_rules(read, held, is_served=False)
 
     def client_flags_from(self, held: "Snapshot", fields: dict[str, Any]) -> list[dict[str, Any]] | None:
         """The same from the rules, as a relay without a node answers. None if the rules do not name these flags."""
@@ -160,7 +190,8 @@ class Remote:
         for key in held.rules.client_flags:
             if answer := self._from_rules(Read("object", key, None, fields), held):
                 # This mark makes the page report an exposure when it reads the flag.
-                if answer.pop(IS_ASSIGNMENT, False) or held.rules.may_expose(key, answer.get("reason", "")):
+                may_expose = answer.pop(IS_ASSIGNMENT, False) or held.rules.may_expose(key, answer.get("reason", ""))
+                if may_expose and not is_unchecked(answer):
                     answer["metadata"]["featureopsExperiment"] = True
                 flags.append(answer | held.rules.expiry(key) | {"key": key, "reason": "STALE"})
         return flags
@@ -168,16 +199,18 @@ class Remote:
     def reuse(self, read: Read, held: "Snapshot") -> Details | None:
         """A recent answer that a current node gave under these same rules."""
         known = self._last_known.get(read, shared=False)
-        if not known or known.digest != held.version or held.rules.is_expired(read.flag, held.age):
+        if not known or not known.may_reuse or known.digest != held.version:
+            return None
+        if held.rules.is_expired(read.flag, held.age):
             return None
         stamp = known.stamp
         if not stamp.is_current or stamp.position < held.since or time.monotonic() - stamp.seen > REUSE_SECONDS:
             return None
         return self._usage.from_memory(read, known.answer(self._silence(held)), held.rules)
 
-    def newer_than(self, read: Read, held: "Snapshot") -> Details | None:
+    def newer_than(self, flag: str, held: "Snapshot") -> dict[str, Any] | None:
         """A node's answer for every context, such as a trip, that has not arrived in these rules yet."""
-        known = self._last_known.for_everyone(read.flag)
+        known = self._last_known.for_everyone(flag)
         if not known or known.stamp.position < held.stamp.position:
             return None
         if held.stamp.seen > known.stamp.seen and held.stamp.may_replace(known.stamp):
@@ -185,10 +218,11 @@ class Remote:
         # Other answers that everyone shares have the same value, but perhaps another reason.
         if not is_for_everyone(json.loads(known.content)):
             return None
-        return self._usage.from_memory(read, known.answer(self._silence(held)), held.rules)
+        return known.answer(self._silence(held))
 
-    def resolve(self, read: Read, deadline: float, rules: "Callable[[], Snapshot | None]") -> Details:
-        """`rules` is asked again after the request, because a trip may have arrived while that waited."""
+    def resolve(self, read: Read, deadline: float) -> Details:
+        """It looks at the rules again after the request, because a trip may have arrived while that waited."""
+        rules = self._rules
         held = rules()
         if read.flag in UNROUTABLE_KEYS or len(read.flag) > MAX_KEY_LENGTH:
             raise FlagNotFoundError(f"flag {read.flag[:100]!r} does not exist")
@@ -217,15 +251,27 @@ class Remote:
         has_newer_rules = latest is not None and latest is not held and latest.since > stamp.position
         if latest and has_newer_rules and (newer := latest.answer(read.flag, read.fields)):
             return self._usage.from_rules(read, newer, latest.rules)
-        if kept := self._keep_assignment(read, answer, latest):
+        if is_unchecked(answer) and not is_for_everyone(answer):
+            if earlier := self._checked_answer(read, answer, latest):
+                return earlier
+        elif kept := self._keep_assignment(read, answer, latest):
             return kept
         # That error is about this call, and says nothing about the flag's value.
-        if answer.get("errorCode") != "TYPE_MISMATCH":
-            self._last_known.put(read, answer, Known(content, stamp, held.version if held else ""))
+        elif answer.get("errorCode") != "TYPE_MISMATCH":
+            may_reuse = FEATURE_STORE not in answer.get("metadata", {})
+            self._last_known.put(read, answer, Known(content, stamp, held.version if held else "", may_reuse))
         details = read.details(answer)
         if receipt := details.flag_metadata.get(RECEIPT):
             self._exposures.append((started, read.flag, answer["variant"], read.fields, str(receipt)))
         return details
+
+    def _checked_answer(self, read: Read, unchecked: dict[str, Any], held: "Snapshot | None") -> Details | None:
+        """An earlier answer under the same rules, so that an enrolled user keeps their variant while Redis fails."""
+        known = self._last_known.get(read, shared=False)
+        # With a receipt, the server has counted the variant that it gave.
+        if not held or not known or known.digest != held.version or RECEIPT in unchecked["metadata"]:
+            return None
+        return _stale(self._usage.from_memory(read, known.answer(self._silence(held)), held.rules))
 
     def _keep_assignment(self, read: Read, answer: dict[str, Any], held: "Snapshot | None") -> Details | None:
         """Notes a server's assignment, or replaces one that moves a visitor whom it may not have heard of."""
@@ -256,11 +302,24 @@ class Remote:
             return _stale(self._usage.from_rules(read, kept, held.rules))
         return None
 
-    def _from_rules(self, read: Read, held: "Snapshot") -> dict[str, Any] | None:
+    def _from_rules(self, read: Read, held: "Snapshot", *, is_served: bool = True) -> dict[str, Any] | None:
         """The best answer without a node."""
         exact = held.answer(read.flag, read.fields)
         answer = exact or held.answer(read.flag, read.fields, approximate=True)
-        return answer and self.assignments.keep(read, answer, held.rules, is_guess=not exact)
+        if answer and not exact and held.lacks_store_attributes(read.flag, read.fields):
+            return self._without_store(read, answer, held)
+        return answer and self.assignments.keep(read, answer, held.rules, is_guess=not exact, is_served=is_served)
+
+    def _without_store(self, read: Read, guess: dict[str, Any], held: "Snapshot") -> dict[str, Any] | None:
+        """A rule could not be checked, so only a user whom a node has enrolled gets the experiment's variant."""
+        answer: dict[str, Any] | None = guess
+        if guess.get(IS_ASSIGNMENT):
+            if variant := self.assignments.from_node(read, held.rules):
+                return held.rules.assigned(read.flag, variant)
+            answer = held.rules.unassigned(read.flag)
+        if answer:
+            answer["metadata"][FEATURE_STORE] = UNAVAILABLE
+        return answer
 
     def _begin_recovery(self) -> None:
         self._recovered_at = time.monotonic() + RECOVERY_SECONDS

@@ -5,18 +5,19 @@ import math
 import threading
 import time
 import uuid
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
 from functools import lru_cache
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from requests import Response
 
 from .context import EVENT_ID, RECEIPT, encode, key_text, reportable, text
+from .failures import Unavailable, describe_response
 from .log import warn
-from .nodes import Nodes, Unavailable, describe_response, pauses
+from .nodes import Nodes, pauses
 from .process import is_uwsgi_loader
+from .repeats import Repeats
 
 # Reads are "evaluations" if their context matters, and otherwise "counts", with a few "samples" of their contexts.
 Kind = Literal["evaluations", "samples", "counts", "outcomes"]
@@ -25,6 +26,11 @@ PATH = "/featureops.v1.TrackingService/ReportActivity"
 _SENDER = uuid.uuid4().hex
 BATCH_EVENTS = 1_000
 BATCH_BYTES = 128_000
+# After a gateway has refused a batch's size, batches stay smaller for this long, but not smaller than this.
+SMALL_BATCH_SECONDS = 60
+MIN_BATCH_BYTES = 8_000
+# The halves of a batch that a server has taken would count again. A size that is refused for this long never got there.
+HALVING_DELAY_SECONDS = 30
 LINGER_SECONDS = 0.25
 MAX_SAMPLES = 100
 # Pairs of flag and variant. Only an application that makes up flag keys has so many.
@@ -36,8 +42,10 @@ REQUEST_SECONDS = 6
 MISTAKES = {"UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM", "MISSING_VALUE"}
 
 
-def _stamp(seconds: float) -> str:
-    return datetime.fromtimestamp(seconds, timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+@lru_cache(maxsize=1_000)
+def _stamp(milliseconds: int) -> str:
+    second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(milliseconds // 1_000))
+    return f"{second}.{milliseconds % 1_000:03}Z"
 
 
 def _event_id(value: object) -> str:
@@ -47,37 +55,52 @@ def _event_id(value: object) -> str:
     return ""
 
 
-def _read(flag: str, variant: str | None, **more: object) -> str:
-    return encode({"flag": text(flag)[:1_024], "variant": variant or "", **more})
+def _members(**members: object) -> str:
+    """The members of a JSON object, without its braces. An event is encoded once, and a batch only joins texts."""
+    return encode(members)[1:-1]
 
 
 @lru_cache(maxsize=10_000)
-def _count(flag: str, variant: str | None, wrong_type: bool) -> str:
-    return _read(flag, variant, noExposure=True, **({"wrongType": True} if wrong_type else {}))
+def _read(flag: str, variant: str | None, no_exposure: bool, wrong_type: bool = False) -> str:
+    mistake = {"wrongType": True} if wrong_type else {}
+    return _members(flag=text(flag), variant=variant or "", noExposure=no_exposure, **mistake)
 
 
-def _context(fields: dict[str, Any], receipt: str | None) -> dict[str, Any]:
+def _with_context(read: str, fields: dict[str, Any], receipt: str | None = None) -> str:
+    if RECEIPT in fields:
+        fields = {name: value for name, value in fields.items() if name != RECEIPT}
     context = reportable(fields)
-    context.pop(RECEIPT, None)
-    return context | ({RECEIPT: receipt} if receipt else {})
+    if receipt:
+        context = encode(json.loads(context) | {RECEIPT: receipt})
+    return f'{read}, "context": {context}'
 
 
-@dataclass
+def _verdicts(response: Response) -> list[dict[str, Any]]:
+    verdicts = response.json()["verdicts"]
+    if not isinstance(verdicts, list):
+        raise TypeError("not the answer to a batch")
+    return verdicts
+
+
+@dataclass(slots=True)
 class Event:
     kind: Kind
+    # As `_members` writes them.
     body: str
     time: float
     count: int = 1
 
-    def fields(self) -> dict[str, Any]:
-        counted = {"count": self.count} if self.kind != "outcomes" else {}
-        return {**json.loads(self.body), **counted, "eventTime": _stamp(self.time)}
+    def as_json(self) -> str:
+        counted = f', "count": {self.count}' if self.kind != "outcomes" else ""
+        return f'{{{self.body}{counted}, "eventTime": "{_stamp(int(self.time * 1_000))}"}}'
 
 
 @dataclass
 class Batch:
     events: list[Event]
     id: str = field(default_factory=lambda: uuid.uuid4().hex)
+    # When the latest attempt failed that may have reached a server, on the monotonic clock.
+    uncertain_at: float = -math.inf
 
 
 class Reporter:
@@ -87,6 +110,8 @@ class Reporter:
         self._max_queue = max_queue
         self._room_seconds = min(ROOM_SECONDS, timeout)
         self._exiting = False
+        self._small_batch_bytes = BATCH_BYTES
+        self._small_batches_until = 0.0
         self.reset()
 
     def reset(self) -> None:
@@ -95,9 +120,11 @@ class Reporter:
         self.dropped = self._dropped_at_flush = 0
         self._changed = threading.Condition()
         self._queue: OrderedDict[object, Event] = OrderedDict()
-        self._sizes: Counter[Kind] = Counter()
-        # By user: how many events had been queued with their last exposure.
+        self._sizes: dict[Kind, int] = dict.fromkeys(get_args(Kind), 0)
+        # By user: how many events had been queued with their last exposure. Two generations are kept.
         self._exposed: dict[str, int] = {}
+        self._exposed_earlier: dict[str, int] = {}
+        self._repeats = Repeats()
         self._added = self._finished = self._flush_to = 0
         # Stops the sending thread. None while there is no such thread.
         self._stop: threading.Event | None = None
@@ -129,25 +156,34 @@ class Reporter:
             self.drop(1, f"tracking {metric!r} needs a targeting key of 1 to 1,024 characters")
         else:
             named = {"id": _event_id(fields.pop(EVENT_ID))} if EVENT_ID in fields else {}
-            attributes = reportable(fields)
-            outcome = {"metric": metric[:1_024], "unit": unit, "value": value, "attributes": attributes, **named}
-            self._add(Event("outcomes", encode(outcome), time.time()))
+            outcome = _members(metric=metric[:1_024], unit=unit, value=value, **named)
+            self._add("outcomes", f'{outcome}, "attributes": {reportable(fields)}', time.time())
 
-    def evaluated(
-        self, flag: str, variant: str | None, fields: dict[str, Any], receipt: str | None = None, at: float = 0
-    ) -> None:
-        """`receipt` is None for an in-process evaluation, and empty for a node's answer that no experiment chose."""
-        body = _read(flag, variant, context=_context(fields, receipt), noExposure=receipt == "")
-        self._add(Event("evaluations", body, at or time.time()))
-        if receipt is None:
-            if len(self._exposed) > 2 * self._max_queue:
-                self._exposed = dict(list(self._exposed.items())[-self._max_queue :])
-            self._exposed[fields.get("targetingKey", "")] = self._added
+    def evaluated(self, flag: str, variant: str | None, fields: dict[str, Any], receipt: str, at: float = 0) -> None:
+        """A node's answer. `receipt` is empty if no experiment chose it."""
+        body = _with_context(_read(flag[:1_024], variant, not receipt), fields, receipt)
+        self._add("evaluations", body, at or time.time())
+
+    def exposed(self, flag: str, variant: str | None, fields: dict[str, Any], version: str = "") -> None:
+        """An evaluation in this process that an experiment may count.
+
+        `version` is that of the rules, if they gave an exact answer. A repetition then tells a node nothing new.
+        """
+        flag = flag[:1_024]
+        body = _with_context(_read(flag, variant, False), fields)
+        if version and "anonymousId" not in fields and self._repeats.is_repeated(hash((version, body))):
+            return self._add("counts", _read(flag, variant, True), time.time())
+        self._add("evaluations", body, time.time())
+        if len(self._exposed) > self._max_queue:
+            self._exposed_earlier, self._exposed = self._exposed, {}
+        self._exposed[fields.get("targetingKey", "")] = self._added
 
     def publish(self, visitor: str, timeout: float) -> None:
         """Waits for a visitor's queued exposures. A node must have them to keep the variant at the sign-in."""
         with self._changed:
-            if self._is_flowing and self._exposed.pop(visitor, 0) > self._finished:
+            if not self._is_flowing:
+                return
+            if max(self._exposed.pop(visitor, 0), self._exposed_earlier.pop(visitor, 0)) > self._finished:
                 self._drain(timeout)
 
     def counted(
@@ -164,16 +200,19 @@ class Reporter:
             # Nodes link the two ids.
             self.evaluated(flag, variant, fields, receipt="")
         elif self._sizes["samples"] < MAX_SAMPLES and not wrong_type:
-            body = _read(flag, variant, context=_context(fields, None), noExposure=not is_split)
-            self._add(Event("samples", body, time.time()))
+            self._add("samples", _with_context(_read(flag[:1_024], variant, not is_split), fields), time.time())
         else:
-            self._add(Event("counts", _count(flag[:1_024], variant, wrong_type), time.time()))
+            self._add("counts", _read(flag[:1_024], variant, True, wrong_type), time.time())
 
     def may_track(self, timeout: float) -> bool:
         """Whether a server accepts an empty batch."""
         body = encode({"environment": self._environment, "batchId": uuid.uuid4().hex}).encode()
+
+        def is_accepted(response: Response) -> bool:
+            return response.ok and not _verdicts(response)
+
         try:
-            return self._nodes.post(PATH, lambda: body, lambda response: response.ok, timeout)[0]
+            return self._nodes.post(PATH, lambda: body, is_accepted, timeout)[0]
         except Unavailable:
             return False
 
@@ -205,39 +244,42 @@ class Reporter:
                 self.drop(unsent, f"{unsent} were not acknowledged before shutdown")
             self._sending = None
             self._queue.clear()
-            self._sizes.clear()
+            self._sizes = dict.fromkeys(self._sizes, 0)
             if self._stop:
                 self._stop.set()
             self._finished, self._stop, self._exiting = self._added, None, exiting
             self._changed.notify_all()
 
-    def _add(self, event: Event) -> None:
+    def _add(self, kind: Kind, body: str, at: float) -> None:
         """Each kind has its own limit, so that none displaces another. A loop that outruns the sender waits for it."""
-        key = object() if event.kind == "outcomes" else event.body
-        limit = MAX_COUNTS if event.kind in ("samples", "counts") else self._max_queue
-
-        def has_room() -> bool:
-            return self._sizes[event.kind] < limit or key in self._queue
-
+        key = object() if kind == "outcomes" else body
+        limit = MAX_COUNTS if kind in ("samples", "counts") else self._max_queue
         with self._changed:
-            if self._is_flowing and not has_room():
-                self._hurry()
-                if not self._changed.wait_for(lambda: has_room() or not self._is_flowing, self._room_seconds):
-                    self._is_flowing = False
+            if self._sizes[kind] >= limit and self._is_flowing and key not in self._queue:
+                self._wait_for_room(kind, key, limit)
             if queued := self._queue.get(key):
                 queued.count += 1
-                queued.time = min(queued.time, event.time)
+                queued.time = min(queued.time, at)
             elif self._exiting:
                 self.drop(1, "the process is exiting")
-            elif not has_room():
+            elif self._sizes[kind] >= limit:
                 self.drop(1, "the queue is full; check that the server is reachable, or raise max_queue")
             else:
-                self._queue[key] = event
-                self._sizes[event.kind] += 1
+                self._queue[key] = Event(kind, body, at)
+                self._sizes[kind] += 1
                 self._added += 1
-                self._start()
+                if self._stop is None:
+                    self._start()
                 if len(self._queue) in (1, BATCH_EVENTS):
                     self._changed.notify_all()
+
+    def _wait_for_room(self, kind: Kind, key: object, limit: int) -> None:
+        def is_over() -> bool:
+            return self._sizes[kind] < limit or key in self._queue or not self._is_flowing
+
+        self._hurry()
+        if not self._changed.wait_for(is_over, self._room_seconds):
+            self._is_flowing = False
 
     def _start(self) -> None:
         if is_uwsgi_loader():
@@ -256,7 +298,7 @@ class Reporter:
         once.set()
         while self._queue:
             batch = self._take_batch()
-            self._is_cut_off = self._is_cut_off or not self._send(batch.events, batch.id, once)
+            self._is_cut_off = self._is_cut_off or not self._send(batch, once)
             if self._is_cut_off:
                 self.drop(len(batch.events), "no node answered while uWSGI loaded the application")
             self._finished += len(batch.events)
@@ -264,11 +306,13 @@ class Reporter:
     def drop(self, events: int, reason: str) -> None:
         with self._changed:
             self.dropped += events
+            # An exposure may be among them.
+            self._repeats.clear()
         warn(f"dropped events: {reason}")
 
     def _run(self, stop: threading.Event, changed: threading.Condition) -> None:
         while batch := self._next_batch(stop, changed):
-            self._send(batch.events, batch.id, stop)
+            self._send(batch, stop)
             with changed:
                 if not stop.is_set():
                     self._finished += len(batch.events)
@@ -293,50 +337,75 @@ class Reporter:
     def _take_batch(self) -> Batch:
         events: list[Event] = []
         size = 0
-        while self._queue and len(events) < BATCH_EVENTS and size < BATCH_BYTES:
+        limit = self._small_batch_bytes if time.monotonic() < self._small_batches_until else BATCH_BYTES
+        while self._queue and len(events) < BATCH_EVENTS and size < limit:
             event = self._queue.popitem(last=False)[1]
             self._sizes[event.kind] -= 1
             size += len(event.body)
             events.append(event)
         return Batch(events)
 
-    def _send(self, batch: list[Event], batch_id: str, stop: threading.Event) -> bool:
+    def _halve(self, batch: Batch) -> bool:
+        """Puts the later half of a batch back at the front of the queue. Returns whether it did."""
+        now, half = time.monotonic(), len(batch.events) // 2
+        with self._changed:
+            if half == 0 or now < batch.uncertain_at + HALVING_DELAY_SECONDS or batch is not self._sending:
+                return False
+            for event in reversed(batch.events[half:]):
+                key = object()
+                self._queue[key] = event
+                self._queue.move_to_end(key, last=False)
+                self._sizes[event.kind] += 1
+            batch.events = batch.events[:half]
+            self._small_batch_bytes = max(sum(len(event.body) for event in batch.events), MIN_BATCH_BYTES)
+            self._small_batches_until = now + SMALL_BATCH_SECONDS
+        return True
+
+    def _send(self, batch: Batch, stop: threading.Event) -> bool:
         """Retries until a node answers or `stop` is set. Returns whether one answered."""
-        outcomes = [event.fields() for event in batch if event.kind == "outcomes"]
-        request = {
-            "environment": self._environment,
-            "batchId": f"{_SENDER}~{batch_id}",
-            "evaluations": [event.fields() for event in batch if event.kind != "outcomes"],
-            "outcomes": outcomes,
-        }
+        waits = pauses()
+        while True:
+            try:
+                self._post(batch)
+                self._is_flowing = True
+                return True
+            except Unavailable as error:
+                if not error.turned_away:
+                    batch.uncertain_at = time.monotonic()
+                if error.too_large and self._halve(batch):
+                    warn(f"sending events in smaller batches ({error})")
+                    continue
+                with self._changed:
+                    self._is_flowing = False
+                    self._changed.notify_all()
+                if error.refusal:
+                    self.drop(len(batch.events), str(error))
+                    return True
+                warn(f"cannot report events ({error}); retrying")
+            if stop.wait(next(waits)):
+                return False
+
+    def _post(self, batch: Batch) -> None:
+        events = batch.events
+        outcomes = [event.as_json() for event in events if event.kind == "outcomes"]
+        evaluations = [event.as_json() for event in events if event.kind != "outcomes"]
+        lists = f'"evaluations": [{",".join(evaluations)}], "outcomes": [{",".join(outcomes)}]'
 
         def body() -> bytes:
-            return encode({**request, "sendTime": _stamp(time.time())}).encode()
+            now = _stamp(int(time.time() * 1_000))
+            head = _members(environment=self._environment, batchId=f"{_SENDER}~{batch.id}", sendTime=now)
+            return f"{{{head}, {lists}}}".encode()
 
         def read(response: Response) -> None:
+            # Only a server's own error gets this far.
             if not response.ok:
-                return self.drop(len(batch), describe_response(response))
-            for verdict in response.json()["verdicts"]:
+                return self.drop(len(events), describe_response(response))
+            for verdict in _verdicts(response):
                 if verdict["verdict"] in MISTAKES:
-                    reason = f"{outcomes[verdict['index']]['metric']!r}: {verdict['detail']}"
+                    reason = f"{json.loads(outcomes[verdict['index']])['metric']!r}: {verdict['detail']}"
                     if verdict.get("stored"):
                         warn(reason)
                     else:
                         self.drop(1, reason)
 
-        for pause in pauses():
-            try:
-                self._nodes.post(PATH, body, read, REQUEST_SECONDS)
-                self._is_flowing = True
-                return True
-            except Unavailable as error:
-                with self._changed:
-                    self._is_flowing = False
-                    self._changed.notify_all()
-                if error.refusal:
-                    self.drop(len(batch), str(error))
-                    return True
-                warn(f"cannot report events ({error}); retrying")
-            if stop.wait(pause):
-                break
-        return False
+        self._nodes.post(PATH, body, read, REQUEST_SECONDS)

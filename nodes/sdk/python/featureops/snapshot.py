@@ -30,7 +30,13 @@ class Snapshot(NamedTuple):
 
     def answer(self, flag: str, fields: dict[str, Any], *, approximate: bool = False) -> dict[str, Any] | None:
         """None if it takes a node."""
-        return self.rules.answer(flag, fields | self.context, self.age, self.sets, approximate=approximate)
+        complete = fields | self.context if self.context else fields
+        return self.rules.answer(flag, complete, self.as_of, self.sets, approximate)
+
+    def lacks_store_attributes(self, flag: str, fields: dict[str, Any]) -> bool:
+        """Whether a node would look up an attribute in Redis for one of the flag's rules."""
+        known = fields.keys() | self.context.keys()
+        return "targetingKey" in known and not known.issuperset(self.rules.store_attributes(flag))
 
     def changed_since(self, earlier: "Snapshot") -> list[str]:
         """The keys of the flags whose answers may differ."""

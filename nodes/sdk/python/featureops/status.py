@@ -10,8 +10,8 @@ from typing import Literal, NamedTuple
 from openfeature.event import ProviderEvent, ProviderEventDetails
 from openfeature.exception import ErrorCode
 
+from .failures import Unavailable
 from .log import logger
-from .nodes import Unavailable
 from .process import is_uwsgi_loader
 
 Emit = Callable[[ProviderEvent, ProviderEventDetails], None]
@@ -89,7 +89,8 @@ class Status:
             self.forget(source)
             self.announce()
 
-    def failed(self, source: Source, error: Unavailable, *, has_values: bool = True) -> None:
+    def failed(self, source: Source, error: Unavailable, *, has_values: bool) -> None:
+        """`has_values`: the provider has rules or earlier answers to serve."""
         with _lock:
             now, earlier = time.monotonic(), self._problems.get(source)
             since = earlier.since if earlier and earlier.since else now
@@ -98,10 +99,11 @@ class Status:
                 problem = Problem(STALE, f"no server is current ({error}); flags may be out of date", None)
             elif error.refusal:
                 problem = Problem(ERROR, f"the server refuses this provider ({error})", since)
-            elif was_error or not has_values or now - since >= GRACE_SECONDS:
+            elif was_error or (source == "rules" and not has_values) or now - since >= GRACE_SECONDS:
                 problem = Problem(ERROR, f"no node answers ({error})", since)
             else:
-                problem = Problem(STALE, f"no node answers ({error}); serving last known values", since)
+                values = "last known values" if has_values else "fallback values"
+                problem = Problem(STALE, f"no node answers ({error}); serving {values}", since)
             self._problems[source] = problem
         self.announce()
 

@@ -13,16 +13,23 @@ from typing import Any
 
 from requests import Response
 
+from .failures import FAILURES, Unavailable, describe_failure, describe_response, raise_for_outage
 from .freshness import Stamp
-from .nodes import FAILURES, Nodes, Unavailable, raise_for_outage
+from .log import warn
+from .nodes import Nodes
 from .process import is_uwsgi_loader
-from .rules import Rules
+from .rules import Difference, Rules
 from .rules_file import RulesFile
 from .snapshot import Snapshot
 from .user_sets import NONE, UserSets
 
 PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags"
-HEADERS = {"content-type": "application/connect+json", "featureops-sync": "2", "featureops-operators": "1"}
+HEADERS = {
+    "content-type": "application/connect+json",
+    "featureops-sync": "2",
+    "featureops-operators": "1",
+    "featureops-differences": "1",
+}
 # A server sends its status at least every 2 s.
 SILENCE_SECONDS = 6
 # How often a remote provider looks for new rules, so that an outage soon after a trip does not undo it.
@@ -37,13 +44,37 @@ PREFIX = struct.Struct(">BI")
 MESSAGE = b'{"providerId":"featureops-sdk"}'
 REQUEST = PREFIX.pack(0, len(MESSAGE)) + MESSAGE
 MAX_MESSAGE_BYTES = 256 << 20
+PAGE_TYPES = ("text/html", "application/xhtml")
 REFUSALS = {"unauthenticated": 401, "permission_denied": 403}
+
+
+class Misfit(Exception):
+    """A difference cannot be applied to the rules that are held."""
+
+
+def _rules_in(text: str, held: Snapshot | None, digest: str) -> tuple[Rules, Difference | None]:
+    """The rules of a whole document, or those that are held after a difference, and that difference."""
+    base = held if held and held.digest else None
+    try:
+        document = json.loads(text)
+        if "difference" not in document:
+            return Rules.of(document), None
+        difference = document["difference"]
+        if base and (difference["base"], difference["digest"]) == (base.digest, digest):
+            return base.rules.updated(difference), difference
+    except FAILURES:
+        if not base:
+            raise
+    raise Misfit
 
 
 def _messages(response: Response) -> Iterator[dict[str, Any]]:
     """The stream's messages. It never ends without raising."""
     raise_for_outage(response)
-    response.raise_for_status()
+    if not response.ok:
+        raise Unavailable(describe_response(response))
+    if response.headers.get("content-type", "").startswith(PAGE_TYPES):
+        raise Unavailable.from_gateway(response, f"HTTP {response.status_code}")
     buffer = bytearray()
     for chunk in response.iter_content(None):
         buffer += chunk
@@ -83,7 +114,18 @@ class Sync:
 
     def follow(self, url: str, *, with_sets: bool = True) -> Generator[Stamp, None, None]:
         """Yields after each status, once its rules are applied. Ends if they are older than those that are held."""
-        held, heard = self.snapshot, time.monotonic()
+        try:
+            yield from self._follow(url, self.snapshot, with_sets)
+        except Misfit:
+            warn(f"{url} sent a change that does not fit the rules here; loading all rules again")
+            try:
+                yield from self._follow(url, self.snapshot and self.snapshot._replace(digest=""), with_sets)
+            except Misfit:
+                raise Unavailable(f"{url}: it sent a change instead of all rules") from None
+
+    def _follow(self, url: str, held: Snapshot | None, with_sets: bool) -> Iterator[Stamp]:
+        """Without a digest in `held`, the server sends all rules."""
+        heard = time.monotonic()
         headers = HEADERS | ({"featureops-rules": held.digest} if held and held.digest else {})
         if with_sets:
             headers["featureops-sets"] = held.sets.digest if held else NONE
@@ -95,9 +137,10 @@ class Sync:
                     if status is None:
                         raise Unavailable("this server is older than the provider; upgrade it")
                     stamp = Stamp(url, int(status["position"]), bool(status["current"]), time.monotonic())
-                    held, heard = self._next(held, stamp, status, messages, with_sets), stamp.seen
+                    heard = stamp.seen
+                    held, difference = self._next(held, stamp, status, messages, with_sets)
                     if held:
-                        self._keep(held)
+                        self._keep(held, difference)
                     yield stamp
                     if not held:
                         return
@@ -105,7 +148,7 @@ class Sync:
             raise Unavailable(f"{url}: {error}", refusal=error.refusal) from error
         except FAILURES as error:
             is_silent = time.monotonic() - heard >= SILENCE_SECONDS
-            raise Unavailable(f"{url}: {type(error).__name__}", busy=is_silent) from error
+            raise Unavailable(f"{url}: {describe_failure(error)}", busy=is_silent) from error
 
     def refresh(self, url: str) -> None:
         """From now on, fetches changed rules in the background, from the server that answered last."""
@@ -139,8 +182,11 @@ class Sync:
         status: dict[str, Any],
         messages: Iterator[dict[str, Any]],
         with_sets: bool,
-    ) -> Snapshot | None:
-        """The snapshot after a status and the messages that it announces. None if that would go back in time."""
+    ) -> tuple[Snapshot | None, Difference | None]:
+        """The snapshot after a status and the messages that it announces, and the difference among those.
+
+        There is no snapshot if it would go back in time.
+        """
         as_of = stamp.seen - status["ageMs"] / 1_000
         is_newer = not held or stamp.may_replace(held.stamp)
         version = status.get("answers", status["rules"])
@@ -151,19 +197,21 @@ class Sync:
         has_other_sets = status.get("sets") not in (None, sets.digest)
         has_same_rules = held is not None and held.digest == status["rules"]
         if held and has_same_rules and not has_other_sets and not is_newer:
-            return held._replace(as_of=max(as_of, held.as_of))
+            return held._replace(as_of=max(as_of, held.as_of)), None
         if not is_newer:
-            return None
+            return None, None
 
+        difference = None
         if held and has_same_rules:
             rules, context, as_of = held.rules, held.context, max(as_of, held.as_of)
         else:
             message = next(messages)
-            rules, context = Rules(message["flagConfiguration"]), message.get("syncContext") or {}
+            rules, difference = _rules_in(message["flagConfiguration"], held, status["rules"])
+            context = message.get("syncContext") or {}
         if has_other_sets:
             sets = self._updated(sets, json.loads(next(messages)["flagConfiguration"])["sets"])
         since = held.since if held and held.version == version else stamp.position
-        return Snapshot(rules, context, status["rules"], since, stamp, as_of, sets, version)
+        return Snapshot(rules, context, status["rules"], since, stamp, as_of, sets, version), difference
 
     def _updated(self, held: UserSets, update: dict[str, Any]) -> UserSets:
         sets = held.updated(update)
@@ -171,10 +219,10 @@ class Sync:
             self._sets_due = time.monotonic() + sets.size / HASHES_PER_SECOND
         return sets
 
-    def _keep(self, snapshot: Snapshot) -> None:
+    def _keep(self, snapshot: Snapshot, difference: Difference | None) -> None:
         # The stream of a provider that was stopped and started again may still deliver one status.
         if self.snapshot and not snapshot.stamp.may_replace(self.snapshot.stamp):
             return
         self.snapshot = snapshot
         if self.file:
-            self.file.save(snapshot)
+            self.file.save(snapshot, difference)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 from openfeature.exception import ErrorCode, OpenFeatureError
 from openfeature.flag_evaluation import FlagResolutionDetails
 
-from .answers import Read
+from .answers import Read, is_unchecked
 from .context import RECEIPT
 from .reporter import Reporter
 
@@ -16,21 +16,28 @@ if TYPE_CHECKING:
 Details = FlagResolutionDetails[Any]
 
 
+def _code_of(error: Exception) -> ErrorCode:
+    return error.error_code if isinstance(error, OpenFeatureError) else ErrorCode.GENERAL
+
+
 class Usage:
     def __init__(self, reporter: Reporter) -> None:
         self._reporter = reporter
 
-    def from_rules(self, read: Read, answer: Mapping[str, Any], rules: "Rules") -> Details:
-        details = self._resolve(read, lambda: read.details(answer))
-        if rules.may_expose(read.flag, answer["reason"]):
-            self._reporter.evaluated(read.flag, details.variant, read.fields)
+    def from_rules(self, read: Read, answer: Mapping[str, Any], rules: "Rules", version: str = "") -> Details:
+        """`version` is that of the rules, if their answer is exact."""
+        details = self._details(read, answer)
+        if is_unchecked(answer):
+            self._reporter.counted(read.flag, details.variant, read.fields)
+        elif rules.may_expose(read.flag, answer["reason"]):
+            self._reporter.exposed(read.flag, details.variant, read.fields, version)
         else:
             self._reporter.counted(read.flag, details.variant, read.fields, is_split=answer["reason"] == "SPLIT")
         return details
 
     def from_memory(self, read: Read, answer: Mapping[str, Any], rules: "Rules | None") -> Details:
         """An earlier answer of a node, which has a receipt if an experiment chose it."""
-        details = self._resolve(read, lambda: read.details(answer))
+        details = self._details(read, answer)
         receipt = str(details.flag_metadata.get(RECEIPT, ""))
         if receipt or (rules and rules.needs_node(read.flag)):
             self._reporter.evaluated(read.flag, details.variant, read.fields, receipt=receipt)
@@ -40,20 +47,24 @@ class Usage:
 
     def from_provider(self, read: Read, resolve: Callable[[], Details]) -> Details:
         """Another provider does not say which flags have experiments, so only a node can tell."""
-        details = self._resolve(read, resolve)
+        try:
+            details = resolve()
+        except Exception as error:
+            self._failed(read, _code_of(error))
+            raise
         if details.error_code:
             self._failed(read, details.error_code)
         elif details.reason in ("STATIC", "DISABLED"):
             self._reporter.counted(read.flag, details.variant, read.fields)
         else:
-            self._reporter.evaluated(read.flag, details.variant, read.fields)
+            self._reporter.exposed(read.flag, details.variant, read.fields)
         return details
 
-    def _resolve(self, read: Read, resolve: Callable[[], Details]) -> Details:
+    def _details(self, read: Read, answer: Mapping[str, Any]) -> Details:
         try:
-            return resolve()
+            return read.details(answer)
         except Exception as error:
-            self._failed(read, error.error_code if isinstance(error, OpenFeatureError) else ErrorCode.GENERAL)
+            self._failed(read, _code_of(error))
             raise
 
     def _failed(self, read: Read, code: ErrorCode) -> None:

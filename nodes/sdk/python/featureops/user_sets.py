@@ -79,7 +79,8 @@ class UserSets:
         if self.digest == earlier.digest:
             return set()
         lists = (name for name in self.by_name if name.split("/")[1] == "lists")
-        return {name for name in lists if self.by_name[name] != earlier.by_name.get(name)}
+        replaced = (name for name in lists if self.by_name[name] is not earlier.by_name.get(name))
+        return {name for name in replaced if self.by_name[name] != earlier.by_name.get(name)}
 
     @property
     def size(self) -> int:
