@@ -18,12 +18,14 @@ import time
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 from urllib.parse import urlsplit
 
 SMALL_BYTES = 16_000
 SIGN_IN_PATH = "/sign-in"
 HOP_HEADERS = ("connection", "content-length", "transfer-encoding")
+# Each `Request.sender` of the workers.
+SENDERS = {f"featureops-{sdk} {mode}" for sdk in ("python", "node") for mode in ("in-process", "remote")}
 
 
 class Reply(NamedTuple):
@@ -52,6 +54,12 @@ class Request(NamedTuple):
     body: bytes
     # The gateway's, when the request arrived.
     mode: str
+
+    @property
+    def sender(self) -> str:
+        """The SDK and where it evaluates, such as `featureops-python remote`."""
+        sdk, mode, *_ = self.headers["x-user-agent"].split()
+        return f"{sdk.partition('/')[0]} {mode.removeprefix('mode/')}"
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -143,7 +151,7 @@ class Gateway(ThreadingHTTPServer):
         self.requests: list[Request] = []
         self.streams: list[socket.socket] = []
 
-    def start(self) -> "Gateway":
+    def start(self) -> Self:
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
         return self
 

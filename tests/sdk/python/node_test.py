@@ -1,14 +1,17 @@
 """A real node, relays that make it look like several that fail, and the checks that the tests share."""
 
+import json
 import logging
 import os
 import select
 import socket
 import socketserver
+import tempfile
 import threading
 import unittest
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, nullcontext, suppress
+from pathlib import Path
 from typing import Any, ClassVar, Literal
 from unittest.mock import patch
 
@@ -20,6 +23,8 @@ from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent
 
 from harness import Node, wait_for_value
+from sdk.python.gateway import Gateway
+from sdk.python.worker_process import LANGUAGES, Worker
 
 DEADLINE_SECONDS = 90
 # The application that the tests run under web servers.
@@ -110,6 +115,20 @@ class NodeTest(unittest.TestCase):
         self.addCleanup(relay.shutdown)
         self.addCleanup(setattr, relay, "mode", "down")
         return relay
+
+    def gateway(self) -> Gateway:
+        gateway = Gateway(self.url).start()
+        self.addCleanup(gateway.stop)
+        return gateway
+
+    def start_workers(self, url: str) -> dict[str, Worker]:
+        """By language. Their file providers have the rules of this moment."""
+        file = Path(self.enterContext(tempfile.TemporaryDirectory()), "flags.json")
+        file.write_text(json.dumps(self.node.read("flag export --for-tests")))
+        workers = {language: Worker(language, url, self.token, file) for language in LANGUAGES}
+        for worker in workers.values():
+            self.addCleanup(worker.stop)
+        return workers
 
     def edge(self) -> tuple[str, Relay]:
         """The address of a real `featureops relay`, and its link to the node. Without that link it turns stale."""

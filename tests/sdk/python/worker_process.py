@@ -13,6 +13,8 @@ LANGUAGES = {
     "Python": [sys.executable, str(Path(__file__).with_name("worker.py"))],
     "Node.js": ["node", str(Path(__file__).parents[3] / "target/sdk/typescript/worker.js")],
 }
+# Those of a worker that talk to a server.
+PROVIDERS = ["in process", "remote"]
 # A flag and a context.
 Case = tuple[str, Json]
 # A variant and a reason.
