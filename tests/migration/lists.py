@@ -95,7 +95,13 @@ def adding(vendor: str, lists: Lists, unused: Collection[str]) -> Callable[[Expo
 def generated(vendor: str, rng: random.Random, lists: Lists, unused: Collection[str] = ()) -> tuple[Export, Any]:
     """A generated export with these lists, and the answers of the vendor's SDK."""
     extend = adding(vendor, lists, unused)
-    return vendors.flipt(rng, extend=extend) if vendor == "flipt" else getattr(vendors, vendor)(rng, extend)
+    if vendor == "flipt":
+        return vendors.flipt(rng, extend=extend)
+    export, answers = getattr(vendors, vendor)(rng, extend)
+
+    # The lists' features have no value at Flagsmith, so the import makes no second flag for them.
+    absent = {f"in-{name}.value" for name in lists}
+    return export, lambda fields: {key: value for key, value in answers(fields).items() if key not in absent}
 
 
 def alone(vendor: str, lists: Lists, unused: Collection[str] = ()) -> Export:

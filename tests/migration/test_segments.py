@@ -1,5 +1,6 @@
 """Imported segments are ordinary segments, and nothing of an export is left out without being named."""
 
+import copy
 import json
 import random
 from pathlib import Path
@@ -11,8 +12,6 @@ from migration.moving import MovingTest
 # For each product: the request that release 0.1.4 sends for `lists.alone(vendor, EARLIER_LISTS, ["idle"])`.
 EARLIER_REQUESTS = Path(__file__).with_name("requests_of_0.1.4.json")
 EARLIER_LISTS = {"beta": ["user-1", "user-2"], "idle": ["user-3"]}
-# These features of Flagsmith have no value, so the import makes no second flag.
-WITHOUT_VALUES = ("in-used.value", "in-idle.value")
 
 
 class Segments(MovingTest):
@@ -33,12 +32,12 @@ class Segments(MovingTest):
     def compare_edits(self, vendor: str, seed: int) -> None:
         rng = random.Random(f"{vendor} {seed}")
         members = {name: vendors.keys(2, rng.choice([1, 7, 200, 201, 1_001])) for name in ("used", "idle")}
-        export, _ = lists.generated(vendor, random.Random(seed), members, unused=["idle"])
+        export, _ = lists.generated(vendor, random.Random(seed), copy.deepcopy(members), unused=["idle"])
         self.assertIn("0 skipped", self.load(export))
         named = export.get("segments") or export.get("savedGroups") or export["project"]["segments"]
         self.assertEqual(len(self.counts()), len(named))
 
-        rule = "--variant on=true --variant off=false --default off --rule 'in-segment(idle) -> on'"
+        rule = "--type boolean --variant on=true --variant off=false --default off --rule 'in-segment(idle) -> on'"
         self.client.run(f"flag set in-idle {rule}")
         for name, users in members.items():
             removed = users.pop(rng.randrange(min(len(users), 10)))
@@ -53,7 +52,7 @@ class Segments(MovingTest):
         for number in range(20):
             fields = vendors.user(rng, number) | {"targetingKey": f"user-{number}"}
             ours = self.values(fields)
-            theirs = {key: value for key, value in answers(fields).items() if key not in WITHOUT_VALUES}
+            theirs = answers(fields)
             self.assertEqual({key: ours.get(key) for key in theirs}, theirs, fields)
 
     def import_as_before(self, vendor: str, case: str) -> None:
