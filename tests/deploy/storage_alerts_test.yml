@@ -1,17 +1,17 @@
 rule_files: [../../nodes/deploy/monitoring/alerts.yml]
 tests:
   - name: a large volume that is full in 20 hours, one that grows slowly, and one that is low and steady
-    interval: 10m
+    interval: 2m
     input_series:
-      - {series: 'featureops_volume_free_bytes{job="f",instance="1",volume="history"}', values: 300e9-2e9x40}
-      - {series: 'featureops_volume_free_bytes{job="f",instance="1",volume="data"}', values: 300e9-1e8x40}
-      - {series: 'featureops_volume_free_bytes{job="f",instance="1",volume="warehouse"}', values: 60e9+0x40}
-      - {series: 'featureops_volume_size_bytes{job="f",instance="1",volume="history"}', values: 1e12+0x40}
-      - {series: 'featureops_volume_size_bytes{job="f",instance="1",volume="data"}', values: 1e12+0x40}
-      - {series: 'featureops_volume_size_bytes{job="f",instance="1",volume="warehouse"}', values: 1e12+0x40}
-      - {series: 'featureops_volume_reserve_bytes{job="f",instance="1",volume="history"}', values: 1e9+0x40}
-      - {series: 'featureops_volume_reserve_bytes{job="f",instance="1",volume="data"}', values: 1e9+0x40}
-      - {series: 'featureops_volume_reserve_bytes{job="f",instance="1",volume="warehouse"}', values: 1e9+0x40}
+      - {series: 'featureops_volume_free_bytes{job="f",instance="1",volume="history"}', values: 300e9-4e8x200}
+      - {series: 'featureops_volume_free_bytes{job="f",instance="1",volume="data"}', values: 300e9-2e7x200}
+      - {series: 'featureops_volume_free_bytes{job="f",instance="1",volume="warehouse"}', values: 60e9+0x200}
+      - {series: 'featureops_volume_size_bytes{job="f",instance="1",volume="history"}', values: 1e12+0x200}
+      - {series: 'featureops_volume_size_bytes{job="f",instance="1",volume="data"}', values: 1e12+0x200}
+      - {series: 'featureops_volume_size_bytes{job="f",instance="1",volume="warehouse"}', values: 1e12+0x200}
+      - {series: 'featureops_volume_reserve_bytes{job="f",instance="1",volume="history"}', values: 1e9+0x200}
+      - {series: 'featureops_volume_reserve_bytes{job="f",instance="1",volume="data"}', values: 1e9+0x200}
+      - {series: 'featureops_volume_reserve_bytes{job="f",instance="1",volume="warehouse"}', values: 1e9+0x200}
     promql_expr_test:
       - expr: count by (alertname, volume) (ALERTS{alertstate="firing"})
         eval_time: 301m

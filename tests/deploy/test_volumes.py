@@ -59,7 +59,7 @@ class Volumes(unittest.TestCase):
         for orders, percent in enumerate((92, 99), start=1):
             self.fill(percent)
             send_events(node, events=[event("order", "u")] * 500)
-            node.refused("history flush --request-timeout 2s")
+            self.assertIn("events wait", node.refused("history flush"))
             wait_for("the fault", lambda: "nearly full" in self.failure("event history"))
             self.assertEqual(node.read("history status")["bufferedEvents"], str(500 * orders))
         self.assertEqual(self.files(), written)
@@ -74,7 +74,7 @@ class Volumes(unittest.TestCase):
         wait_for("the recovery", lambda: not self.failure("event history"))
 
     def test_the_export_waits_and_leaves_the_rest_of_its_volume_free(self) -> None:
-        self.start({"warehouse.url": "small/export", "warehouse.interval": "1s"})
+        self.start({"warehouse.url": "small/export", "warehouse.interval_seconds": "1"})
         self.fill(92)
         wait_for("the warning", lambda: "warehouse (" in self.failure("disk space"))
         send_events(self.node, [exposure("u", "a")])

@@ -36,7 +36,7 @@ class Outages(NodeTest):
         node.run("history flush")
         orders = [event(ORDER, "u", value=rng.random(), weight=rng.random()) for _ in range(20_000)]
         self.assertEqual(send_events(node, events=orders), {"COUNTED": 20_000})
-        node.refused("history flush --request-timeout 2s")
+        self.assertIn("events wait", node.refused("history flush"))
         wait_for("the fault", lambda: "nearly full" in node.read("history status").get("problem", ""))
         self.assertEqual(live_totals(node), [(1, 20_000), (1, 0)])
 

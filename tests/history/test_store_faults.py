@@ -8,7 +8,7 @@ from pathlib import Path
 
 from harness import Cluster, wait_for
 from history.bucket import Bucket
-from history.calls import NodeTest, event, exposure, gaps, query_experiment, send_events, start_experiment, totals
+from history.calls import NodeTest, event, exposure, query_experiment, send_events, start_experiment, totals
 from history.test_store import ORDER, doctor, parquet
 
 
@@ -27,7 +27,7 @@ class Unmounted(NodeTest):
         self.share.mkdir()
         self.node.start()
         send_events(self.node, events=[event(ORDER, "u")])
-        self.node.refused("history flush --request-timeout 2s")
+        self.assertIn("events wait", self.node.refused("history flush"))
         wait_for("the fault", lambda: "events wait" in doctor(self.node))
         self.assertRegex(doctor(self.node), "is mounted.*--give-up")
         self.assertEqual(list(self.share.iterdir()), [])
@@ -67,7 +67,7 @@ class Unmounted(NodeTest):
         self.node.run("history flush")
         self.assertEqual([path.parts[-3] for path in parquet(self.share)], ["events"])
         self.assertEqual(self.node.read("history status")["events"], "1")
-        self.assertIn("was lost", gaps(query_experiment(self.node)))
+        self.assertIn("was lost", self.node.refused("experiment query test"))
 
 
 def with_key(key: str) -> dict[str, str]:
@@ -106,7 +106,7 @@ class S3(unittest.TestCase):
         cluster = self.start("old", "new")
         self.bucket.revoked_keys.add("old")
         send_events(cluster, events=[event(ORDER, "u")])
-        cluster.refused("history flush --request-timeout 2s")
+        self.assertIn("events wait", cluster.refused("history flush"))
         for number in cluster.nodes:
             wait_for("the fault", lambda number=number: "events wait" in doctor(cluster, number))
             self.assertRegex(doctor(cluster, number), "node 1 cannot write.*refuses this node's keys")

@@ -200,6 +200,9 @@ fn play<'a>(seed: u64, story: &'a Story, peers: &'a [Peer<'a>]) {
         site.mount_point.display()
     ));
 
+    // The leader marks the folder in its first check, which would otherwise race with the first fault.
+    operator.run("history check");
+
     // The first fault meets a history that has no file yet.
     let mut rng = StdRng::seed_from_u64(seed);
     let mut faults = FAULTS;
