@@ -92,7 +92,8 @@ function compileExperiment({ rule, links = {}, attribute }: Experiment, setting:
 
 /** Compiles the operators of one set of rules. Each segment and prerequisite is compiled when it is first read. */
 export class Extension implements Operators {
-  private readonly compiled = new Map<string, Rule>();
+  /** Each with its version of `fractional`, which can change while the definition stays. */
+  private readonly compiled = new Map<string, { rule: Rule; version: Setting["version"] }>();
 
   constructor(
     private readonly segments: ReadonlyMap<string, unknown>,
@@ -117,10 +118,10 @@ export class Extension implements Operators {
       case "$listed":
         return (scope) => isListed(operand as string, scope as Reading);
       case "$segment":
-        return this.shared(partName("segment", operand), () => compile(this.segments.get(operand as string), setting));
+        return this.shared(partName("segment", operand), setting, () => compile(this.segments.get(operand as string), setting));
       case "$serves": {
         const [name, variants] = operand as [string, unknown[]];
-        const served = this.shared(partName("prerequisite", name), () => this.prerequisite(name, setting));
+        const served = this.shared(partName("prerequisite", name), setting, () => this.prerequisite(name, setting));
         return (scope) => variants.includes(served(scope));
       }
       default: {
@@ -136,15 +137,15 @@ export class Extension implements Operators {
   }
 
   /** A rule that is evaluated at most once in a read, however many others refer to it. */
-  private shared(part: string, compileIt: () => Rule): Rule {
+  private shared(part: string, { version }: Setting, compileIt: () => Rule): Rule {
     return (scope) => {
       const results = ((scope as Reading).results ??= new Map());
       if (!results.has(part)) {
-        let rule = this.compiled.get(part);
-        if (!rule) this.compiled.set(part, (rule = compileIt()));
+        let compiled = this.compiled.get(part);
+        if (!compiled || compiled.version !== version) this.compiled.set(part, (compiled = { rule: compileIt(), version }));
         // As on a node, a rule that leads back to itself finds no result.
         results.set(part, null);
-        results.set(part, rule(scope));
+        results.set(part, compiled.rule(scope));
       }
       return results.get(part);
     };
