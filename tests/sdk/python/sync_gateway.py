@@ -1,6 +1,8 @@
 """A gateway that reads the sync stream, so that it can lose, cut and reorder the updates of each provider."""
 
 import json
+import re
+import select
 import struct
 from collections import defaultdict
 from collections.abc import Iterator
@@ -10,10 +12,13 @@ from typing import Literal, NamedTuple
 from sdk.python.gateway import REPLIES, Gateway, Handler, Request
 
 PREFIX = struct.Struct(">BI")
+# A message has its JSON inside a string.
+BASE = re.compile(rb'(?<=\\"base\\":\\")[0-9a-f]+')
 # lose: the stream goes on without the update.
+# other base: the difference builds on rules that the provider never had.
 # cut: the connection closes in the middle of the update.
 # late difference, late whole: the connection closes, and the next one delivers an earlier update of this kind.
-Fault = Literal["lose", "cut", "late difference", "late whole"]
+Fault = Literal["lose", "other base", "cut", "late difference", "late whole"]
 Kind = Literal["status", "difference", "whole"]
 
 
@@ -75,11 +80,20 @@ class SyncHandler(Handler):
             return
 
         for update in _updates(request, response):
+            # A fault must not be spent on a connection that the provider has left.
+            if select.select([self.connection], [], [], 0)[0]:
+                return
             fault = gateway.faults.pop(request.sender, None) if update.kind != "status" else None
             if fault is None:
                 if update.kind != "status":
                     delivered.append(update)
                 self.send_chunk(update.data)
+                # It reads one update a connection.
+                if request.sender.endswith("remote"):
+                    self.send_chunk(b"")
+                    return
+            elif fault == "other base":
+                self.send_chunk(BASE.sub(lambda digest: b"0" * len(digest[0]), update.data, count=1))
             elif fault == "cut":
                 self.send_chunk(update.data[: len(update.data) * 3 // 4])
                 return

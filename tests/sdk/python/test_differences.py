@@ -179,11 +179,13 @@ class Differences(NodeTest):
                 if provider == "in process":
                     self.assertNotIn("STALE", [reason for _, reason in answers], place)
 
-    def play(self, name: str, change: Callable[[], None], *, reloads: bool) -> None:
-        """With `reloads` every provider must get all rules again, and without it only differences."""
+    def play(self, name: str, change: Callable[[], None], *, reloads: bool | None) -> None:
+        """`reloads` says whether every provider must get all rules again, or none may. None allows both."""
         earlier = {sender: len(self.link.delivered[sender]) for sender in SENDERS}
         change()
         self.expect_agreement(name)
+        if reloads is None:
+            return
         for sender in SENDERS:
             kinds = {update.kind for update in self.link.delivered[sender][earlier[sender] :]}
             self.assertEqual("whole" in kinds, reloads, f"{name}: {sender}")
@@ -215,9 +217,10 @@ class FromNode(Differences):
         self.play("no fault", self.change, reloads=False)
         self.play("outage", self.change_in_outage, reloads=False)
         self.play("cut", partial(self.change_with, "cut"), reloads=False)
-        self.play("lose", partial(self.change_with, "lose"), reloads=True)
-        self.play("late difference", partial(self.change_with, "late difference"), reloads=True)
-        self.play("late whole", partial(self.change_with, "late whole"), reloads=False)
+        self.play("other base", partial(self.change_with, "other base"), reloads=True)
+        # A provider may notice these before a difference arrives, and then connects again with its digest.
+        for fault in ("lose", "late difference", "late whole"):
+            self.play(fault, partial(self.change_with, fault), reloads=None)
         self.play("restart", self.change_and_restart, reloads=True)
 
 
@@ -232,5 +235,5 @@ class FromRelay(Differences):
         self.follow(url)
         self.play("no fault", self.change, reloads=False)
         self.play("relay cut off", self.change_while_the_relay_is_cut_off, reloads=False)
-        self.play("lose", partial(self.change_with, "lose"), reloads=True)
+        self.play("other base", partial(self.change_with, "other base"), reloads=True)
         self.play("no fault again", self.change, reloads=False)

@@ -2,6 +2,7 @@
 
 import subprocess
 import unittest
+import uuid
 from contextlib import ExitStack
 from functools import partial
 from itertools import product
@@ -35,7 +36,7 @@ class FeatureStore(NodeTest):
     # No cache, so that each read needs Redis, and enough time for a busy machine.
     options = (
         f"--set redis.url=redis://127.0.0.1:{REDIS_PORT} --set redis.attributes=plan "
-        "--set redis.timeout_ms=1000 --set redis.cache_seconds=0"
+        "--set redis.timeout_ms=1000 --set redis.cache_seconds=0 --set redis.cache_users=1"
     )
 
     def setUp(self) -> None:
@@ -62,7 +63,9 @@ class FeatureStore(NodeTest):
 
     def wait_for_store(self, status: str | None) -> None:
         def is_so() -> bool:
-            answers = self.post("/ofrep/v1/evaluate/flags", {"context": {"targetingKey": "probe"}})["flags"]
+            # A cached user would get expired attributes.
+            probe = uuid.uuid4().hex
+            answers = self.post("/ofrep/v1/evaluate/flags", {"context": {"targetingKey": probe}})["flags"]
             metadata = next(answer["metadata"] for answer in answers if answer["key"] == FLAG)
             return bool(metadata.get("featureopsFeatureStore") == status)
 
