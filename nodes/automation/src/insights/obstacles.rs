@@ -221,7 +221,8 @@ pub fn points_with(core: &Core, gathered: &Gathered, environment: &str, id: &str
     }
 
     let gaps = gaps_text(&gathered.gaps()).filter(|_| !causes(&obstacles.flag).is_empty());
-    points.extend(gaps.map(|text| point(false, text)));
+    let is_missing_now = !gathered.recent_gaps().is_empty();
+    points.extend(gaps.map(|text| point(is_missing_now, text)));
 
     if experiment.start_time.is_some() {
         points.extend(

@@ -22,6 +22,7 @@ use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp;
 use featureops_proto::v1::ContextSample;
 use featureops_state::consequences::{Finding, Gap, GapCause, Kind};
+use featureops_text::internal::review::TRAFFIC_MISSING;
 use featureops_text::span::moment_text;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -52,7 +53,7 @@ const MAX_ANSWERS: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Wait {
-    /// For a write, or a warning beside another answer.
+    /// For a write and its review, or a warning beside another answer.
     Brief,
     /// For an answer that consists of the sample.
     Long,
@@ -215,12 +216,7 @@ pub fn gaps_text(gaps: &[Gap]) -> Option<String> {
         }
     };
     let clauses: Vec<String> = gaps.iter().map(clause).collect();
-    (!clauses.is_empty()).then(|| {
-        format!(
-            "Some traffic was not checked, because {}.",
-            clauses.join(", and ")
-        )
-    })
+    (!clauses.is_empty()).then(|| format!("{TRAFFIC_MISSING}, because {}.", clauses.join(", and ")))
 }
 
 fn peers(core: &Core) -> Vec<u64> {

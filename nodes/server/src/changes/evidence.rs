@@ -241,11 +241,15 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
             update_mask: None,
         });
 
-        let request = caller.request(v1::AssessImpactRequest {
+        let mut request = caller.request(v1::AssessImpactRequest {
             name: name.clone(),
             draft,
             ..Default::default()
         });
+        // The write waits for its review, so a node that hangs must not hold it up.
+        request
+            .extensions_mut()
+            .insert(featureops_core::gather::Wait::Brief);
 
         let assessed = Impacts(Arc::clone(&caller.host))
             .assess_impact(request)

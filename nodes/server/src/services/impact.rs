@@ -64,7 +64,8 @@ impl ImpactService for Impacts {
         usage::flush(&self.0).await;
         self.0.compiled().await;
         let question = Question::replay(&environment, key_of(&flag.name));
-        let gathered = gather(&self.0, question, Wait::Long).await;
+        let wait = extensions.get::<Wait>().copied().unwrap_or(Wait::Long);
+        let gathered = gather(&self.0, question, wait).await;
         super::report(&self.0, move |host| {
             let mut assessment = impact::assess_gathered(
                 host,

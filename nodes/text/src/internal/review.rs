@@ -253,6 +253,16 @@ pub fn gate_by_prerequisites(before: &Flag, after: &mut Flag) -> bool {
     true
 }
 
+/// How the note begins that names the nodes whose traffic an answer lacks.
+pub const TRAFFIC_MISSING: &str = "Some traffic was not checked";
+
+/// The note that must accompany every summary of an estimate.
+#[must_use]
+pub fn missing_traffic(assessment: &ImpactAssessment) -> Option<&str> {
+    let mut notes = assessment.notes.iter().map(String::as_str);
+    notes.find(|note| note.starts_with(TRAFFIC_MISSING))
+}
+
 /// `None` if nothing could be predicted.
 #[must_use]
 pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {
@@ -265,8 +275,9 @@ pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {
         names if names.is_empty() => names,
         names => format!(" The rules on {names} reach an unknown number besides."),
     };
+    let missing = missing_traffic(assessment).map_or_else(String::new, |note| format!(" {note}"));
     Some(format!(
-        "{flag} changes for about {} of users ({} to {}), by {}.{unknown}",
+        "{flag} changes for about {} of users ({} to {}), by {}.{unknown}{missing}",
         percent(share.estimate),
         percent(share.low),
         percent(share.high),

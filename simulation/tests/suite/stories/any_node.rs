@@ -26,7 +26,7 @@ const QUESTIONS: [(&str, &str); 11] = [
         "did you mean 'plan'?",
     ),
     (
-        "change submit --reason why --dry-run -- flag on pay --for 'plan = 3'",
+        "change submit --id probe --reason why --dry-run -- flag on pay --for 'plan = 3'",
         "Put the values in quotes",
     ),
     ("flag lint typo", "'region'"),
@@ -118,9 +118,12 @@ fn send_traffic(story: &Story, [first, second, third]: &[Person<'_>; 3]) {
     story.wait(MINUTE);
 }
 
+/// Without the lines that have the time or the log's position, which move between two questions.
 fn answer(node: &Person<'_>, question: &str) -> String {
     let output = node.attempt(question);
-    output.stdout + &output.stderr
+    let text = output.stdout + &output.stderr;
+    let is_stable = |line: &&str| !line.starts_with("etag") && !line.contains(" as of ");
+    Vec::from_iter(text.lines().filter(is_stable)).join("\n")
 }
 
 fn on_three(steps: impl FnOnce(&Story, &[Peer<'_>; 2], &[Person<'_>; 3]) + Send) {
@@ -224,14 +227,11 @@ fn a_node_that_hangs_is_named_and_delays_no_kill_switch() {
         };
 
         peers[0].slow_down(MINUTE);
-        for command in [
-            "trip teams --reason errors",
-            "flag off typo",
-            "ask 'kill quiet' --yes",
-        ] {
+        for command in ["trip teams --reason errors", "ask 'kill quiet' --yes"] {
             assert!(waited_ms(command) < 100, "{command}");
         }
-        assert!((400..1_000).contains(&waited_ms(WRONG_TYPE)));
+        let first_wait_ms = waited_ms("flag off typo");
+        assert!((400..1_000).contains(&first_wait_ms), "{first_wait_ms}");
         assert!(waited_ms(WRONG_TYPE) < 100, "only the first write waits");
 
         for question in [
@@ -239,6 +239,7 @@ fn a_node_that_hangs_is_named_and_delays_no_kill_switch() {
             WRONG_TYPE,
             "experiment status cart-test",
             "experiment check cart-test",
+            "flag off pay --dry-run",
         ] {
             assert_says(&answer(&nodes[2], question), "node 2 did not answer");
         }

@@ -27,6 +27,7 @@ pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
     html! { @for (flag, assessment) in &review.impacts {
         @if review.statuses.len() > 1 { (cx.flag_name(flag)) ": " }
         (affected(assessment)) " "
+        @if let Some(note) = featureops_text::internal::review::missing_traffic(assessment) { (note) " " }
     } }
 }
 
