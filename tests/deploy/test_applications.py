@@ -58,9 +58,10 @@ class Applications(unittest.TestCase):
         wait_for("all reports", lambda: not self.gaps("idle"))
 
         def answer(node: Client) -> Any:
-            token = cluster.read(f"--server {node.url} token get shop")
+            node.tokens = cluster.tokens
+            token = node.read("token get shop", "root")
             times = token["earlierSecrets"][0]["lastUseTime"], token["currentSecretUseTime"]
-            return times, cluster.read(f"--server {node.url} token apps")
+            return times, node.read("token apps", "root")
 
         before = answer(self.node)
         self.assertEqual([name for name, row in self.rows().items() if "oldSecretTime" in row], ["forgotten"])

@@ -1,4 +1,4 @@
-"""Runs the Go part of the gRPC guide as written, except for the address. `.ci/checks/go-guide` installs its tools."""
+"""Runs the Go part of the gRPC guide as written, but for the address and user. `.ci/checks/go-guide` runs it."""
 
 import os
 import re
@@ -69,15 +69,16 @@ class GoGuide(unittest.TestCase):
         generate, program, run = re.findall(r"(?ms)^```\w+\n(.*?)^```", section)
 
         self.shell(generate)
-        for server in (cluster.nodes[1], start_relay(cluster)):
-            (self.project / "main.go").write_text(program.replace("127.0.0.1:7400", server.address))
-            printed = self.shell(run)
-            value = evaluate_flag(server, "checkout", "user-1", self.token)["value"]
-            self.assertEqual(printed, f"{str(value).lower()}\n")
+        for user, server in (("near", cluster.nodes[1]), ("far", start_relay(cluster))):
+            code = program.replace("127.0.0.1:7400", server.address).replace("user-1", user)
+            (self.project / "main.go").write_text(code)
+            printed = self.shell(run).splitlines()[0]
+            self.assertEqual(printed, str(evaluate_flag(server, "checkout", user, self.token)["value"]).lower())
         self.assertEqual(self.shell("go vet . && gofmt -d main.go"), "")
 
-        def purchases() -> int:
-            return sum(int(event.get("received", 0)) for event in cluster.read("event list").get("events", []))
+        def purchases() -> float:
+            arms = cluster.read("experiment status checkout-test")["arms"]
+            return float(sum(arm["metrics"][0].get("total", 0) for arm in arms))
 
         wait_for("both purchases", lambda: purchases() == 2)
         listed = cluster.read("token apps")["applications"]
