@@ -227,11 +227,11 @@ fn asked_environment<'a>(
     if parent.is_empty() {
         return Ok(None);
     }
-    let id = super::parent(parent)?;
     if let Some(grant) = grant {
-        grant.check_environment(id)?;
+        grant.check_environment(parent)?;
     }
 
+    let id = super::parent(parent)?;
     if !featureops_serving::fronts::applications::has_environment(host, id) {
         return Err(refusal::not_found("parent", parent));
     }

@@ -16,6 +16,12 @@ fn at(seconds: i64) -> Moment {
     }
 }
 
+fn recording_state() -> State {
+    let mut state = State::new();
+    state.feature_level = LEVEL;
+    state
+}
+
 fn report(node: u64, boot: u64, stopped: bool) -> ReceivedUses {
     ReceivedUses {
         node,
@@ -79,7 +85,7 @@ fn a_full_record_keeps_the_latest_and_notes_the_drop_but_age_is_no_drop() {
 
 #[test]
 fn only_an_end_without_a_last_report_leaves_a_gap() {
-    let mut state = State::new();
+    let mut state = recording_state();
     assert_eq!(gaps(&state, &[1]), [(Cause::NotRecorded, 0, None)]);
 
     state.merge_report(report(1, 1, false), at(0));
@@ -95,7 +101,7 @@ fn only_an_end_without_a_last_report_leaves_a_gap() {
 
 #[test]
 fn a_removed_node_or_an_older_relay_that_left_stays_a_gap() {
-    let mut state = State::new();
+    let mut state = recording_state();
     state.write_derived("production", "a", &RelayStatus::default(), at(0));
     state.merge_report(report(2, 1, false), at(1));
     assert_eq!(gaps(&state, &[2]), [(Cause::NotReporting, 0, None)]);
@@ -112,7 +118,7 @@ fn a_removed_node_or_an_older_relay_that_left_stays_a_gap() {
 
 #[test]
 fn gaps_beyond_the_limit_move_the_start_of_the_record() {
-    let mut state = State::new();
+    let mut state = recording_state();
     for boot in 1..=150_i64 {
         state.merge_report(report(1, boot.unsigned_abs(), false), at(boot));
     }
