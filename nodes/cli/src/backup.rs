@@ -17,7 +17,7 @@ use featureops_server::backup::restore::{Options, Order, restore_as};
 use featureops_server::backup::{Sum, hex};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
-use featureops_terminal::session::{DRY_RUN, RequestArgs, Session, progress};
+use featureops_terminal::session::{RequestArgs, Session, progress};
 use featureops_terminal::settings::read_bounded;
 use featureops_text::format::count_text;
 use featureops_text::span::moment_text;
@@ -632,7 +632,6 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
             page.line(Tone::Warn, "this is a drill: start it without the original's Kafka and warehouse settings, and delete its folder afterwards, because erasures do not reach it");
         }
         if dry_run {
-            page.line(Tone::Warn, DRY_RUN);
             return;
         }
         let number = if node == 1 { String::new() } else { format!(" --node {node}") };
