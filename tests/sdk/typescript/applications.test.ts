@@ -101,7 +101,7 @@ describe("an application with the Node.js provider", { concurrency: 3 }, () => {
       import { FeatureOpsProvider } from "featureops/node";
       await OpenFeature.setProviderAndWait(new FeatureOpsProvider(${JSON.stringify({ url: node.url, token: node.token, inProcess: true, timeoutMs: 30_000 })}));
       const server = createServer().listen(0, "127.0.0.1");
-      process.once("SIGTERM", () => server.close(() => OpenFeature.close()));
+      process.once("SIGTERM", () => server.close(() => OpenFeature.close().finally(() => process.exit())));
       await new Promise((resolve) => server.once("listening", resolve));
       process.stdout.write(await OpenFeature.getClient().getStringValue("${flag}", "", { targetingKey: "ada" }));
       OpenFeature.getClient().track("orders", { targetingKey: "ada" });
