@@ -84,8 +84,12 @@ export class Assignments {
 
     const earlier = this.find(flag, fields.targetingKey, rules);
     if (earlier?.source === "sign-in" || (isGuess && earlier?.source === "node")) return withVariant(answer, earlier.variant, rules);
+    if (!this.isNoting) return answer;
+
+    // A new entry for each read of a returning user would burden the garbage collector.
     const inTransitUntil = performance.now() + RECOVERY_MS;
-    this.note(flag, fields, { variant, source: "rules", fingerprint: rules.fingerprint(flag), inTransitUntil });
+    if (earlier?.source === "rules" && earlier.variant === variant) earlier.inTransitUntil = inTransitUntil;
+    else this.note(flag, fields, { variant, source: "rules", fingerprint: rules.fingerprint(flag), inTransitUntil });
     return answer;
   }
 

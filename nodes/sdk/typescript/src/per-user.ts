@@ -2,7 +2,7 @@
 
 const MAX_ID_LENGTH = 256;
 
-/** Holds at least the latest `generation` values, and at most twice as many. */
+/** Holds at least the `generation` values that were last set or read, and at most twice as many. */
 export class PerUser<T> {
   private young = new Map<string, Map<string, T>>();
   private old = new Map<string, Map<string, T>>();
@@ -12,7 +12,12 @@ export class PerUser<T> {
 
   get(flag: string, user: string | undefined): T | undefined {
     if (user === undefined) return undefined;
-    return this.young.get(flag)?.get(user) ?? this.old.get(flag)?.get(user);
+    const recent = this.young.get(flag)?.get(user);
+    if (recent !== undefined) return recent;
+
+    const older = this.old.get(flag)?.get(user);
+    if (older !== undefined) this.set(flag, user, older);
+    return older;
   }
 
   set(flag: string, user: string | undefined, value: T): void {

@@ -69,6 +69,7 @@ export class Reporter {
   private readonly pending: Pending[] = [];
   /** By user: how many events had been queued with their last exposure. */
   private readonly exposed = new Map<unknown, number>();
+  private readonly waiting = new Set<() => void>();
   private finished = 0;
   /** The reads whose contexts were offered as samples since the last batch. */
   private sampled = 0;
@@ -144,10 +145,7 @@ export class Reporter {
   /** Waits until a node has answered for every earlier event. Resolves to false on timeout. */
   async drain(timeoutMs = timeout(this.options)): Promise<boolean> {
     const [target, deadline] = [this.added, performance.now() + timeoutMs];
-    while (this.finished < target && performance.now() < deadline) {
-      void this.send();
-      await delay(10);
-    }
+    while (this.finished < target && performance.now() < deadline) await this.sendAndWait(deadline);
     return this.finished >= target;
   }
 
@@ -164,6 +162,7 @@ export class Reporter {
     this.reported.clear();
     this.pending.length = this.sampled = 0;
     this.finished = this.added;
+    this.wakeAll();
   }
 
   /** Stops sending until the next event or flush, and keeps the queue. */
@@ -240,15 +239,31 @@ export class Reporter {
     return (this.failingSince ?? performance.now()) + timeout(this.options);
   }
 
+  /** Ends when a batch is made or finished, or at the deadline. Its timer keeps a Node.js process alive. */
+  private sendAndWait(deadline: number): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        clearTimeout(timer);
+        this.waiting.delete(wake);
+        resolve();
+      };
+      // Sending may be interrupted meanwhile, and must then start again.
+      const timer = setTimeout(wake, Math.min(deadline - performance.now(), LINGER_MS));
+      this.waiting.add(wake);
+      void this.send();
+    });
+  }
+
+  private wakeAll(): void {
+    for (const wake of this.waiting) wake();
+  }
+
   /** Waits for one batch. */
   private async makeRoom(): Promise<void> {
     // The time counts once the callers have let go of the event loop.
     await delay(0);
     const [before, start, end] = [this.finished, performance.now(), this.patienceEnd];
-    while (this.finished === before && this.isCrowded && performance.now() < end) {
-      void this.send();
-      await delay(2);
-    }
+    while (this.finished === before && this.isCrowded && performance.now() < end) await this.sendAndWait(end);
     if (this.finished === before && this.isCrowded) this.failingSince ??= start;
     this.makingRoom = undefined;
   }
@@ -305,6 +320,7 @@ export class Reporter {
 
   private nextBatch(): Pending {
     this.sampled = 0;
+    this.wakeAll();
     const fields = { environment: this.options.environment ?? "", batchId: this.nextBatchId(), ...this.queue.take(this.batchBytes) };
     return { batch: batchOf(fields), mayHaveArrived: false };
   }
@@ -345,6 +361,7 @@ export class Reporter {
     this.pending.splice(index, 1);
     this.outbox?.remove(pending.batch);
     this.finished += pending.batch.events;
+    this.wakeAll();
   }
 
   /** Replaces the first batch, which is too large for a gateway. False if it has to wait as it is. */
