@@ -16,7 +16,7 @@ async function report(): Promise<void> {
 }
 
 OpenFeature.addHandler(ProviderEvents.ConfigurationChanged, async (event) => {
-  const [flag, ...others] = event?.flagsChanged ?? [];
+  const [flag, ...others] = (event?.flagsChanged ?? []) as string[];
   const { reason } = await provider.resolveStringEvaluation(flag, "", { targetingKey: "ada", plan: "pro" }, console);
   assert.deepEqual([reason, others], ["SPLIT", []]);
   await report();

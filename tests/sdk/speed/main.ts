@@ -49,7 +49,7 @@ async function startNode(): Promise<Node> {
   const rule = `plan in ${JSON.stringify(PLANS)} -> split on=50%,off=50%`.replaceAll(" ", "\t");
   for (const flag of FLAGS) await node.cli(`flag set ${flag} ${boolean} --rule ${rule}`);
   await node.cli(`flag set tested ${boolean}`);
-  await node.cli("experiment create tested --flag tested --arm off --arm on --policy fixed --primary-metric orders");
+  await node.cli("experiment create tested --flag tested --arm off --arm on --established on --policy fixed --primary-metric orders");
   await node.cli("experiment start tested");
   return node;
 }

@@ -1,9 +1,12 @@
 // Gives each contender a process of its own, and measures them in turn, so that a busy machine slows all alike.
 import { type ChildProcess, fork } from "node:child_process";
 
+const children: ChildProcess[] = [];
+process.on("exit", () => children.forEach((child) => child.kill()));
+
 export function start(script: string, words: string[]): ChildProcess {
   const child = fork(new URL(script, import.meta.url).pathname, words);
-  process.on("exit", () => child.kill());
+  children.push(child);
   return child.on("exit", (code) => {
     throw new Error(`${script} ${words[0]} ended with status ${code}`);
   });
