@@ -167,15 +167,31 @@ function splitOf(values: unknown[]): Split {
   return { entries, sum: entries.reduce((total, { weight }) => total + weight, 0) };
 }
 
+function variantFor({ entries, sum }: Split, hashVersion: Version, prefix: string | undefined, text: string): unknown {
+  if (sum === 0 || sum > MAX_SUM) return null;
+  let place = bucket(hashVersion, prefix, text, sum);
+  for (const { variant, weight } of entries) if ((place -= weight) < 0) return variant;
+  return null;
+}
+
 /** `by` is the text to hash. Without one, the flag's key and the user's are hashed. */
-function draw({ entries, sum }: Split, by: unknown, scope: Scope, { flag, version: hashVersion }: Setting): unknown {
+function draw(split: Split, by: unknown, scope: Scope, { flag, version: hashVersion }: Setting): unknown {
   if (!hashVersion || (by !== undefined && by !== null && typeof by !== "string")) inexact();
   const usesKey = by === undefined || (by === null && hashVersion === 2);
   const hashed = usesKey ? lookUp(scope.data, TARGETING_KEY) || null : by;
-  if (typeof hashed !== "string" || sum === 0 || sum > MAX_SUM) return null;
-  let place = bucket(hashVersion, usesKey ? flag : undefined, hashed, sum);
-  for (const { variant, weight } of entries) if ((place -= weight) < 0) return variant;
-  return null;
+  return typeof hashed === "string" ? variantFor(split, hashVersion, usesKey ? flag : undefined, hashed) : null;
+}
+
+/** Recognizes a split by a salt and an id, as in an experiment. Version 2 can hash the two in turn, without joining them. */
+function saltedSplit([by, ...weights]: unknown[], setting: Setting): Rule | undefined {
+  const parts = (by as { cat?: unknown } | null)?.cat;
+  if (setting.version !== 2 || !Array.isArray(parts) || !weights.every(isLiteral)) return undefined;
+  const [salt, id] = parts;
+  if (parts.length !== 2 || typeof salt !== "string") return undefined;
+
+  const readId = compile(id, setting);
+  let split: Split | undefined;
+  return (scope) => variantFor((split ??= splitOf(weights)), 2, salt, toText(readId(scope)));
 }
 
 /** Weights that the rule states are checked once. Those of a ramp depend on the time. */
@@ -254,7 +270,7 @@ export function compile(logic: unknown, setting: Setting): Rule {
   if (rules.length === 0) inexact();
   if (operator === "if") return (scope) => branch(rules, scope);
   if (operator === "and" || operator === "or") return (scope) => firstDeciding(rules, operator === "or", scope);
-  if (operator === "fractional") return fractional(operands, rules, setting);
+  if (operator === "fractional") return saltedSplit(operands, setting) ?? fractional(operands, rules, setting);
   const [least, most, apply] = Object.hasOwn(OPERATORS, operator) ? OPERATORS[operator] : inexact();
   if (rules.length < least || rules.length > most) inexact();
   const [first, second] = rules;

@@ -9,32 +9,39 @@ const MAX_REMEMBERED_BYTES = 1_024;
 
 /** `version` is that of the rules which chose the variant. */
 export type Exposure = { variant?: string; fields: Fields; version: string; at: number };
+type Remembered = Omit<Exposure, "fields"> & { items: unknown[] };
 
 function isSameValue(one: unknown, other: unknown): boolean {
   return one === other || (typeof one === "object" && JSON.stringify(one) === JSON.stringify(other));
 }
 
-function isSameContext(one: Fields, other: Fields): boolean {
-  let unmatched = 0;
-  for (const name in one) {
-    if (!isSameValue(one[name], other[name])) return false;
-    unmatched += 1;
+/** The names and values of a context in turn, which is quicker to compare than an object. */
+function listed(fields: Fields): unknown[] {
+  const items: unknown[] = [];
+  for (const name in fields) items.push(name, fields[name]);
+  return items;
+}
+
+/** Attributes in another order count as another context, which only costs an exposure. */
+function isSameContext(items: unknown[], fields: Fields): boolean {
+  let at = 0;
+  for (const name in fields) {
+    if (items[at++] !== name || !isSameValue(items[at++], fields[name])) return false;
   }
-  for (const _name in other) unmatched -= 1;
-  return unmatched === 0;
+  return at === items.length;
 }
 
 export class Reported {
-  private readonly latest = new PerUser<Exposure>(REMEMBERED_EXPOSURES);
+  private readonly latest = new PerUser<Remembered>(REMEMBERED_EXPOSURES);
 
   has(flag: string, { variant, fields, version, at }: Exposure): boolean {
     const earlier = this.latest.get(flag, fields.targetingKey);
     if (!earlier || earlier.variant !== variant || earlier.version !== version) return false;
-    return Math.abs(at - earlier.at) < REPEAT_MS && isSameContext(earlier.fields, fields);
+    return Math.abs(at - earlier.at) < REPEAT_MS && isSameContext(earlier.items, fields);
   }
 
-  note(flag: string, exposure: Exposure, bytes: number): void {
-    if (bytes <= MAX_REMEMBERED_BYTES) this.latest.set(flag, exposure.fields.targetingKey, exposure);
+  note(flag: string, { variant, fields, version, at }: Exposure, bytes: number): void {
+    if (bytes <= MAX_REMEMBERED_BYTES) this.latest.set(flag, fields.targetingKey, { variant, items: listed(fields), version, at });
   }
 
   /** For when an exposure may be lost. */
