@@ -17,7 +17,7 @@ const QUESTIONS: [(&str, &str); 11] = [
     (ASSESS, "Replayed 400 of"),
     (
         "impact assess pay --rule 'seats > 5 -> off'",
-        "Replayed 400 of",
+        "None of 400 replayed users",
     ),
     ("impact sample", "sampled users 400"),
     (WRONG_TYPE, "Put the values in quotes"),
@@ -36,7 +36,7 @@ const QUESTIONS: [(&str, &str); 11] = [
     ),
     (
         "ask 'turn on quiet for enterprise users' --plan-only",
-        "plan",
+        "by 400 sampled users",
     ),
     ("experiment status cart-test", "served another variant"),
     ("experiment check cart-test", "75%"),
