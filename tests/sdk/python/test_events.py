@@ -99,6 +99,17 @@ class Events(NodeTest):
         self.expect_counts(flag, served, orders_each=0)
         wait_for_value(lambda: int(self.node.read("flag usage plain").get("evaluations", 0)), 3_000)
 
+    def test_a_repeated_exposure_is_only_counted(self) -> None:
+        flag, node = self.experiment("repeated"), self.relay()
+        provider, client = self.connect(node.url, in_process=True)
+        contexts: list[dict[str, Any]] = [{"beta": True}, {"beta": True}, {"beta": 1}, {"beta": True}, {"beta": 1}]
+        for attributes in contexts:
+            variant = client.get_string_value(flag, "", EvaluationContext("ada", attributes))
+            self.assertTrue(provider.flush(60))
+        self.assertEqual(node.sent.count(b'"targetingKey": "ada"'), 2)
+        self.expect_counts(flag, {"ada": variant}, orders_each=0)
+        wait_for_value(lambda: int(self.node.read(f"flag usage {flag}").get("evaluations", 0)), len(contexts))
+
     def test_a_loop_that_outruns_the_sender_loses_no_exposure(self) -> None:
         flag, (users, max_queue) = self.experiment("newsletter"), (40_000, 10_000) if IS_LONG else (2_000, 50)
         provider, client = self.connect(in_process=True, max_queue=max_queue)

@@ -170,10 +170,11 @@ class Reporter:
         `version` is that of the rules, if they gave an exact answer. A repetition then tells a node nothing new.
         """
         flag = flag[:1_024]
-        body = _with_context(_read(flag, variant, False), fields)
-        if version and "anonymousId" not in fields and self._repeats.is_repeated(hash((version, body))):
+        may_repeat = version and "anonymousId" not in fields
+        # `repr` is quicker than JSON, and also tells 1 from True.
+        if may_repeat and self._repeats.is_repeated(hash((version, flag, variant, repr(fields)))):
             return self._add("counts", _read(flag, variant, True), time.time())
-        self._add("evaluations", body, time.time())
+        self._add("evaluations", _with_context(_read(flag, variant, False), fields), time.time())
         if len(self._exposed) > self._max_queue:
             self._exposed_earlier, self._exposed = self._exposed, {}
         self._exposed[fields.get("targetingKey", "")] = self._added
