@@ -135,7 +135,7 @@ fn from_the_first_token_to_the_last_and_no_secret_in_any_log() {
         line.says(
             0,
             "token authentication is on",
-            &["doctor", "--token", &root],
+            &["doctor", "--all", "--token", &root],
         );
 
         // A service's client shows one, too.
