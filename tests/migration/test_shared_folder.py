@@ -85,10 +85,8 @@ class GeneratedClusters(unittest.TestCase):
 
     def edit(self, node, rng, environment):
         """One change as a person would make it. It may be refused, for example for a flag that others need."""
-        flags = [
-            flag["name"].rpartition("/")[2]
-            for flag in node.read(f"--environment {environment} flag list").get("flags", [])
-        ]
+        listed = node.call("FlagService/ListFlags", parent=f"environments/{environment}", pageSize=1_000)
+        flags = [flag["name"].rpartition("/")[2] for flag in listed.get("flags", [])]
         key, name = rng.choice(flags or ["none"]), f"new-{rng.randrange(4)}"
         country = f"""'country = "{rng.choice(["DE", "no", "0123"])}"'"""
         line = rng.choice(
