@@ -201,7 +201,23 @@ impl State {
         if self.feature_level() >= LEVEL
             && let Some(at) = Moment::of::<RelayStatus>(self, environment, id)
         {
-            self.note_relay_without_reports(&key(environment, id), at);
+            let id = key(environment, id);
+            self.note_relay_without_reports(&id, at);
+            self.rename_reporter(&id, at);
+        }
+    }
+
+    /// A relay's first report can arrive before its status, which has its name.
+    fn rename_reporter(&mut self, id: &Key, at: Moment) {
+        let relay = self.relay_reporter(id).relay;
+        if let Some(stored) = self.stored::<UseReporter>(&id.0, &id.1)
+            && stored.value.relay != relay
+        {
+            let reporter = UseReporter {
+                relay,
+                ..stored.value
+            };
+            self.write_derived(&id.0, &id.1, &reporter, at);
         }
     }
 

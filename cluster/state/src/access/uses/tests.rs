@@ -117,6 +117,30 @@ fn a_removed_node_or_an_older_relay_that_left_stays_a_gap() {
 }
 
 #[test]
+fn a_relay_that_reports_before_its_status_gets_its_name() {
+    let relayed = |boot| {
+        let mut received = report(0, boot, false);
+        received.environment = "production".into();
+        received.report.as_mut().unwrap().relay_id = "a".into();
+        received
+    };
+    let status = RelayStatus {
+        name: "osaka".into(),
+        reports_uses: true,
+        ..RelayStatus::default()
+    };
+
+    let mut state = recording_state();
+    state.merge_report(relayed(1), at(0));
+    state.write_derived("production", "a", &status, at(1));
+    state.note_relay_status("production", "a");
+    state.merge_report(relayed(2), at(2));
+
+    let lost = state.use_coverage(&[]).gaps.remove(0);
+    assert_eq!((lost.cause(), lost.relay.as_str()), (Cause::Lost, "osaka"));
+}
+
+#[test]
 fn gaps_beyond_the_limit_move_the_start_of_the_record() {
     let mut state = recording_state();
     for boot in 1..=150_i64 {
