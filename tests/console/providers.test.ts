@@ -75,11 +75,13 @@ async function signIn(sent: object, withProfile: object = {}): Promise<string> {
 test("Entra ID: no verification claim, and app roles", async () => {
   const token = { preferred_username: "Kim@corp.example", roles: ["Owners"] };
   await configure();
-  assert.match(await signIn(token), /oidc.trust_email.*oidc.group_claims can name one of .*roles/);
+  const refusal = await signIn(token);
+  assert.match(refusal, /no verified address; see oidc.trust_email/);
+  assert.match(refusal, /oidc.group_claims can name one of [^.]*roles/);
+  assert.match(await signIn({ _claim_names: { groups: "src1" } }), /too many groups/);
   await configure("trust_email=true", "email_claims=email,preferred_username", "group_claims=roles");
   assert.equal(await signIn(token), "sso:kim:corp.example VIEW,EDIT");
   assert.match(await signIn({ email: "kim@corp.example", email_verified: false }), /has no role/);
-  assert.match(await signIn({ _claim_names: { groups: "src1" } }), /too many groups/);
 });
 
 test("Cognito and Keycloak: booleans and times as text, and their own group claims", async () => {
