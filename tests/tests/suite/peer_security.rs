@@ -280,17 +280,16 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
 
         same_private(&first.data, &third.data, "peer.key");
 
-        // Its certificate ends soon: it says so itself, and so do those that dial it.
-        until("soon", || {
-            says(&first).contains(&format!("that of {address} expires"))
-        })
-        .await;
+        // Its certificate ends soon: every node names it.
+        let names_the_third = |site: &Site| {
+            let parts = ["peer certificate", "FAILED", "node 3 ", "expires"];
+            let said = says(site);
+            said.lines()
+                .any(|line| parts.iter().all(|part| line.contains(part)))
+        };
 
-        assert!(
-            says(&third).contains("this node's expires"),
-            "{}",
-            says(&third)
-        );
+        until("soon", || names_the_third(&first)).await;
+        assert!(names_the_third(&third), "{}", says(&third));
 
         // New files in their place are taken on SIGHUP, without a restart.
         authority.sign("three", 200);
