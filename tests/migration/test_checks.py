@@ -108,3 +108,38 @@ class Checks(MovingTest):
         self.assertIn("'old-menu' is archived", node.run(f"{scan} --upload -o sarif", "ci"))
         node.run(f"{scan} --strict --exclude old.js --exclude typo.py --exclude menu.rb", "ci")
         node.run(f"{scan} --strict --exclude '*'", "ci", code=2)
+
+    def test_a_strict_scan_tells_reads_in_templates_from_namesakes(self) -> None:
+        node = start_node(self.enterContext(ExitStack()))
+        for line in ("flag create cart", "flag create old-menu", "flag archive old-menu"):
+            node.run(line)
+        reads = {
+            "angular.html": """<nav *booleanFeatureFlag="'old-menu'; default: false"></nav>\n""",
+            "choice.js": 'const on = client.getBooleanValue(mobile ? "old-menu" : "cart", false);\n',
+            "guessed.py": 'if has_feature("old-menu"):\n    show()\n',
+            "menu.html.erb": '<% if client.fetch_boolean_value(flag_key: "old-menu") %>\n',
+            "menu.razor": '@if (await client.GetBooleanValueAsync("old-menu", false)) { }\n',
+            "menu.tsx": 'export const Menu = () => <FeatureFlag flagKey="old-menu"><b /></FeatureFlag>;\n',
+            "menu.vue": """<template><a v-if="client.getBooleanValue('old-menu', false)" /></template>\n""",
+        }
+        namesakes = {
+            "page.html": '<nav class="old-menu"></nav>\n',
+            "events.js": 'track("old-menu");\n',
+            "plans.py": 'if account.plan.has_feature("sso"):\n    sign_in()\n',
+        }
+        code = self.folder / "code"
+        code.mkdir()
+        for name, text in (reads | namesakes).items():
+            (code / name).write_text(text)
+
+        def failing(options: str = "") -> set[str]:
+            ended = node.attempt(f"stale scan {code} --strict {options} -o json")
+            return {read["path"] for read in json.loads(ended.stdout)["brokenReads"]}
+
+        self.assertEqual(failing(), set(reads))
+        self.assertEqual(failing("--wrapper has_feature"), {*reads, "plans.py"})
+
+        listed = self.folder / "keys.txt"
+        listed.write_text("cart\nold-menu\n")
+        ended = node.attempt(f"stale scan {code} --strict --upload --flags {listed}")
+        self.assertIn("old-menu is archived on the server", ended.stderr)

@@ -74,7 +74,7 @@ pub(crate) struct Source {
     text_only: Option<&'static str>,
 }
 
-fn extension(path: &str) -> &str {
+pub(crate) fn extension(path: &str) -> &str {
     path.rsplit_once('.').map_or("", |(_, extension)| extension)
 }
 

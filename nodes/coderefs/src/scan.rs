@@ -102,6 +102,9 @@ pub struct Survey {
     pub uncertain: Vec<String>,
     /// Mentions that are no references: in changelogs and flag exports, and as the names of ordinary functions and variables.
     pub uncounted: Vec<Reference>,
+    /// The calls that only a function's name marks as reads of a flag, such as `plan.has_feature("sso")`.
+    #[serde(skip)]
+    pub(crate) guessed: BTreeSet<Reference>,
 }
 
 /// Finds every evaluation, and every mention of the known keys. `known_keys` may be empty.
@@ -132,6 +135,7 @@ pub fn survey(
 
     let mut dynamic = DynamicKeys::default();
     let mut mentions = BTreeMap::<String, Mentions>::new();
+    let mut guessed = BTreeSet::new();
     let mut uncounted = BTreeMap::<String, Vec<Reference>>::new();
     for (done, source) in repository.sources.iter().enumerate() {
         progress(scan.files + done, 2 * scan.files);
@@ -157,8 +161,9 @@ pub fn survey(
             calls.extend(
                 [evaluation.node, evaluation.key_node].map(|node| (key.clone(), node.line())),
             );
-            scan.references
-                .push(reference(evaluation.node, key, Kind::Call));
+            let call = reference(evaluation.node, key, Kind::Call);
+            guessed.extend(evaluation.method.guessed.then(|| call.clone()));
+            scan.references.push(call);
         }
 
         for Mention {
@@ -199,16 +204,10 @@ pub fn survey(
         .map(|found| found.key.as_str())
         .collect();
 
-    let is_built = |key: &str| {
-        patterns
-            .iter()
-            .any(|pattern| pattern != "*" && dynamic::matches(pattern, key))
-    };
-
     let absent: Vec<_> = known
         .difference(&used)
         .copied()
-        .filter(|key| !is_built(key))
+        .filter(|key| !is_built(&patterns, key))
         .collect();
 
     for fragment in fragments::find(&repository.sources, absent.into_iter(), &known, &unknown) {
@@ -224,12 +223,7 @@ pub fn survey(
 
     let mut unread = repository.unread.clone();
     unread.extend((!search.is_usable()).then(|| ".".to_owned()));
-    let may_be_used = |key: &String| {
-        !unread.is_empty()
-            || patterns
-                .iter()
-                .any(|pattern| pattern != "*" && dynamic::matches(pattern, key))
-    };
+    let may_be_used = |key: &String| !unread.is_empty() || is_built(&patterns, key);
 
     let (uncertain, unreferenced) = known
         .difference(&referenced)
@@ -255,7 +249,15 @@ pub fn survey(
         unread,
         uncertain,
         uncounted,
+        guessed,
     }
+}
+
+/// Whether code builds keys like this one at run time.
+fn is_built(patterns: &BTreeSet<String>, key: &str) -> bool {
+    patterns
+        .iter()
+        .any(|pattern| pattern != "*" && dynamic::matches(pattern, key))
 }
 
 /// Adds the mentions of each key. Ambiguous ones count only for a key that nothing else uses.

@@ -276,6 +276,7 @@ impl Report {
 
 /// Adds the keys of `--flags`.
 fn add_listed_keys(session: &Session, args: &ScanArgs, keys: &mut Keys) -> Result<(), Failure> {
+    let archived_on_server = keys.archived.clone();
     if let Some(folder) = args.flags.as_ref().filter(|path| path.is_dir()) {
         let file =
             crate::as_code::source::Source::open(folder)?.read(&session.settings.environment)?;
@@ -289,6 +290,14 @@ fn add_listed_keys(session: &Session, args: &ScanArgs, keys: &mut Keys) -> Resul
 
     let live: BTreeSet<&String> = keys.live.iter().collect();
     keys.archived.retain(|key| !live.contains(key));
+
+    let disputed = archived_on_server.iter().filter(|key| live.contains(key));
+    for key in disputed.take(MAX_LISTED).filter(|_| args.strict) {
+        progress(&format!(
+            "warning: {key} is archived on the server, but --flags defines it, so its reads pass; \
+             remove it from the file, or restore it with 'flag revert'"
+        ));
+    }
     Ok(())
 }
 
@@ -301,7 +310,7 @@ pub fn scan(session: &Session, args: &ScanArgs, mut keys: Keys) -> Result<Report
         |code, wrappers, progress| {
             let survey = featureops_coderefs::survey(code, wrappers, &keys.live, progress);
             let reads = args.strict.then(|| {
-                featureops_coderefs::broken_reads(code, wrappers, &keys, &survey.scan, progress)
+                featureops_coderefs::broken_reads(code, wrappers, &keys, &survey, progress)
             });
             (survey, reads)
         },
