@@ -130,6 +130,7 @@ class CheckOfSettings(unittest.TestCase):
             'listen = "0.0.0.0:0"',
             'peer_listen = "0.0.0.0:0"',
             f'join = ["{unused}"]',
+            f'listen = "{unused}"\npeer_listen = "{unused}"',
             f'peer_listen = "{unused}"\nadvertise = "{unused.replace("127.0.0.1", "0.0.0.0")}"',
             'data = "empty.pem"',
             'log_filter = "=["',

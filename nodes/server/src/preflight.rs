@@ -59,6 +59,11 @@ fn check_peer_address(config: &NodeConfig, has_tls: bool) -> Result<(), StartErr
         ));
     };
     check_address(config, "peer_listen", address, has_tls)?;
+    if address == config.listen && address.port() != 0 {
+        return Err(StartError::new(format!(
+            "peer_listen: '{address}' is also the address of --listen; give peers another port"
+        )));
+    }
 
     let advertised = match config.advertise.as_str() {
         "" => Some(address),
