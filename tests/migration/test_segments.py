@@ -92,6 +92,16 @@ class Segments(MovingTest):
             self.assertRegex(said, "segments.idle.*: stays")
             self.assertEqual((self.holders("in-beta", 6), self.client.read("segment list")), before, vendor)
 
+    def test_a_segment_that_only_a_flag_of_ours_uses_follows_the_vendor(self) -> None:
+        rule = "--type boolean --variant on=true --variant off=false --default off --rule 'in-segment(idle) -> on'"
+        for vendor in lists.ADDERS:
+            self.environment = f"ours-{vendor}"
+            self.load(lists.alone(vendor, {"beta": ["user-1"], "idle": ["user-2", "user-3"]}, ["idle"]))
+            self.client.run(f"flag set ours {rule}")
+            said = self.load(lists.alone(vendor, {"beta": ["user-1"], "idle": ["user-3"]}, ["idle"]))
+            self.assertIn("also ours", said, vendor)
+            self.assertEqual(self.holders("ours", 6), {3}, vendor)
+
     def test_a_segment_that_cannot_be_imported_is_named_and_stops_nothing(self) -> None:
         exports = {vendor: lists.alone(vendor, {"beta": ["user-1"]}) for vendor in lists.ADDERS}
         exports["launchdarkly"]["segments"]["odd"] = {"key": "odd", "unbounded": True}

@@ -267,6 +267,16 @@ impl Merge {
         })
     }
 
+    /// Whether a segment is as an import wrote it, and this file's project has been imported before.
+    fn has_imported(&self, state: &State, environment: &str, id: &str) -> bool {
+        let is_as_imported = matches!(state.segment_import(environment, id), Some((1.., false)));
+        let is_repeated = |flag: &String| {
+            state.import_base(environment, flag).is_some()
+                && self.other_source(state, environment, flag).is_none()
+        };
+        is_as_imported && self.bases.keys().any(is_repeated)
+    }
+
     /// Whether the file's segment takes the place of a different one here. Names the flags that this affects.
     fn replaces(&mut self, state: &State, environment: &str, offer: &Offer<'_>) -> bool {
         let id = key_of(&offer.given.name);
@@ -279,8 +289,9 @@ impl Merge {
         );
 
         // Only other flags use it, so the file's segment may merely have the same name.
-        let is_foreign =
-            !(outside.is_empty() || self.bases.is_empty()) && outside.len() == using.len();
+        let is_foreign = !(outside.is_empty() || self.bases.is_empty())
+            && outside.len() == using.len()
+            && !self.has_imported(state, environment, id);
         let is_of_other_project = outside
             .iter()
             .any(|flag| self.other_source(state, environment, flag).is_some());
