@@ -4,8 +4,11 @@ import time
 from collections import Counter
 from functools import partial
 from itertools import product
+from unittest.mock import patch
 
-from harness import wait_for, wait_for_value
+from openfeature.evaluation_context import EvaluationContext
+
+from harness import free_port, wait_for, wait_for_value
 from sdk.python.gateway import SENDERS, SMALL_BYTES
 from sdk.python.generated import Json
 from sdk.python.node_test import NodeTest
@@ -141,3 +144,30 @@ class Gateways(NodeTest):
 
         for request in self.link.requests:
             self.assertRegex(request.headers["x-user-agent"], r"^featureops-\w+/\d+\.\d+\.\d+ mode/\S+ app/worker$")
+
+
+class SplitBatches(NodeTest):
+    """Python's provider, with a batch that may have reached a node and is too large for the gateway."""
+
+    def order(self, flag: str, first_mode: str, other_addresses: list[str]) -> None:
+        self.experiment(flag)
+        self.enterContext(patch("featureops.reporter.HALVING_DELAY_SECONDS", 0.2))
+        link = self.gateway()
+        provider, client = self.connect(",".join([link.url, *other_addresses]))
+        users = [f"{flag} {number}" for number in range(30)]
+        served = {user: client.get_string_value(flag, "fallback", EvaluationContext(user)) for user in users}
+        self.assertTrue(provider.flush(30))
+
+        link.set_mode(first_mode)
+        for user in users:
+            client.track("orders", EvaluationContext(user, {"note": "é" * 1_000}))
+        wait_for("two attempts", lambda: sum(EVENTS in r.path and r.mode == first_mode for r in link.requests) > 1)
+        link.set_mode("small")
+        self.assertTrue(provider.flush(30))
+        self.expect_counts(flag, served)
+
+    def test_it_counts_once_after_a_lost_reply(self) -> None:
+        self.order("lost", "cut", [])
+
+    def test_it_arrives_while_another_address_is_down(self) -> None:
+        self.order("down", "small", [f"http://127.0.0.1:{free_port()}"])

@@ -29,7 +29,7 @@ BATCH_BYTES = 128_000
 # After a gateway has refused a batch's size, batches stay smaller for this long, but not smaller than this.
 SMALL_BATCH_SECONDS = 60
 MIN_BATCH_BYTES = 8_000
-# The halves of a batch that a server has taken would count again. A size that is refused for this long never got there.
+# A batch that may have reached a server is split only once its size has been refused for this long.
 HALVING_DELAY_SECONDS = 30
 LINGER_SECONDS = 0.25
 MAX_SAMPLES = 100
@@ -99,8 +99,12 @@ class Event:
 class Batch:
     events: list[Event]
     id: str = field(default_factory=lambda: uuid.uuid4().hex)
-    # When the latest attempt failed that may have reached a server, on the monotonic clock.
-    uncertain_at: float = -math.inf
+    # An attempt with these events has failed, and may have reached a server all the same.
+    may_have_arrived: bool = False
+    # When a gateway first refused its size, on the monotonic clock.
+    too_large_since: float = math.inf
+    # The queue's keys of the events that were split off after such an attempt.
+    split_off: list[object] = field(default_factory=list)
 
 
 class Reporter:
@@ -349,18 +353,31 @@ class Reporter:
     def _halve(self, batch: Batch) -> bool:
         """Puts the later half of a batch back at the front of the queue. Returns whether it did."""
         now, half = time.monotonic(), len(batch.events) // 2
+        batch.too_large_since = min(batch.too_large_since, now)
+        must_wait = batch.may_have_arrived and now < batch.too_large_since + HALVING_DELAY_SECONDS
         with self._changed:
-            if half == 0 or now < batch.uncertain_at + HALVING_DELAY_SECONDS or batch is not self._sending:
+            if half == 0 or must_wait or batch is not self._sending:
                 return False
             for event in reversed(batch.events[half:]):
                 key = object()
+                if batch.may_have_arrived or batch.split_off:
+                    batch.split_off.append(key)
                 self._queue[key] = event
                 self._queue.move_to_end(key, last=False)
                 self._sizes[event.kind] += 1
             batch.events = batch.events[:half]
+            batch.may_have_arrived = False
             self._small_batch_bytes = max(sum(len(event.body) for event in batch.events), MIN_BATCH_BYTES)
             self._small_batches_until = now + SMALL_BATCH_SECONDS
         return True
+
+    def _discard_split_off(self, batch: Batch) -> None:
+        """A server has the whole batch, so its other parts would count twice."""
+        with self._changed:
+            for key in batch.split_off:
+                if event := self._queue.pop(key, None):
+                    self._sizes[event.kind] -= 1
+                    self._finished += 1
 
     def _send(self, batch: Batch, stop: threading.Event) -> bool:
         """Retries until a node answers or `stop` is set. Returns whether one answered."""
@@ -372,7 +389,7 @@ class Reporter:
                 return True
             except Unavailable as error:
                 if not error.turned_away:
-                    batch.uncertain_at = time.monotonic()
+                    batch.may_have_arrived = True
                 if error.too_large and self._halve(batch):
                     warn(f"sending events in smaller batches ({error})")
                     continue
@@ -397,6 +414,12 @@ class Reporter:
             head = _members(environment=self._environment, batchId=f"{_SENDER}~{batch.id}", sendTime=now)
             return f"{{{head}, {lists}}}".encode()
 
+        is_first_attempt = not batch.may_have_arrived
+
+        def note_failure() -> None:
+            nonlocal is_first_attempt
+            is_first_attempt = False
+
         def read(response: Response) -> None:
             # Only a server's own error gets this far.
             if not response.ok:
@@ -408,5 +431,8 @@ class Reporter:
                         warn(reason)
                     else:
                         self.drop(1, reason)
+            # Only the whole batch can have brought this id to a server.
+            if batch.split_off and is_first_attempt and response.json().get("duplicate"):
+                self._discard_split_off(batch)
 
-        self._nodes.post(PATH, body, read, REQUEST_SECONDS)
+        self._nodes.post(PATH, body, read, REQUEST_SECONDS, on_failure=note_failure)
