@@ -101,3 +101,35 @@ class FeatureStore(NodeTest):
             wait_for_value(partial(worker.ask, {"status": True}), True)
         wait_for_value(lambda: set(self.read("outage").values()), {"excluded"})
         self.expect_counts(FLAG, {user: str(variant) for user, variant in enrolled.items()}, orders_each=0)
+
+
+class OtherExperiments(NodeTest):
+    options = FeatureStore.options
+
+    def test_an_outage_enrolls_no_account_and_nobody_in_a_prerequisite(self) -> None:
+        values = "--type string --variant a=a --variant b=b --variant default=default --default default --safe a"
+        rule = """--rule 'plan = "enterprise" -> default'"""
+        arms = "--arm a --arm b --established a --established b --policy fixed --primary-metric orders"
+        experiments = {"users": (rule, ""), "accounts": (rule, "--randomize-by accountId"), "open": ("", "")}
+        for flag, (rules, unit) in experiments.items():
+            self.node.read(f"flag set {flag} {values} {rules}")
+            self.node.read(f"experiment create {flag} --flag {flag} {arms} {unit}")
+            self.node.read(f"experiment start {flag}")
+        for needed in ("users", "open"):
+            self.node.read(f"flag set after-{needed} {values} --prerequisite {needed}=a,b {rule} --rule 'always -> b'")
+
+        link = self.gateway()
+        workers = self.start_workers(link.url)
+        for worker, provider in product(workers.values(), PROVIDERS):
+            worker.read(provider, [("open", {"targetingKey": "first"})])
+
+        def change() -> None:
+            self.node.read(f"flag set marker --type string --variant now={uuid.uuid4().hex} --default now")
+
+        wait_for("the rules", lambda: all(one.ask({"changed": "marker"}) for one in workers.values()), change, pause=1)
+        link.set_mode("502")
+        expected = {"accounts": "default", "after-users": "default", "after-open": "b"}
+        for (language, worker), provider, flag in product(workers.items(), PROVIDERS, expected):
+            reads = [(flag, {"targetingKey": f"u{n}", "accountId": f"a{n}"}) for n in range(USERS_EACH)]
+            served = {variant for variant, _ in worker.read(provider, reads)}
+            self.assertEqual(served, {expected[flag]}, (language, provider, flag))

@@ -37,7 +37,7 @@ class Shared(Part):
 class Reading:
     """What one evaluation knows besides the context."""
 
-    __slots__ = ("assumed", "has_links", "may_guess", "results", "sets", "shared")
+    __slots__ = ("assumed", "has_links", "is_unchecked", "may_guess", "results", "sets", "shared")
 
     def __init__(self, shared: Table[Shared], sets: UserSets, has_links: bool, may_guess: bool) -> None:
         # Rules find these by name in each read, so a flag stays compiled when a segment changes.
@@ -47,6 +47,8 @@ class Reading:
         self.has_links = has_links
         # Whether to guess where only a node knows the answer.
         self.may_guess = may_guess
+        # Tells the flags with a rule that could not be checked. Their experiments enroll nobody.
+        self.is_unchecked: Callable[[str], bool] | None = None
         # For lists that the provider does not have: whether to take the user for listed.
         self.assumed: Mapping[str, bool] = {}
         # The results of the segments and prerequisites that were evaluated so far.
@@ -104,21 +106,26 @@ def _linked_variant(links: Mapping[str, str], user: str, reading: Reading) -> st
     return None
 
 
-def _account_experiment(attribute: str, by_bucket: Rule, scope: Any) -> Choice:
-    user = scope.get("targetingKey")
-    if user is not None and id_text(user) is None:
+def _is_left_out(flag: str, user: object, reading: Reading) -> bool:
+    if reading.is_unchecked and reading.is_unchecked(flag):
+        return True
+    return user is not None and id_text(user) is None
+
+
+def _account_experiment(flag: str, attribute: str, by_bucket: Rule, scope: Any) -> Choice:
+    if _is_left_out(flag, scope.get("targetingKey"), scope[READING]):
         return Choice(None)
     return Choice(by_bucket(scope) if id_text(scope.get(attribute)) else None, is_split=True)
 
 
-def _user_experiment(links: Mapping[str, str], by_bucket: Rule, scope: Any) -> Choice:
+def _user_experiment(flag: str, links: Mapping[str, str], by_bucket: Rule, scope: Any) -> Choice:
     user = scope.get("targetingKey")
-    if user is not None and id_text(user) is None:
+    reading: Reading = scope[READING]
+    if _is_left_out(flag, user, reading):
         return Choice(None)
     variant = by_bucket(scope)
     if variant is None:
         return Choice(None)
-    reading: Reading = scope[READING]
     if reading.has_links or reading.sets.by_name:
         variant = _linked_variant(links, user, reading) or variant
 
@@ -181,8 +188,8 @@ class Extension:
         if operator == "$experiment":
             by_bucket = compile_rule(operand["rule"], setting)
             if attribute := operand.get("attribute"):
-                return partial(_account_experiment, attribute, by_bucket)
-            return partial(_user_experiment, operand["links"], by_bucket)
+                return partial(_account_experiment, setting.flag, attribute, by_bucket)
+            return partial(_user_experiment, setting.flag, operand["links"], by_bucket)
         raise Inexact
 
 

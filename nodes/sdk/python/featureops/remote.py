@@ -312,11 +312,9 @@ class Remote:
 
     def _without_store(self, read: Read, guess: dict[str, Any], held: "Snapshot") -> dict[str, Any] | None:
         """A rule could not be checked, so only a user whom a node has enrolled gets the experiment's variant."""
-        answer: dict[str, Any] | None = guess
-        if guess.get(IS_ASSIGNMENT):
-            if variant := self.assignments.from_node(read, held.rules):
-                return held.rules.assigned(read.flag, variant)
-            answer = held.rules.unassigned(read.flag)
+        if guess.get(IS_ASSIGNMENT) and (variant := self.assignments.from_node(read, held.rules)):
+            return held.rules.assigned(read.flag, variant)
+        answer = held.answer_without_store(read.flag, read.fields)
         if answer:
             answer["metadata"][FEATURE_STORE] = UNAVAILABLE
         return answer

@@ -190,6 +190,9 @@ class Rules:
     def needs_node(self, key: str) -> bool:
         return bool(self._flag(key).limits.get("needsNode"))
 
+    def has(self, key: str) -> bool:
+        return self._flags.get(key) is not None
+
     def store_attributes(self, key: str) -> list[str]:
         """The attributes that the flag's rules read and that nodes look up in Redis."""
         return list(self._flag(key).limits.get("storeAttributes", ()))
@@ -239,12 +242,18 @@ class Rules:
         return sorted(differing | self._flags.users_of(changed))
 
     def answer(
-        self, key: str, fields: dict[str, Any], as_of: float, sets: UserSets, approximate: bool
+        self,
+        key: str,
+        fields: dict[str, Any],
+        as_of: float,
+        sets: UserSets,
+        approximate: bool,
+        is_unchecked: Callable[[str], bool] | None = None,
     ) -> dict[str, Any] | None:
         """An OFREP answer, or None if it takes a node.
 
         `as_of` is when the rules were last known to be current. `approximate` leaves out what only nodes know about
-        the user.
+        the user. The experiments of the flags that `is_unchecked` accepts leave the user out.
         """
         flag = self._flags.get(key)
         if flag is None:
@@ -262,6 +271,7 @@ class Rules:
         if not limits or (not approximate and self._takes_node(limits, fields)):
             return None
         reading = Reading(self._shared, sets, limits.get("hasLinks", False), approximate)
+        reading.is_unchecked = is_unchecked
         try:
             chosen, is_split, is_assignment = flag.choose(fields, reading)
         except Inexact:

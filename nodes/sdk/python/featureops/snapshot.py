@@ -4,7 +4,7 @@ import time
 from typing import Any, NamedTuple
 
 from .freshness import Stamp
-from .rules import Rules
+from .rules import IS_ASSIGNMENT, Rules
 from .user_sets import UserSets
 
 
@@ -32,6 +32,17 @@ class Snapshot(NamedTuple):
         """None if it takes a node."""
         complete = fields | self.context if self.context else fields
         return self.rules.answer(flag, complete, self.as_of, self.sets, approximate)
+
+    def answer_without_store(self, flag: str, fields: dict[str, Any]) -> dict[str, Any] | None:
+        """No experiment enrolls the user past a rule that needs Redis, in the flag or in a prerequisite."""
+
+        def is_unchecked(key: str) -> bool:
+            # A token's scope can hide which attributes a prerequisite reads.
+            return not self.rules.has(key) or self.lacks_store_attributes(key, fields)
+
+        answer = self.rules.answer(flag, fields | self.context, self.as_of, self.sets, True, is_unchecked)
+        # With flagd's operators alone, the rules cannot skip an experiment.
+        return self.rules.unassigned(flag) if answer and answer.get(IS_ASSIGNMENT) else answer
 
     def lacks_store_attributes(self, flag: str, fields: dict[str, Any]) -> bool:
         """Whether a node would look up an attribute in Redis for one of the flag's rules."""

@@ -15,6 +15,8 @@ export interface Reading extends Scope {
   hasLinks: boolean;
   /** Whether to guess where only a node knows the answer. */
   mayGuess: boolean;
+  /** Tells the flags with a rule that could not be checked. Their experiments enroll nobody. */
+  isUnchecked?: (flag: string) => boolean;
   /** For lists that the provider does not have: whether to take the user for listed. */
   assumed: Record<string, boolean>;
   /** The results of the segments and prerequisites that were evaluated so far. */
@@ -76,6 +78,7 @@ function compileExperiment({ rule, links = {}, attribute }: Experiment, setting:
     const reading = scope as Reading;
     const fields = reading.data;
     const user = fields.targetingKey;
+    if (reading.isUnchecked?.(setting.flag)) return { variant: null };
     if (user !== undefined && idText(user) === undefined) return { variant: null };
     if (attribute) return { variant: idText(fields[attribute]) ? byBucket(scope) : null, isSplit: true };
 

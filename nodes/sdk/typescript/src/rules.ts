@@ -224,6 +224,15 @@ export class Rules {
     return this.flags.get(key)?.limits?.storeAttributes?.some((name) => !Object.hasOwn(fields, name)) ?? false;
   }
 
+  /** No experiment enrolls the user past a rule that needs Redis, in the flag or in a prerequisite. */
+  answerWithoutStore(key: string, fields: Fields, currentAt: number, sets: UserSets): LocalAnswer | undefined {
+    // A token's scope can hide which attributes a prerequisite reads.
+    const isUnchecked = (flag: string): boolean => !this.flags.has(flag) || this.lacksAttributes(flag, fields);
+    const answer = this.answer(key, fields, currentAt, sets, true, isUnchecked);
+    // With flagd's operators alone, the rules cannot skip an experiment.
+    return answer?.isAssignment ? this.defaultAnswer(key) : answer;
+  }
+
   /** What a user gets who stays out of the flag's experiment. */
   defaultAnswer(key: string): LocalAnswer | undefined {
     const definition = this.flags.get(key)?.definition;
@@ -237,7 +246,14 @@ export class Rules {
   }
 
   /** Undefined if it takes a node. With `approximate`, what only nodes know about the user is left out of account. */
-  answer(key: string, fields: Fields, currentAt: number, sets: UserSets, approximate = false): LocalAnswer | undefined {
+  answer(
+    key: string,
+    fields: Fields,
+    currentAt: number,
+    sets: UserSets,
+    approximate = false,
+    isUnchecked?: Reading["isUnchecked"],
+  ): LocalAnswer | undefined {
     const flag = this.flags.get(key);
     if (!flag) return { key, errorCode: "FLAG_NOT_FOUND", errorDetails: `flag '${key}' does not exist` };
     const { definition, expiry, limits } = flag;
@@ -247,7 +263,7 @@ export class Rules {
     if (metadata?.featureopsIncomplete) return undefined;
     if (!targeting) return defaultVariant ? serve(key, definition, defaultVariant, "STATIC") : this.defaultAnswer(key);
     if (!limits || (!approximate && this.takesNode(limits, fields))) return undefined;
-    const reading = { data: fields, sets, hasLinks: limits.hasLinks ?? false, mayGuess: approximate, assumed: NOTHING_ASSUMED };
+    const reading = { data: fields, sets, hasLinks: limits.hasLinks ?? false, mayGuess: approximate, isUnchecked, assumed: NOTHING_ASSUMED };
     return this.byRule(key, flag, limits, reading);
   }
 

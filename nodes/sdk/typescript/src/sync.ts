@@ -122,7 +122,7 @@ export class Sync {
     if (!isUnchecked || this.assignments.isFromNode(key, fields, rules)) return this.assignments.keep(answer, fields, rules, !exact);
 
     // The rule that could not be checked may exclude this user from the experiment.
-    const outside = answer.isAssignment ? rules.defaultAnswer(key) : answer;
+    const outside = rules.answerWithoutStore(key, completed(fields, this.held), this.held.at, this.held.sets);
     return outside && { ...outside, needsContext: false, metadata: { ...outside.metadata, [STORE_STATUS]: "UNAVAILABLE" } };
   }
 
