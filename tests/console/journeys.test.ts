@@ -239,8 +239,8 @@ test("predict impact: an attribute is added to the sample, and the review then c
   await second.page.close();
 
   await until("an estimate", async () => {
-    await served("staff-tools", 100, { email: "ada@shop.example" });
-    await served("staff-tools", 100, { email: "ben@mail.example" });
+    await served("staff-tools", 100, { email: "ada@shop.example", platform: "web" });
+    await served("staff-tools", 100, { email: "ben@mail.example", platform: "ios" });
     await tab.press("Review changes");
     return /It affects about .*[45]\d%/.test(await tab.page.innerText("#review .lead"));
   });
