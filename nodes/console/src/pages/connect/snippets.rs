@@ -47,7 +47,7 @@ client.track("purchase", user)"#,
     },
     Language {
         name: "Node.js",
-        setup: "In your project, run `npm install $(npm pack --silent CHECKOUT/nodes/sdk/typescript)`, where CHECKOUT is the path of the featureops repository.",
+        setup: "Run `npm install && npm pack` in `nodes/sdk/typescript` of the featureops repository, and install the tarball with `@openfeature/server-sdk`.",
         template: r#"import { OpenFeature } from "@openfeature/server-sdk";
 import { FeatureOpsProvider } from "featureops/node";
 
