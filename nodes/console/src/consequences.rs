@@ -58,16 +58,20 @@ pub fn of_refusal(status: &Status) -> Option<Consequences> {
 /// The form keeps its CSRF token, from which request ids are derived, so its earlier writes are not made twice.
 pub fn question(cx: &Context, consequences: &Consequences) -> Markup {
     let fields = cx.form.fields().filter(|(name, _)| *name != FIELD);
-    html! { section #consequences .card role="alert" tabindex="-1" {
-        h2 { "Before you go ahead" }
-        form.stack method="post" action=(cx.url(&cx.path)) {
-            @for (name, value) in fields { (hidden(name, value)) }
-            (all_shown())
-            div.banner.warning { (ui::bullets(&warnings(consequences))) }
-            div.actions {
-                button.primary { "Go ahead" }
-                a.button.quiet href=(if cx.back.is_empty() { cx.url(&cx.path) } else { cx.back.clone() }) { "Cancel" }
+    html! {
+        section #consequences .card role="alert" tabindex="-1" {
+            h2 { "Before you go ahead" }
+            form.stack method="post" action=(cx.url(&cx.path)) {
+                @for (name, value) in fields {
+                    (hidden(name, value))
+                }
+                (all_shown())
+                div.banner.warning { (ui::bullets(&warnings(consequences))) }
+                div.actions {
+                    button.primary { "Go ahead" }
+                    a.button.quiet href=(if cx.back.is_empty() { cx.url(&cx.path) } else { cx.back.clone() }) { "Cancel" }
+                }
             }
         }
-    } }
+    }
 }

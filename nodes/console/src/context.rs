@@ -293,7 +293,11 @@ impl Context {
             "metrics" => self.metric_name(key_of(name)),
             _ => key_of(name).to_owned(),
         };
-        html! { @if !name.is_empty() { a.key href=(self.url_of(collection, name)) { (label) } } }
+        html! {
+            @if !name.is_empty() {
+                a.key href=(self.url_of(collection, name)) { (label) }
+            }
+        }
     }
 
     pub fn done(&self, notice: &str) -> Result<Outcome> {

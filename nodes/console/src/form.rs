@@ -196,10 +196,12 @@ pub fn edited_meanwhile(what: &str, conflicts: &[Conflict]) -> Markup {
     ui::banner(
         Tone::Warning,
         &title,
-        html! { p {
-            "Your edit conflicts with theirs: " (named) ". "
-            "Your input is kept, and has not been saved. Saving replaces their version as the review shows. To start from their version, discard yours."
-        } },
+        html! {
+            p {
+                "Your edit conflicts with theirs: " (named) ". "
+                "Your input is kept, and has not been saved. Saving replaces their version as the review shows. To start from their version, discard yours."
+            }
+        },
     )
 }
 

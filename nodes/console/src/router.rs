@@ -309,7 +309,12 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
         };
 
         let status = without_resource_path(cx, status);
-        let content = html! { @if error.is_none() { (ui::error(&status)) } p { a.button href=(cx.url("")) { "Go home" } } };
+        let content = html! {
+            @if error.is_none() {
+                (ui::error(&status))
+            }
+            p { a.button href=(cx.url("")) { "Go home" } }
+        };
         error.get_or_insert(status);
         ui::Page::new(title, content)
     });

@@ -199,7 +199,7 @@ fn every_rust_file_is_short_and_has_a_module_header() {
 }
 
 #[test]
-fn no_rust_code_packs_bindings_or_names_a_value_own() {
+fn no_rust_code_has_a_form_that_is_hard_to_read() {
     let mut problems = Vec::new();
     for path in tracked().iter().filter(|path| is(path, "rs")) {
         let text = std::fs::read_to_string(root().join(path)).unwrap();

@@ -15,14 +15,18 @@ const REMEMBERED_TURNS: usize = 6;
 const FORM: &str = "ask";
 
 pub fn show(cx: &Context) -> Page {
-    let form = html! { form.stack id=(FORM) method="post" action=(cx.url("ask")) {
-        (hidden("csrf", &cx.csrf))
-        (cx.field("text", "Question or change").example("Ask, or describe a change").required())
-        div.actions {
-            (submit("ask", "Ask", "primary"))
-            @for example in EXAMPLES { a.tag href=(cx.url_with("ask", &[("text", example)])) { (example) } }
+    let form = html! {
+        form.stack id=(FORM) method="post" action=(cx.url("ask")) {
+            (hidden("csrf", &cx.csrf))
+            (cx.field("text", "Question or change").example("Ask, or describe a change").required())
+            div.actions {
+                (submit("ask", "Ask", "primary"))
+                @for example in EXAMPLES {
+                    a.tag href=(cx.url_with("ask", &[("text", example)])) { (example) }
+                }
+            }
         }
-    } };
+    };
     Page::new("Ask", card("", form))
         .summary("Nothing changes until you have seen the plan and applied it.")
         .result_last()
@@ -103,22 +107,53 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 input type="hidden" form=(FORM) name="request" value=(turn.request);
                 input type="hidden" form=(FORM) name="response" value=(turn.response);
             }
-            p.lines { @for line in response.text.lines() { (ui::prose(line)) "\n" } }
-            @if !response.notes.is_empty() { div.banner.warning { (ui::bullets(&response.notes)) } }
-            @if let Some(plan) = &response.plan {
-                ol.bullets { @for step in &plan.steps { li { (step.description) } } }
-                @if !plan.audiences.is_empty() { h3 { "Who gets what, before and after" } (ui::bullets(&plan.audiences)) }
-                @if !plan.diff.is_empty() { details { summary { "Definition" } (ui::diff(&plan.diff)) } }
-                @if cx.may(Role::Edit) || cx.may(Role::Operate) { (cx.post(html! {
-                    (hidden("text", cx.form.raw("text")))
-                    (ui::hidden_message("plan", plan))
-                    div.actions { (submit("apply", &format!("Apply to {}", if plan.environment.is_empty() { &cx.environment } else { &plan.environment }), "primary")) }
-                })) }
-                @if !plan.runbook.is_empty() { details { summary { "Runbook" } (ui::command(&plan.runbook)) } }
-            } @else {
-                div.actions { @for flag in &response.flags { a.button href=(cx.url_of("flags", flag)) { (flag) } } }
+            p.lines {
+                @for line in response.text.lines() {
+                    (ui::prose(line)) "\n"
+                }
             }
-            small { @if response.source == "model" { "Interpreted by the language model." } @else { "Interpreted by the built-in parser." } }
+            @if !response.notes.is_empty() {
+                div.banner.warning { (ui::bullets(&response.notes)) }
+            }
+            @if let Some(plan) = &response.plan {
+                ol.bullets {
+                    @for step in &plan.steps {
+                        li { (step.description) }
+                    }
+                }
+                @if !plan.audiences.is_empty() {
+                    h3 { "Who gets what, before and after" }
+                    (ui::bullets(&plan.audiences))
+                }
+                @if !plan.diff.is_empty() {
+                    details { summary { "Definition" } (ui::diff(&plan.diff)) }
+                }
+                @if cx.may(Role::Edit) || cx.may(Role::Operate) {
+                    (cx.post(html! {
+                        (hidden("text", cx.form.raw("text")))
+                        (ui::hidden_message("plan", plan))
+                        div.actions {
+                            (submit("apply", &format!("Apply to {}", if plan.environment.is_empty() { &cx.environment } else { &plan.environment }), "primary"))
+                        }
+                    }))
+                }
+                @if !plan.runbook.is_empty() {
+                    details { summary { "Runbook" } (ui::command(&plan.runbook)) }
+                }
+            } @else {
+                div.actions {
+                    @for flag in &response.flags {
+                        a.button href=(cx.url_of("flags", flag)) { (flag) }
+                    }
+                }
+            }
+            small {
+                @if response.source == "model" {
+                    "Interpreted by the language model."
+                } @else {
+                    "Interpreted by the built-in parser."
+                }
+            }
         },
     )))
 }

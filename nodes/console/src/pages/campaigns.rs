@@ -77,11 +77,17 @@ fn achievement(cx: &Context, campaign: &v1::Campaign) -> Markup {
         "Result so far",
         html! {
             p.lead {
-                @if has_winner { "The best variant so far is " strong { (text_of(campaign, &campaign.champion)) } ". " } @else { "No variant has beaten the original yet. " }
+                @if has_winner {
+                    "The best variant so far is " strong { (text_of(campaign, &campaign.champion)) } ". "
+                } @else {
+                    "No variant has beaten the original yet. "
+                }
                 @match scores.holdout_lift {
                     Some(lift) => {
-                        "Against the users who keep the original, " (text_of(campaign, &scores.measured_variant)) " has improved " (metric) " by "
-                        strong { (text::lift(lift.estimate)) } " (" (text::lift(lift.lower)) " to " (text::lift(lift.upper)) ")."
+                        "Against the users who keep the original, "
+                        (text_of(campaign, &scores.measured_variant)) " has improved " (metric) " by "
+                        strong { (text::lift(lift.estimate)) } " (" (text::lift(lift.lower)) " to "
+                        (text::lift(lift.upper)) ")."
                     }
                     None if has_winner => "Its lasting gain is not known yet. That needs more users who keep the original.",
                     None => {},
@@ -91,13 +97,24 @@ fn achievement(cx: &Context, campaign: &v1::Campaign) -> Markup {
                 (fact("Flag", cx.link("flags", &campaign.flag)))
                 (fact("Metric to improve", &metric))
                 (fact("Winners shipped", scores.shipped))
-                @if scores.reverted > 0 { (fact("Winners reverted", scores.reverted)) }
-                @if scores.harmful > 0 { (fact("Rounds stopped for harm", scores.harmful)) }
+                @if scores.reverted > 0 {
+                    (fact("Winners reverted", scores.reverted))
+                }
+                @if scores.harmful > 0 {
+                    (fact("Rounds stopped for harm", scores.harmful))
+                }
             }
-            @if !campaign.rounds.is_empty() { (ui::method("What testing has cost", html! {
-                p { "The regret is " (text::percent(scores.regret)) ". That is how much of the metric was lost because not everyone got each round's best variant from its start." }
-                @if let Some(predicted) = scores.predicted_lift { p { "The rounds' own results predicted a gain of " (text::lift(predicted)) "." } }
-            })) }
+            @if !campaign.rounds.is_empty() {
+                (ui::method("What testing has cost", html! {
+                    p {
+                        "The regret is " (text::percent(scores.regret))
+                        ". That is how much of the metric was lost because not everyone got each round's best variant from its start."
+                    }
+                    @if let Some(predicted) = scores.predicted_lift {
+                        p { "The rounds' own results predicted a gain of " (text::lift(predicted)) "." }
+                    }
+                }))
+            }
         },
     )
 }
@@ -127,18 +144,32 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     cx.read_flag_names(vec![&campaign.flag]).await?;
     let content = html! {
-        @if let Some(round) = campaign.proposal.as_ref().filter(|_| campaign.needs_approval) { (proposal(cx, &campaign.etag, round)) }
+        @if let Some(round) = campaign.proposal.as_ref().filter(|_| campaign.needs_approval) {
+            (proposal(cx, &campaign.etag, round))
+        }
         (achievement(cx, &campaign))
-        @for past in campaign.rounds.iter().rev() { (round(cx, &campaign, past)) }
-        @if !campaign.blocked.is_empty() { (card("Never tested again", html! {
-            ul.bullets { @for variant in &campaign.blocked { li { (preview(variant)) } } }
-        })) }
+        @for past in campaign.rounds.iter().rev() {
+            (round(cx, &campaign, past))
+        }
+        @if !campaign.blocked.is_empty() {
+            (card("Never tested again", html! {
+                ul.bullets {
+                    @for variant in &campaign.blocked {
+                        li { (preview(variant)) }
+                    }
+                }
+            }))
+        }
     };
 
-    let actions = html! { @if (cx.may(Role::Edit) || cx.may(Role::Operate)) && campaign.state() != State::Stopped {
-        (cx.post(if campaign.state() == State::Paused { submit("resume", "Resume", "primary") } else { submit("pause", "Pause", "") }))
-        (cx.confirm("stop", "Stop", "danger", html! { p { "The campaign and its running round end. What it shipped stays." } }))
-    } };
+    let actions = html! {
+        @if (cx.may(Role::Edit) || cx.may(Role::Operate)) && campaign.state() != State::Stopped {
+            (cx.post(if campaign.state() == State::Paused { submit("resume", "Resume", "primary") } else { submit("pause", "Pause", "") }))
+            (cx.confirm("stop", "Stop", "danger", html! {
+                p { "The campaign and its running round end. What it shipped stays." }
+            }))
+        }
+    };
 
     Ok(Page::new(cx.key(), content)
         .status(status(&campaign))
@@ -148,7 +179,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 fn preview(variant: &v1::CampaignVariant) -> Markup {
-    html! { @if variant.value.is_some() { (variations::preview(variant.value.as_ref())) } @else { strong { (variant.variant) } } }
+    html! {
+        @if variant.value.is_some() {
+            (variations::preview(variant.value.as_ref()))
+        } @else {
+            strong { (variant.variant) }
+        }
+    }
 }
 
 fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
@@ -160,12 +197,14 @@ fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
     });
     card(
         &format!("Round {} needs approval", round.number),
-        cx.post(html! { fieldset.stack disabled[!cx.may(Role::Approve)] {
-            (hidden("etag", etag))
-            p.muted { "These variants would be tested next, because " (round.opportunity) "." }
-            (table(&["What users would see", "Your decision"], rows, ""))
-            div.actions { (submit("review", "Approve all but the rejected", "primary")) }
-        } }),
+        cx.post(html! {
+            fieldset.stack disabled[!cx.may(Role::Approve)] {
+                (hidden("etag", etag))
+                p.muted { "These variants would be tested next, because " (round.opportunity) "." }
+                (table(&["What users would see", "Your decision"], rows, ""))
+                div.actions { (submit("review", "Approve all but the rejected", "primary")) }
+            }
+        }),
     )
 }
 
@@ -183,7 +222,15 @@ fn round(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Ma
         let won = variant.variant == round.winner;
         let name = ui::titled(
             preview(variant),
-            html! { @if won { "The winner" } @else if results.mixed.contains(&variant.variant) { "A mixed result" } @else if results.undecided.contains(&variant.variant) { "Undecided" } },
+            html! {
+                @if won {
+                    "The winner"
+                } @else if results.mixed.contains(&variant.variant) {
+                    "A mixed result"
+                } @else if results.undecided.contains(&variant.variant) {
+                    "Undecided"
+                }
+            },
         );
 
         row![
@@ -196,9 +243,15 @@ fn round(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Ma
     card(
         &format!("Round {}", round.number),
         html! {
-            p { (ui::state(round.outcome().as_str_name())) " Against " (text_of(campaign, &round.control)) ", with " (text::plural(results.users, "user")) ". " a href=(cx.url_of("experiments", &round.experiment)) { "See the experiment" } }
+            p {
+                (ui::state(round.outcome().as_str_name())) " Against " (text_of(campaign, &round.control))
+                ", with " (text::plural(results.users, "user")) ". "
+                a href=(cx.url_of("experiments", &round.experiment)) { "See the experiment" }
+            }
             (table(&["Variant", "#Improvement", "95% interval"], rows, ""))
-            @if results.early { small { "These lifts are an early result: too few users had had time to convert." } }
+            @if results.early {
+                small { "These lifts are an early result: too few users had had time to convert." }
+            }
         },
     )
 }
@@ -262,7 +315,9 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
         .iter()
         .find(|campaign| campaign.flag == flag && campaign.state() != State::Stopped)
     {
-        let open = html! { a.button.primary href=(cx.url_of("campaigns", &current.name)) { "Open the campaign" } };
+        let open = html! {
+            a.button.primary href=(cx.url_of("campaigns", &current.name)) { "Open the campaign" }
+        };
         return Ok(Page::new(
             "Create campaign",
             card("", ui::empty("This flag has a campaign already", open)),
@@ -289,16 +344,25 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
 
     let form = cx.post(html! {
         (hidden("flag", &flag))
-        div.fields { (cx.field("key", "Key").initial(&key).required()) (cx.field("element", "Element").example("Checkout button").required()) }
+        div.fields {
+            (cx.field("key", "Key").initial(&key).required())
+            (cx.field("element", "Element").example("Checkout button").required())
+        }
         (metrics)
         @if is_price {
-            div.fields { (cx.field("min_price", "Lowest price").required()) (cx.field("max_price", "Highest price").required()) }
+            div.fields {
+                (cx.field("min_price", "Lowest price").required())
+                (cx.field("max_price", "Highest price").required())
+            }
         } @else {
             (variations::constraint_fields(cx))
         }
         (cx.field("autonomy", "Approvals").hint("New variants get at most 20% of traffic, and 5% of users keep the original.").select(levels))
         (super::changes::submit::reason(cx))
-        div.actions { (submit("create", "Start campaign", "primary")) a.button href=(cx.url("campaigns")) { "Cancel" } }
+        div.actions {
+            (submit("create", "Start campaign", "primary"))
+            a.button href=(cx.url("campaigns")) { "Cancel" }
+        }
     });
 
     Ok(

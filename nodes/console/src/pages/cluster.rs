@@ -29,13 +29,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
             ("This node's memory", format!("{} MiB", text::count(health.resident_bytes >> 20))),
         ]))
         (card("Nodes", table(&["Node", "Role", "Status", "#Entries behind", "#Experiments"], cluster.members.iter().map(member), "")))
-        @if let Some(list) = connectors { (card("Connectors", table(
-            &["Connector", "Status", "#Lag", "#Records", "#Failed", "#Lost", "Last error"],
-            list.connectors.iter().map(|found| connector(cx, found)),
-            ui::empty("No connectors", "An operator can connect Kafka, Redis or a warehouse in the nodes' configuration."),
-        ))) }
+        @if let Some(list) = connectors {
+            (card("Connectors", table(
+                &["Connector", "Status", "#Lag", "#Records", "#Failed", "#Lost", "Last error"],
+                list.connectors.iter().map(|found| connector(cx, found)),
+                ui::empty("No connectors", "An operator can connect Kafka, Redis or a warehouse in the nodes' configuration."),
+            )))
+        }
         (card("Health checks", html! {
-            @if failed.is_empty() { p { "All checks pass." } }
+            @if failed.is_empty() {
+                p { "All checks pass." }
+            }
             (checks(&failed))
             (ui::method(&format!("{} that pass", text::plural(passed.len() as u64, "check")), checks(&passed)))
         }))

@@ -95,7 +95,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 (fact("Experiment", cx.link("experiments", &decision.experiment)))
                 (fact("Made by", text::author(decision.principal.as_ref())))
                 (fact("Autonomy", text::autonomy(decision.autonomy)))
-                @if let Some(person) = &decision.resolved_by { (fact("Resolved by", ui::titled(text::author(Some(person)), cx.time(decision.resolve_time)))) }
+                @if let Some(person) = &decision.resolved_by {
+                    (fact("Resolved by", ui::titled(text::author(Some(person)), cx.time(decision.resolve_time))))
+                }
                 (fact("Note", &decision.resolve_note))
             }
             (cx.post(submit("replay", "Verify by replay", "")))
@@ -105,8 +107,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
     Ok(Page::new(
         &headline(cx, &decision),
         html! {
-            @if let Some(point) = &limit { (shipping::notice(point)) }
-            @if let Some(result) = &result { (shipping::caution(cx, result, &decision.variant)) (effects::details(cx, result)) }
+            @if let Some(point) = &limit {
+                (shipping::notice(point))
+            }
+            @if let Some(result) = &result {
+                (shipping::caution(cx, result, &decision.variant))
+                (effects::details(cx, result))
+            }
             div.columns.with-aside { div.stack { (evidence(cx, &decision)) } (record) }
         },
     )
@@ -117,26 +124,34 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
-    html! { @if cx.may(Role::Approve) { @match decision.status() {
-        State::Proposed => {
-            (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
-            (cx.post(submit("approve", "Approve", "primary")))
-        },
-        State::Applied if decision.action() != v1::decision::Action::Stop => {
-            @if decision.resolved_by.is_none() && decision.action() != v1::decision::Action::Trip && decision.guard.is_none() {
-                small { "After a revert, this flag's automation asks for approval before it acts." }
+    html! {
+        @if cx.may(Role::Approve) {
+            @match decision.status() {
+                State::Proposed => {
+                    (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
+                    (cx.post(submit("approve", "Approve", "primary")))
+                },
+                State::Applied if decision.action() != v1::decision::Action::Stop => {
+                    @if decision.resolved_by.is_none() && decision.action() != v1::decision::Action::Trip && decision.guard.is_none() {
+                        small { "After a revert, this flag's automation asks for approval before it acts." }
+                    }
+                    (cx.post(submit("revert", "Revert", "danger")))
+                },
+                _ => {},
             }
-            (cx.post(submit("revert", "Revert", "danger")))
-        },
-        _ => {},
-    } } }
+        }
+    }
 }
 
 /// The traffic before and after a decision. Empty if it moves none.
 pub fn traffic(cx: &Context, decision: &v1::Decision) -> Markup {
-    html! { @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
-        @if !weights.is_empty() && !decision.weights_after.is_empty() { div { small { (label) } (split(cx, decision, weights)) } }
-    } }
+    html! {
+        @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
+            @if !weights.is_empty() && !decision.weights_after.is_empty() {
+                div { small { (label) } (split(cx, decision, weights)) }
+            }
+        }
+    }
 }
 
 fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
@@ -180,15 +195,31 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
         (card("Why", html! {
             p.lead { (reason(decision)) }
             (variant_statistics(cx, decision))
-            @if let Some(guard) = &decision.guard { (guardrails::readings(cx, &guard.findings)) }
+            @if let Some(guard) = &decision.guard {
+                (guardrails::readings(cx, &guard.findings))
+            }
         }))
-        @if !decision.weights_after.is_empty() { (card("Traffic", traffic(cx, decision))) }
-        @if let Some(guard) = &decision.guard { (guardrails::evidence_chart(cx, guard)) }
+        @if !decision.weights_after.is_empty() {
+            (card("Traffic", traffic(cx, decision)))
+        }
+        @if let Some(guard) = &decision.guard {
+            (guardrails::evidence_chart(cx, guard))
+        }
         (card("", ui::method("How it was decided", html! {
             p { "The policy " (decision.policy) " recorded this reason: " (decision.reason) }
-            ul.bullets { @for sentence in sentences { li { (text::rounded(&featureops_text::stored::display(sentence))) } } }
-            @if !bounds.is_empty() { h3 { "Limits that applied" } (ui::bullets(&bounds)) }
-            @if !alternatives.is_empty() { h3 { "Alternatives considered" } (ui::bullets(&alternatives)) }
+            ul.bullets {
+                @for sentence in sentences {
+                    li { (text::rounded(&featureops_text::stored::display(sentence))) }
+                }
+            }
+            @if !bounds.is_empty() {
+                h3 { "Limits that applied" }
+                (ui::bullets(&bounds))
+            }
+            @if !alternatives.is_empty() {
+                h3 { "Alternatives considered" }
+                (ui::bullets(&alternatives))
+            }
             (numbers("Statistic", &decision.statistics))
             (numbers("Threshold", &decision.thresholds))
         })))

@@ -59,24 +59,34 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         @if design.hypotheses.iter().all(is_persons_own) {
             (ui::banner(Tone::Neutral, "Your data suggests no change for this goal", "Ideas come from weak segments, your funnel and past results. You can still plan a test of your own idea below."))
         }
-        @for idea in &design.hypotheses { (card(if is_persons_own(idea) { "A test of your own idea" } else { &idea.hypothesis }, html! {
-            @if !is_persons_own(idea) { p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) } }
-            dl.facts {
-                (fact("Metric", cx.metric_name(idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric))))
-                (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))
-                (fact("Smallest lift it can find", idea.minimum_effect.map(text::lift).unwrap_or_default()))
-                (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
-                (fact("Days", idea.duration.map(days).unwrap_or_default()))
-            }
-            @if cx.may(Role::Edit) { (cx.post(html! {
-                (hidden("goal", &design.goal))
-                (hidden("reason", &idea.hypothesis))
-                (ui::hidden_message("idea", idea))
-                @if let Some(metric) = &design.new_metric { (ui::hidden_message("new_metric", metric)) }
-                div.actions { (submit("create", "Create flag and draft", "primary")) }
-            })) }
-        })) }
-        @if !design.notes.is_empty() { (card("", ui::method_notes("What these proposals rest on", &design.notes))) }
+        @for idea in &design.hypotheses {
+            (card(if is_persons_own(idea) { "A test of your own idea" } else { &idea.hypothesis }, html! {
+                @if !is_persons_own(idea) {
+                    p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
+                }
+                dl.facts {
+                    (fact("Metric", cx.metric_name(idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric))))
+                    (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))
+                    (fact("Smallest lift it can find", idea.minimum_effect.map(text::lift).unwrap_or_default()))
+                    (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
+                    (fact("Days", idea.duration.map(days).unwrap_or_default()))
+                }
+                @if cx.may(Role::Edit) {
+                    (cx.post(html! {
+                        (hidden("goal", &design.goal))
+                        (hidden("reason", &idea.hypothesis))
+                        (ui::hidden_message("idea", idea))
+                        @if let Some(metric) = &design.new_metric {
+                            (ui::hidden_message("new_metric", metric))
+                        }
+                        div.actions { (submit("create", "Create flag and draft", "primary")) }
+                    }))
+                }
+            }))
+        }
+        @if !design.notes.is_empty() {
+            (card("", ui::method_notes("What these proposals rest on", &design.notes)))
+        }
     }))
 }
 

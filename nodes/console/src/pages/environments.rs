@@ -30,14 +30,19 @@ pub fn shown(cx: &Context, count: usize) -> Vec<&str> {
 /// A flag's environments, each with the flag's status there.
 pub async fn tabs(cx: &Context) -> Result<Markup> {
     let shown = shown(cx, TABS_MAX);
-    Ok(
-        html! { nav.environments aria-label="Environments" { @for id in &shown {
-            a href=(url_in(id, &cx.path, &[])) aria-current=[(*id == cx.environment).then_some("page")] {
-                (ui::environment(id))
-                @match cx.optional(v1::GetFlagRequest { name: resource_names::resource(id, "flags", cx.key()) }).await? { Some(flag) => (flags::status(cx, &flag)), None => span.muted { "Not there" } }
+    Ok(html! {
+        nav.environments aria-label="Environments" {
+            @for id in &shown {
+                a href=(url_in(id, &cx.path, &[])) aria-current=[(*id == cx.environment).then_some("page")] {
+                    (ui::environment(id))
+                    @match cx.optional(v1::GetFlagRequest { name: resource_names::resource(id, "flags", cx.key()) }).await? {
+                        Some(flag) => (flags::status(cx, &flag)),
+                        None => span.muted { "Not there" }
+                    }
+                }
             }
-        } } },
-    )
+        }
+    })
 }
 
 fn others(cx: &Context) -> impl Iterator<Item = &str> {
@@ -134,14 +139,27 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let content = html! {
         (cx.search("Search flags"))
         (card("", table(&headings, rows, ui::empty("No flags found", "Switch to another environment to copy its flags here."))))
-        @if unlisted > 0 { p.muted { "Other environments have " (text::plural(unlisted as u64, "more flag")) " that " (cx.environment) " lacks. Search to find one." } }
-        @if not_compared > 0 { p.muted { "Open a flag to see it in " (text::plural(not_compared as u64, "more environment")) "." } }
+        @if unlisted > 0 {
+            p.muted {
+                "Other environments have " (text::plural(unlisted as u64, "more flag")) " that "
+                (cx.environment) " lacks. Search to find one."
+            }
+        }
+        @if not_compared > 0 {
+            p.muted {
+                "Open a flag to see it in " (text::plural(not_compared as u64, "more environment")) "."
+            }
+        }
         (cx.pager(&found.next_page_token))
     };
 
-    let create = html! { @if cx.may(Role::Edit) { (cx.confirm("create", "Create environment", "primary", html! {
-        (cx.field("key", "Key").example("staging").hint("It starts empty, with its own flags, segments and metrics.").required())
-    })) } };
+    let create = html! {
+        @if cx.may(Role::Edit) {
+            (cx.confirm("create", "Create environment", "primary", html! {
+                (cx.field("key", "Key").example("staging").hint("It starts empty, with its own flags, segments and metrics.").required())
+            }))
+        }
+    };
     Ok(Page::new("Environments", content)
         .summary(format!(
             "The flags of {}, side by side. Open one to copy it.",
@@ -214,17 +232,33 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         cards.push(card(id, html! {
             @match (&local_definition, &other) {
                 (_, None) => p.muted { "The flag is not there." },
-                _ if local_definition == other => p.muted { "The same " @if has_segments || has_other_overrides { "rules " } "as in " (here) "." },
+                _ if local_definition == other => p.muted {
+                    "The same "
+                    @if has_segments || has_other_overrides {
+                        "rules "
+                    }
+                    "as in " (here) "."
+                },
                 (_, Some(other)) => (ui::diff(&featureops_diff::lines(local_definition.as_deref().unwrap_or_default(), other, None))),
             }
-            @if has_other_overrides { p { "Its overrides differ." } }
-            @if has_segments && other.is_some() { p.muted { "Each environment has its own segments, which may hold other users." } }
+            @if has_other_overrides {
+                p { "Its overrides differ." }
+            }
+            @if has_segments && other.is_some() {
+                p.muted { "Each environment has its own segments, which may hold other users." }
+            }
             div.actions {
                 @if cx.may_request(here) && (local_definition != other || has_segments) {
-                    @if local_definition.is_some() { (copy_link(key, here, id, &format!("Copy to {id}"))) }
-                    @if other.is_some() { (copy_link(key, id, here, &format!("Copy from {id}"))) }
+                    @if local_definition.is_some() {
+                        (copy_link(key, here, id, &format!("Copy to {id}")))
+                    }
+                    @if other.is_some() {
+                        (copy_link(key, id, here, &format!("Copy from {id}")))
+                    }
                 }
-                @if other.is_some() { a.button.quiet href=(url_in(id, &format!("flags/{key}"), &[])) { "Open in " (id) } }
+                @if other.is_some() {
+                    a.button.quiet href=(url_in(id, &format!("flags/{key}"), &[])) { "Open in " (id) }
+                }
             }
         }));
     }
@@ -239,7 +273,13 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         ));
     }
 
-    Ok(html! { div.columns { @for card in cards { (card) } } })
+    Ok(html! {
+        div.columns {
+            @for card in cards {
+                (card)
+            }
+        }
+    })
 }
 
 /// In place of a flag that only other environments have.
@@ -257,7 +297,11 @@ pub async fn missing_flag(cx: &Context, status: Status) -> Result<Page> {
     }
     let content = ui::empty(
         &format!("This flag is not in {}", cx.environment),
-        html! { @for link in links { (link) " " } },
+        html! {
+            @for link in links {
+                (link) " "
+            }
+        },
     );
     Ok(Page::new(cx.key(), card("", content)).tabs(tabs(cx).await?))
 }
@@ -307,10 +351,16 @@ pub async fn show_copy(cx: &Context) -> Result<Page> {
         Ok(preview) => cx.post(html! {
             (hidden("from", from))
             (hidden("flag", key))
-            @if cx.form.get("replace_segments").is_some() { (hidden("replace_segments", "on")) } @else if can_replace {
-                p { a.button href=(cx.url_with("environments/copy", &[("from", from), ("flag", key), ("replace_segments", "on")])) { "Copy its segments too" } }
+            @if cx.form.get("replace_segments").is_some() {
+                (hidden("replace_segments", "on"))
+            } @else if can_replace {
+                p {
+                    a.button href=(cx.url_with("environments/copy", &[("from", from), ("flag", key), ("replace_segments", "on")])) { "Copy its segments too" }
+                }
             }
-            (change::panel(cx, &preview, false, html! { p.muted { "Overrides, experiments, guardrails and the kill switch are not copied." } }))
+            (change::panel(cx, &preview, false, html! {
+                p.muted { "Overrides, experiments, guardrails and the kill switch are not copied." }
+            }))
         }),
         Err(error) => ui::error(&error),
     };

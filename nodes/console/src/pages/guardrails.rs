@@ -16,17 +16,29 @@ pub async fn list(cx: &Context) -> Result<Page> {
     )
     .await?;
     let rows = page.guards.iter().map(|guard| {
-        let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (cx.flag_name(&guard.name)) } };
+        let link = html! {
+            a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (cx.flag_name(&guard.name)) }
+        };
         let inherited = guard.status.iter().flat_map(|status| status.experiment_rules.iter().chain(&status.rollout_rules));
-        let metrics = ui::first(guard.rules.iter().chain(inherited), 8, |rule| html! { span.tag { (rule_name(cx, rule)) } " " });
-        let state = html! { @if let Some(status) = &guard.status { (ui::state(&status.state)) (ui::bullets(&status.notes)) } };
+        let metrics = ui::first(guard.rules.iter().chain(inherited), 8, |rule| html! {
+            span.tag { (rule_name(cx, rule)) } " "
+        });
+        let state = html! {
+            @if let Some(status) = &guard.status {
+                (ui::state(&status.state))
+                (ui::bullets(&status.notes))
+            }
+        };
         row![link, state, metrics]
     });
     let empty = ui::empty(
         "No guarded flags yet",
         html! { a href=(cx.url("flags")) { "Open a flag" } " and add a metric on its Guardrails tab." },
     );
-    let content = html! { (card("", table(&["Flag", "Status", "Metrics"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    let content = html! {
+        (card("", table(&["Flag", "Status", "Metrics"], rows, empty)))
+        (cx.pager(&page.next_page_token))
+    };
     Ok(Page::new("Guarded flags", content)
         .summary("Flags whose traffic is paused, reduced or rolled back when a metric gets worse.")
         .live())
@@ -40,10 +52,15 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         .await?;
 
     let rules = guard.rules.iter().enumerate().map(|(index, rule)| {
-        let remove = html! { @if cx.may(Role::Operate) { (cx.confirm("remove", "Remove", "quiet", html! {
-            (hidden("etag", &guard.etag)) (hidden("index", &index.to_string()))
-            p { (rule_name(cx, rule)) " will no longer protect this flag." }
-        })) } };
+        let remove = html! {
+            @if cx.may(Role::Operate) {
+                (cx.confirm("remove", "Remove", "quiet", html! {
+                    (hidden("etag", &guard.etag))
+                    (hidden("index", &index.to_string()))
+                    p { (rule_name(cx, rule)) " will no longer protect this flag." }
+                }))
+            }
+        };
 
         rule_row(cx, rule, remove)
     });
@@ -65,25 +82,32 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
     );
 
     Ok(html! {
-        @if let Some(status) = &guard.status { (current(cx, status)) (trends(cx, status.trends.iter())) }
+        @if let Some(status) = &guard.status {
+            (current(cx, status))
+            (trends(cx, status.trends.iter()))
+        }
         (card("Guardrails", html! {
             (table(&["Metric", "Tolerated harm", "Response", "#Actions"], rules, ui::empty("No guardrail watches this flag", "Add a metric such as errors or latency before you roll out.")))
-            @if cx.may(Role::Operate) { div.actions { (cx.confirm("add", "Add guardrail", "primary", html! {
-                (cx.field("metric", "Metric").example("error").hint("A metric key or a telemetry name.").required())
-                div.fields {
-                    (cx.field("statistic", "Statistic").select([("", "Automatic"), ("mean", "Mean"), ("p50", "Median"), ("p95", "95th percentile"), ("p99", "99th percentile")]))
-                    (cx.field("limit", "Tolerated harm (%)").kind("number").initial(5))
+            @if cx.may(Role::Operate) {
+                div.actions {
+                    (cx.confirm("add", "Add guardrail", "primary", html! {
+                        (cx.field("metric", "Metric").example("error").hint("A metric key or a telemetry name.").required())
+                        div.fields {
+                            (cx.field("statistic", "Statistic").select([("", "Automatic"), ("mean", "Mean"), ("p50", "Median"), ("p95", "95th percentile"), ("p99", "99th percentile")]))
+                            (cx.field("limit", "Tolerated harm (%)").kind("number").initial(5))
+                        }
+                        div.fields {
+                            (cx.field("change", "Smallest change that matters").kind("number").hint("In the metric's unit."))
+                            (cx.field("bound", "Absolute limit").kind("number").hint("In the metric's unit: 0.01 is a rate of 1%."))
+                        }
+                        div.fields {
+                            (cx.field("filter", "Only events where").example("http.route=/cart"))
+                            (cx.field("warm_up", "Warm-up (minutes)").kind("number"))
+                        }
+                        (cx.checkbox("hold", "on", "Only pause traffic increases; never reduce traffic", false))
+                    }))
                 }
-                div.fields {
-                    (cx.field("change", "Smallest change that matters").kind("number").hint("In the metric's unit."))
-                    (cx.field("bound", "Absolute limit").kind("number").hint("In the metric's unit: 0.01 is a rate of 1%."))
-                }
-                div.fields {
-                    (cx.field("filter", "Only events where").example("http.route=/cart"))
-                    (cx.field("warm_up", "Warm-up (minutes)").kind("number"))
-                }
-                (cx.checkbox("hold", "on", "Only pause traffic increases; never reduce traffic", false))
-            })) } }
+            }
         }))
     })
 }
@@ -186,10 +210,16 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
             p.lead { (ui::prose(&ui::problem::finished(next))) }
             dl.facts {
                 (fact("Status", ui::state(&status.state)))
-                @if let Some(chance) = status.breach_probability { (fact("Chance of passing a limit within 15 minutes", chart::meter(chance, &text::probability(chance)))) }
+                @if let Some(chance) = status.breach_probability {
+                    (fact("Chance of passing a limit within 15 minutes", chart::meter(chance, &text::probability(chance))))
+                }
                 (fact("Compared with", ui::chip(&status.control)))
                 (fact("Autonomy", text::autonomy(status.autonomy)))
-                @if !status.last_decision.is_empty() { (fact("Last decision", html! { a href=(cx.url_of("decisions", &status.last_decision)) { "See why" } })) }
+                @if !status.last_decision.is_empty() {
+                    (fact("Last decision", html! {
+                        a href=(cx.url_of("decisions", &status.last_decision)) { "See why" }
+                    }))
+                }
             }
             (ui::bullets(&status.notes))
             (sample(status))
@@ -257,14 +287,27 @@ pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -
     };
 
     let charts: Vec<Markup> = all.map(chart).collect();
-    html! { @if !charts.is_empty() { div.columns { @for chart in &charts { (chart) } } } }
+    html! {
+        @if !charts.is_empty() {
+            div.columns {
+                @for chart in &charts {
+                    (chart)
+                }
+            }
+        }
+    }
 }
 
 /// Nothing unless the guardrails judge only some of the traces.
 pub fn sample(status: &v1::GuardStatus) -> Markup {
-    html! { @if let Some(share) = status.sampled_share {
-        p { "Guardrails judge " (featureops_text::format::digits(100.0 * share, 2)) "% of the traces, and totals are scaled up." }
-    } }
+    html! {
+        @if let Some(share) = status.sampled_share {
+            p {
+                "Guardrails judge " (featureops_text::format::digits(100.0 * share, 2))
+                "% of the traces, and totals are scaled up."
+            }
+        }
+    }
 }
 
 const NO_HARM: &str = "No harm found";

@@ -20,20 +20,36 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .take(40)
         .collect();
 
-    let content = html! { div.stack.narrow {
-        (addition(cx, &sample))
-        @if let Some(history) = &history { fieldset disabled[!cx.may(Role::Admin)] { (history_form(cx, history)) } }
-        fieldset disabled[!cx.may(Role::Operate)] { (card("Sampled attributes", cx.post(html! {
-            p.muted { "A sample of users in " (cx.environment) " gives the rule editor its suggestions, and a review its predicted impact. Choose categories, never personal data." }
-            (form::opened(cx, "attributes", &sample.attributes.join(", ")))
-            (form::opened(cx, "excluded_attributes", &sample.excluded_attributes.join(", ")))
-            (cx.field("attributes", "Attributes").initial(sample.attributes.join(", ")).example("country, plan"))
-            @if !sample.rule_attributes.is_empty() { small { "Also kept for predictions, because rules read them: " (sample.rule_attributes.join(", ")) } }
-            (cx.field("excluded_attributes", "Never keep, even if a rule reads it").initial(sample.excluded_attributes.join(", ")))
-            @if !seen.is_empty() { small { "Clients send: " (seen.join(", ")) } }
-            div.actions { (submit("sample", "Save attributes", "primary")) }
-        }))) }
-    } };
+    let content = html! {
+        div.stack.narrow {
+            (addition(cx, &sample))
+            @if let Some(history) = &history {
+                fieldset disabled[!cx.may(Role::Admin)] { (history_form(cx, history)) }
+            }
+            fieldset disabled[!cx.may(Role::Operate)] {
+                (card("Sampled attributes", cx.post(html! {
+                    p.muted {
+                        "A sample of users in " (cx.environment)
+                        " gives the rule editor its suggestions, and a review its predicted impact. Choose categories, never personal data."
+                    }
+                    (form::opened(cx, "attributes", &sample.attributes.join(", ")))
+                    (form::opened(cx, "excluded_attributes", &sample.excluded_attributes.join(", ")))
+                    (cx.field("attributes", "Attributes").initial(sample.attributes.join(", ")).example("country, plan"))
+                    @if !sample.rule_attributes.is_empty() {
+                        small {
+                            "Also kept for predictions, because rules read them: "
+                            (sample.rule_attributes.join(", "))
+                        }
+                    }
+                    (cx.field("excluded_attributes", "Never keep, even if a rule reads it").initial(sample.excluded_attributes.join(", ")))
+                    @if !seen.is_empty() {
+                        small { "Clients send: " (seen.join(", ")) }
+                    }
+                    div.actions { (submit("sample", "Save attributes", "primary")) }
+                })))
+            }
+        }
+    };
 
     Ok(Page::new("Data", content).summary("What is kept about events and users."))
 }
@@ -44,13 +60,26 @@ fn addition(cx: &Context, sample: &v1::ContextSample) -> Markup {
     wanted.retain(|name| !sample.attributes.contains(name));
     let names = wanted.join(" and ");
 
-    html! { @if !wanted.is_empty() { (card(&format!("Add {names} to the sample"), cx.post(html! {
-        (hidden("add", &wanted.join(",")))
-        p { "Each node then keeps " (names) " for a sample of users, and reviews can estimate whom a rule reaches. Users join the sample on their next visit." }
-        p.muted { "Everyone who can view " (cx.environment) " can see sampled values in estimates and suggestions. Add personal data only if your privacy rules allow that." }
-        @if cx.may(Role::Operate) { div.actions { (submit("add-attributes", "Add to the sample", "primary")) } }
-        @else { p { "Someone with the role Operate must do this. Send them this page's address." } }
-    }))) } }
+    html! {
+        @if !wanted.is_empty() {
+            (card(&format!("Add {names} to the sample"), cx.post(html! {
+                (hidden("add", &wanted.join(",")))
+                p {
+                    "Each node then keeps " (names)
+                    " for a sample of users, and reviews can estimate whom a rule reaches. Users join the sample on their next visit."
+                }
+                p.muted {
+                    "Everyone who can view " (cx.environment)
+                    " can see sampled values in estimates and suggestions. Add personal data only if your privacy rules allow that."
+                }
+                @if cx.may(Role::Operate) {
+                    div.actions { (submit("add-attributes", "Add to the sample", "primary")) }
+                } @else {
+                    p { "Someone with the role Operate must do this. Send them this page's address." }
+                }
+            })))
+        }
+    }
 }
 
 async fn add_attributes(cx: &Context) -> Result<Outcome> {
@@ -86,8 +115,13 @@ fn history_form(cx: &Context, history: &v1::History) -> Markup {
     let settings = history.settings.clone().unwrap_or_default();
     card("Event history", cx.post(html! {
         (hidden("etag", &history.etag))
-        @if !history.problem.is_empty() { p.banner.bad { (ui::prose(&text::sentence(&history.problem))) } }
-        p.muted { "It lets you break an experiment down, or add a metric, after the start. It holds " (text::plural(history.events + history.buffered_events, "event")) " of all environments." }
+        @if !history.problem.is_empty() {
+            p.banner.bad { (ui::prose(&text::sentence(&history.problem))) }
+        }
+        p.muted {
+            "It lets you break an experiment down, or add a metric, after the start. It holds "
+            (text::plural(history.events + history.buffered_events, "event")) " of all environments."
+        }
         (cx.checkbox("enabled", "on", "Keep events", settings.enabled))
         (cx.field("url", "Location").initial(&settings.url).example("The node's data folder").hint("A cluster needs a folder that all nodes share, or s3://bucket/prefix."))
         div.fields {

@@ -82,7 +82,11 @@ async fn review(cx: &Context) -> Result<Markup> {
         .await?;
     let total = notes.len();
     let notes = Cut::new(notes, NOTES_MAX).lines();
-    let more = html! { @if total > 0 { (ui::banner(Tone::Warning, &format!("{} on the file", text::plural(total as u64, "note")), ui::bullets(&notes))) } };
+    let more = html! {
+        @if total > 0 {
+            (ui::banner(Tone::Warning, &format!("{} on the file", text::plural(total as u64, "note")), ui::bullets(&notes)))
+        }
+    };
     Ok(change::panel(cx, &preview, false, more))
 }
 

@@ -62,28 +62,42 @@ pub fn status(cx: &Context, item: &Item) -> Markup {
 
 /// An item as an entry of a feed.
 pub fn entry(cx: &Context, item: &Item) -> Markup {
-    html! { @if let Some((environment, path)) = place(item) { li {
-        div {
-            a.key href=(url_in(environment, &path, &[])) { (item.summary) }
-            @if environment != cx.environment { " " (ui::environment(environment)) }
-            small { (ui::prose(&item.detail)) }
+    html! {
+        @if let Some((environment, path)) = place(item) {
+            li {
+                div {
+                    a.key href=(url_in(environment, &path, &[])) { (item.summary) }
+                    @if environment != cx.environment {
+                        " " (ui::environment(environment))
+                    }
+                    small { (ui::prose(&item.detail)) }
+                }
+                div { (status(cx, item)) }
+            }
         }
-        div { (status(cx, item)) }
-    } } }
+    }
 }
 
 /// The number beside the menu's entry.
 pub async fn count(cx: &Context) -> Result<Markup> {
     let inbox = cx.read(v1::GetInboxRequest {}).await?;
     let total = inbox.total.saturating_sub(inbox.of_others);
-    Ok(html! { @if total > 0 { (text::count(total)) } })
+    Ok(html! {
+        @if total > 0 {
+            (text::count(total))
+        }
+    })
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let mut inbox = cx.read(v1::GetInboxRequest {}).await?;
     let shows_all = cx.form.choice("filter") == ALL_TEAMS;
     let everyones = format!("All teams ({})", text::count(inbox.total));
-    let tabs = html! { @if !cx.caller.teams.is_empty() { (cx.filters(&[(0, "My teams"), (ALL_TEAMS, &everyones)])) } };
+    let tabs = html! {
+        @if !cx.caller.teams.is_empty() {
+            (cx.filters(&[(0, "My teams"), (ALL_TEAMS, &everyones)]))
+        }
+    };
     if !shows_all {
         inbox.items.retain(|item| !item.of_others);
         inbox.total = inbox.total.saturating_sub(inbox.of_others);
@@ -95,9 +109,21 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @if inbox.items.is_empty() {
             (card("", ui::empty("Nothing waits for you", "Approvals, incidents, rollbacks, and stalled rollouts, experiments and schedules of all environments appear here.")))
         }
-        @for item in detailed { (detail(cx, item).await?) }
-        @if !brief.is_empty() { (card("Also waiting", html! { ul.feed { @for item in brief { (entry(cx, item)) } } })) }
-        @if unlisted > 0 { p.muted { (text::plural(unlisted, "more item")) " will appear as you work through these." } }
+        @for item in detailed {
+            (detail(cx, item).await?)
+        }
+        @if !brief.is_empty() {
+            (card("Also waiting", html! {
+                ul.feed {
+                    @for item in brief {
+                        (entry(cx, item))
+                    }
+                }
+            }))
+        }
+        @if unlisted > 0 {
+            p.muted { (text::plural(unlisted, "more item")) " will appear as you work through these." }
+        }
     };
 
     Ok(Page::new("Inbox", content)
@@ -129,13 +155,20 @@ async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
             )
         });
 
-    Ok(html! { article.card.item {
-        div.heading {
-            div.title { h2 { a.key href=(item_context.url(&path)) { (item.summary) } } (badge(item)) (ui::environment(environment)) small { (cx.time(item.time)) } }
-            div.actions { (buttons) }
+    Ok(html! {
+        article.card.item {
+            div.heading {
+                div.title {
+                    h2 { a.key href=(item_context.url(&path)) { (item.summary) } }
+                    (badge(item))
+                    (ui::environment(environment))
+                    small { (cx.time(item.time)) }
+                }
+                div.actions { (buttons) }
+            }
+            (evidence)
         }
-        (evidence)
-    } })
+    })
 }
 
 /// A rollback has no item of its own while its incident is open.
@@ -160,10 +193,23 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             let change = cx.read(v1::GetChangeRequest { name }).await?;
             let evidence = html! {
                 p {
-                    strong { (text::author(change.author.as_ref())) } @if !change.reason.is_empty() { ": " (change.reason) }
-                    @if !change.requested_reviewer.is_empty() { small { "Asks " (change.requested_reviewer) " to review it." } }
-                    @if !change.comments.is_empty() { small { a href=(cx.url(&cx.path)) { (text::plural(change.comments.len() as u64, "comment")) } } }
-                    @if change.apply_time.is_some() { small { "It applies on " (text::moment(change.apply_time)) "." } }
+                    strong { (text::author(change.author.as_ref())) }
+                    @if !change.reason.is_empty() {
+                        ": " (change.reason)
+                    }
+                    @if !change.requested_reviewer.is_empty() {
+                        small { "Asks " (change.requested_reviewer) " to review it." }
+                    }
+                    @if !change.comments.is_empty() {
+                        small {
+                            a href=(cx.url(&cx.path)) {
+                                (text::plural(change.comments.len() as u64, "comment"))
+                            }
+                        }
+                    }
+                    @if change.apply_time.is_some() {
+                        small { "It applies on " (text::moment(change.apply_time)) "." }
+                    }
                 }
                 (changes::obstacles(cx, &change).await?)
                 (changes::review::show(cx, &change))
@@ -176,12 +222,18 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             cx.read_flag_names(vec![&decision.flag]).await?;
             let evidence = html! {
                 p { strong { (decisions::headline(cx, &decision)) ". " } (decisions::reason(&decision)) }
-                @if let Some(point) = &shipping::promotion_limit(cx, &decision).await? { (shipping::notice(point)) }
+                @if let Some(point) = &shipping::promotion_limit(cx, &decision).await? {
+                    (shipping::notice(point))
+                }
                 @if let Some(result) = &shipping::proposed_result(cx, &decision).await? {
                     (shipping::caution(cx, result, &decision.variant))
                     (effects::metrics(&cx.names, &result.metrics))
-                } @else { (decisions::traffic(cx, &decision)) }
-                @if let Some(guard) = &decision.guard { (guardrails::readings(cx, &guard.findings)) }
+                } @else {
+                    (decisions::traffic(cx, &decision))
+                }
+                @if let Some(guard) = &decision.guard {
+                    (guardrails::readings(cx, &guard.findings))
+                }
             };
 
             (evidence, decisions::actions(cx, &decision))
@@ -190,7 +242,9 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             let incident = cx.read(v1::GetIncidentRequest { name }).await?;
             let buttons = html! {
                 a.button.primary href=(cx.url(&cx.path)) { "Investigate" }
-                @if !incident.flag.is_empty() { (resume_if_tripped(cx, &incident.flag).await?) }
+                @if !incident.flag.is_empty() {
+                    (resume_if_tripped(cx, &incident.flag).await?)
+                }
                 (incidents::resolve_button(cx, ""))
             };
 
@@ -210,7 +264,9 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             let rollout = flags::rollout::of_flag(cx, cx.key()).await?;
             (
                 html! {
-                    @if item.progress() == Progress::CannotFinish { p { (ui::prose(&item.detail)) } }
+                    @if item.progress() == Progress::CannotFinish {
+                        p { (ui::prose(&item.detail)) }
+                    }
                     (flags::rollout::progress(cx, &rollout))
                 },
                 flags::rollout::buttons(cx, &rollout),
@@ -218,9 +274,14 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         }
         Kind::Experiment if is_about_result(item) => {
             let result = shipping::result(cx, &name).await?;
-            let evidence = html! { @if result.reading() == v1::experiment_result::Reading::Mixed {
-                p { "Decide whether the gain is worth the harm." } (effects::metrics(&cx.names, &result.metrics))
-            } @else { p { (ui::prose(&item.detail)) } } };
+            let evidence = html! {
+                @if result.reading() == v1::experiment_result::Reading::Mixed {
+                    p { "Decide whether the gain is worth the harm." }
+                    (effects::metrics(&cx.names, &result.metrics))
+                } @else {
+                    p { (ui::prose(&item.detail)) }
+                }
+            };
             (
                 evidence,
                 html! { a.button.primary href=(cx.url(&cx.path)) { "Open" } },

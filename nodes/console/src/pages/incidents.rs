@@ -21,7 +21,9 @@ pub async fn list(cx: &Context) -> Result<Page> {
     )
     .await?;
     let rows = page.incidents.iter().map(|incident| {
-        let link = html! { a.key href=(cx.url_of("incidents", &incident.name)) { "Incident " (key_of(&incident.name)) } };
+        let link = html! {
+            a.key href=(cx.url_of("incidents", &incident.name)) { "Incident " (key_of(&incident.name)) }
+        };
         row![ui::titled(link, featureops_guard::text::headline(incident)), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
     });
 
@@ -30,7 +32,10 @@ pub async fn list(cx: &Context) -> Result<Page> {
         html! { "One opens when a " a href=(cx.url("guardrails")) { "guardrail" } " or an alarm fires." },
     );
 
-    let content = html! { (card("", table(&["Incident", "Status", "Cause", "Opened"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    let content = html! {
+        (card("", table(&["Incident", "Status", "Cause", "Opened"], rows, empty)))
+        (cx.pager(&page.next_page_token))
+    };
     Ok(Page::new("Incidents", content)
         .summary("What went wrong, which flag caused it, and what was done.")
         .tabs(cx.filters(&[
@@ -104,15 +109,25 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = html! {
         (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, summary(&incident)))
         div.columns {
-            @if let Some(evidence) = &evidence { (guardrails::evidence_chart(cx, evidence)) }
-            @if is_open { (card("What to do next", next_steps(cx, &incident))) }
-            @if !incident.resolution.is_empty() { (card("What fixed it", html! { p.written { (ui::linked(&incident.resolution)) } })) }
+            @if let Some(evidence) = &evidence {
+                (guardrails::evidence_chart(cx, evidence))
+            }
+            @if is_open {
+                (card("What to do next", next_steps(cx, &incident)))
+            }
+            @if !incident.resolution.is_empty() {
+                (card("What fixed it", html! { p.written { (ui::linked(&incident.resolution)) } }))
+            }
         }
         div.columns.with-aside {
             div.stack {
                 (root_cause(cx, &incident))
-                @if let Some(status) = &status { (guardrails::current(cx, status)) }
-                @if !incident.similar.is_empty() { (card("Similar incidents", table(&["Incident", "Flag", "Resolution", "#Similarity"], similar, ""))) }
+                @if let Some(status) = &status {
+                    (guardrails::current(cx, status))
+                }
+                @if !incident.similar.is_empty() {
+                    (card("Similar incidents", table(&["Incident", "Flag", "Resolution", "#Similarity"], similar, "")))
+                }
             }
             (timeline(cx, &incident))
         }
@@ -120,7 +135,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     Ok(Page::new(&format!("Incident {}", cx.key()), content)
         .status(ui::state(incident.state().as_str_name()))
-        .actions(html! { @if is_open { (resolve_button(cx, "primary")) } })
+        .actions(html! {
+            @if is_open {
+                (resolve_button(cx, "primary"))
+            }
+        })
         .live())
 }
 
@@ -129,23 +148,39 @@ pub fn summary(incident: &v1::Incident) -> Markup {
     use featureops_guard::text::{headline, response};
     html! {
         p { (headline(incident)) }
-        p { @for sentence in response(incident) { (sentence) ". " } }
+        p {
+            @for sentence in response(incident) {
+                (sentence) ". "
+            }
+        }
     }
 }
 
 pub fn resolve_button(cx: &Context, style: &str) -> Markup {
-    html! { @if cx.may(Role::Operate) { (cx.confirm("resolve", "Resolve", style, html! {
-        (cx.field("resolution", "What fixed it?").hint("Shown with similar incidents later. The flag is not resumed.").required().area())
-    })) } }
+    html! {
+        @if cx.may(Role::Operate) {
+            (cx.confirm("resolve", "Resolve", style, html! {
+                (cx.field("resolution", "What fixed it?").hint("Shown with similar incidents later. The flag is not resumed.").required().area())
+            }))
+        }
+    }
 }
 
 fn next_steps(cx: &Context, incident: &v1::Incident) -> Markup {
     use featureops_guard::text::{Place, next_steps};
-    html! { ol.bullets { @for step in next_steps(incident) { li { @match &step.place {
-        Place::Flag => a href=(cx.url_of("flags", &incident.flag)) { (step.text) },
-        Place::Decision(number) => a href=(cx.url_of("decisions", number)) { (step.text) },
-        Place::Elsewhere => (step.text),
-    } } } } }
+    html! {
+        ol.bullets {
+            @for step in next_steps(incident) {
+                li {
+                    @match &step.place {
+                        Place::Flag => a href=(cx.url_of("flags", &incident.flag)) { (step.text) },
+                        Place::Decision(number) => a href=(cx.url_of("decisions", number)) { (step.text) },
+                        Place::Elsewhere => (step.text),
+                    }
+                }
+            }
+        }
+    }
 }
 
 pub async fn resolve(cx: &Context) -> Result<Outcome> {
@@ -173,8 +208,16 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
     });
 
     let segments = incident.segments.iter().map(|segment| {
-        let name = html! { @for (attribute, value) in &segment.attributes { (ui::chip(&format!("{attribute} = {value}"))) " " } };
-        row![name, text::number(segment.actual), text::about(segment.expected)]
+        let name = html! {
+            @for (attribute, value) in &segment.attributes {
+                (ui::chip(&format!("{attribute} = {value}"))) " "
+            }
+        };
+        row![
+            name,
+            text::number(segment.actual),
+            text::about(segment.expected)
+        ]
     });
 
     let [logs, exceptions] = [&incident.logs, &incident.exceptions].map(|all| {
@@ -190,14 +233,25 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
     card(
         "Evidence",
         html! {
-            @if !incident.flag.is_empty() { p { "Flag: " (cx.link("flags", &incident.flag)) } }
-            @if !incident.shifted_metrics.is_empty() { p { "Other metrics that shifted: " (incident.shifted_metrics.join(", ")) } }
+            @if !incident.flag.is_empty() {
+                p { "Flag: " (cx.link("flags", &incident.flag)) }
+            }
+            @if !incident.shifted_metrics.is_empty() {
+                p { "Other metrics that shifted: " (incident.shifted_metrics.join(", ")) }
+            }
             (guardrails::readings(cx, &incident.findings))
             (table(&["Suspected flag", "Variant", "Probability"], suspects, ""))
             (table(&["Affected segment", "#Observed", "#Expected"], segments, ""))
             (table(&["Exception", "#Observed", "#Expected"], exceptions, ""))
             (table(&["Log message", "#Observed", "#Expected"], logs, ""))
-            @if !incident.trace_ids.is_empty() { p { "Failed traces: " @for id in &incident.trace_ids { (ui::chip(id)) " " } } }
+            @if !incident.trace_ids.is_empty() {
+                p {
+                    "Failed traces: "
+                    @for id in &incident.trace_ids {
+                        (ui::chip(id)) " "
+                    }
+                }
+            }
         },
     )
 }
@@ -224,7 +278,9 @@ fn timeline(cx: &Context, incident: &v1::Incident) -> Markup {
             v1::GuardAction::Hold => "Increases paused",
             v1::GuardAction::Unspecified => "Decision",
         };
-        (action.time, html! { a.key href=(cx.url_of("decisions", &action.decision)) { (title) } " " (ui::state(&action.status)) })
+        (action.time, html! {
+            a.key href=(cx.url_of("decisions", &action.decision)) { (title) } " " (ui::state(&action.status))
+        })
     }));
 
     events.push((incident.create_time, event("Incident opened", "")));
@@ -243,6 +299,12 @@ fn timeline(cx: &Context, incident: &v1::Incident) -> Markup {
     events.sort_by_key(|(time, _)| time.as_ref().map(featureops_proto::unix_ms));
     card(
         "Timeline",
-        html! { ol.timeline { @for (time, content) in events { li { div { (content) small { (text::moment(time)) } } } } } },
+        html! {
+            ol.timeline {
+                @for (time, content) in events {
+                    li { div { (content) small { (text::moment(time)) } } }
+                }
+            }
+        },
     )
 }

@@ -39,7 +39,11 @@ fn experiment_link(cx: &Context, outcome: &v1::ExperimentOutcome) -> Markup {
         ..Default::default()
     };
     html! {
-        a href=(cx.url_of("experiments", &experiment.name)) { strong { (entry.id) } small { "Experiment" } (experiments::status(&experiment)) }
+        a href=(cx.url_of("experiments", &experiment.name)) {
+            strong { (entry.id) }
+            small { "Experiment" }
+            (experiments::status(&experiment))
+        }
     }
 }
 
@@ -72,15 +76,29 @@ pub async fn suggestions(cx: &Context) -> Result<Markup> {
 
     Ok(html! {
         @for flag in found.iter().take(SUGGESTIONS_MAX) {
-            a href=(cx.url_of("flags", &flag.name)) { strong { (names::of_flag(flag)) } small { "Flag" } (flags::status(cx, flag)) }
+            a href=(cx.url_of("flags", &flag.name)) {
+                strong { (names::of_flag(flag)) }
+                small { "Flag" }
+                (flags::status(cx, flag))
+            }
         }
         @if matches.total > SUGGESTIONS_MAX as u64 {
-            a href=(cx.url_with("flags", &[("q", &query)])) { strong { "All " (text::plural(matches.total, "matching flag")) } small { "Search" } }
+            a href=(cx.url_with("flags", &[("q", &query)])) {
+                strong { "All " (text::plural(matches.total, "matching flag")) }
+                small { "Search" }
+            }
         }
-        @for outcome in &experiments.experiments { (experiment_link(cx, outcome)) }
+        @for outcome in &experiments.experiments {
+            (experiment_link(cx, outcome))
+        }
         @if experiments.omitted > 0 {
-            a href=(cx.url_with("experiments", &[("q", &query)])) { strong { "All " (text::plural(experiments.total.into(), "matching experiment")) } small { "Search" } }
+            a href=(cx.url_with("experiments", &[("q", &query)])) {
+                strong { "All " (text::plural(experiments.total.into(), "matching experiment")) }
+                small { "Search" }
+            }
         }
-        @for (path, label) in ui::pages_named(&query).take(SUGGESTIONS_MAX) { a href=(cx.url(path)) { strong { (label) } small { "Page" } } }
+        @for (path, label) in ui::pages_named(&query).take(SUGGESTIONS_MAX) {
+            a href=(cx.url(path)) { strong { (label) } small { "Page" } }
+        }
     })
 }

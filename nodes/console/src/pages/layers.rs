@@ -17,27 +17,53 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let (layers, holdouts) = all(cx).await?;
     let may_edit = cx.may(Role::Edit);
     let delete = |action, name: &str, etag: &str| {
-        html! { @if may_edit { (cx.confirm(action, "Delete", "quiet", html! {
-            (hidden("id", key_of(name))) (hidden("etag", etag))
-            p { strong { (key_of(name)) } " is deleted. That works only while no experiment uses it." }
-        })) } }
+        html! {
+            @if may_edit {
+                (cx.confirm(action, "Delete", "quiet", html! {
+                    (hidden("id", key_of(name)))
+                    (hidden("etag", etag))
+                    p {
+                        strong { (key_of(name)) } " is deleted. That works only while no experiment uses it."
+                    }
+                }))
+            }
+        }
     };
 
     let layer_rows = layers.iter().map(|layer| {
-        let occupants = html! { @for occupant in &layer.occupants { p { (cx.link("experiments", &occupant.experiment)) " " (text::share(occupant.basis_points)) } } };
+        let occupants = html! {
+            @for occupant in &layer.occupants {
+                p { (cx.link("experiments", &occupant.experiment)) " " (text::share(occupant.basis_points)) }
+            }
+        };
         let name = ui::titled(html! { strong { (key_of(&layer.name)) } }, &layer.description);
         row![name, occupants, text::share(layer.free_basis_points), delete("delete-layer", &layer.name, &layer.etag)]
     });
 
     let holdout_rows = holdouts.iter().map(|holdout| {
-        let scope = html! { @if holdout.everywhere { "All experiments" } @else { @for experiment in &holdout.experiments { p { (cx.link("experiments", experiment)) } } } };
-        let resize = html! { @if may_edit { (cx.confirm("resize", "Resize", "quiet", html! {
-            (hidden("id", key_of(&holdout.name))) (hidden("etag", &holdout.etag))
-            (cx.field("share", "Share of users (%)").kind("number").initial(text::percent_field(holdout.basis_points)).hint("It can only grow while an experiment uses it.").required())
-            (change::reason(cx))
-        })) } };
+        let scope = html! {
+            @if holdout.everywhere {
+                "All experiments"
+            } @else {
+                @for experiment in &holdout.experiments {
+                    p { (cx.link("experiments", experiment)) }
+                }
+            }
+        };
+        let resize = html! {
+            @if may_edit {
+                (cx.confirm("resize", "Resize", "quiet", html! {
+                    (hidden("id", key_of(&holdout.name)))
+                    (hidden("etag", &holdout.etag))
+                    (cx.field("share", "Share of users (%)").kind("number").initial(text::percent_field(holdout.basis_points)).hint("It can only grow while an experiment uses it.").required())
+                    (change::reason(cx))
+                }))
+            }
+        };
 
-        let actions = html! { div.actions.end { (resize) (delete("delete-holdout", &holdout.name, &holdout.etag)) } };
+        let actions = html! {
+            div.actions.end { (resize) (delete("delete-holdout", &holdout.name, &holdout.etag)) }
+        };
         row![ui::titled(cx.link("holdouts", &holdout.name), &holdout.description), scope, text::share(holdout.basis_points), actions]
     });
 
@@ -45,19 +71,29 @@ pub async fn show(cx: &Context) -> Result<Page> {
         || html! { (cx.field("key", "Key").required()) (cx.field("description", "Description")) };
     let content = html! {
         (card("Layers", html! {
-            p.muted { "Experiments in one layer never share a user. Choose the layer when you create an experiment." }
+            p.muted {
+                "Experiments in one layer never share a user. Choose the layer when you create an experiment."
+            }
             (table(&["Layer", "Experiments", "#Free", "#Actions"], layer_rows, ""))
-            @if may_edit { div.actions { (cx.confirm("layer", "Create layer", "", identity())) } }
+            @if may_edit {
+                div.actions { (cx.confirm("layer", "Create layer", "", identity())) }
+            }
         }))
         (card("Holdouts", html! {
-            p.muted { "Users in a holdout take part in no experiment that uses it. Open one to compare them with everyone else." }
+            p.muted {
+                "Users in a holdout take part in no experiment that uses it. Open one to compare them with everyone else."
+            }
             (table(&["Holdout", "Held out of", "#Users", "#Actions"], holdout_rows, ""))
-            @if may_edit { div.actions { (cx.confirm("holdout", "Create holdout", "", html! {
-                (identity())
-                (cx.field("share", "Share of users (%)").kind("number").initial(5).required())
-                (cx.checkbox("everywhere", "on", "Hold them out of all experiments", true))
-                (change::reason(cx))
-            })) } }
+            @if may_edit {
+                div.actions {
+                    (cx.confirm("holdout", "Create holdout", "", html! {
+                        (identity())
+                        (cx.field("share", "Share of users (%)").kind("number").initial(5).required())
+                        (cx.checkbox("everywhere", "on", "Hold them out of all experiments", true))
+                        (change::reason(cx))
+                    }))
+                }
+            }
         }))
     };
 

@@ -180,5 +180,9 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
 }
 
 fn create_button(cx: &Context, collection: &str, label: &str) -> Markup {
-    html! { @if cx.may(Role::Edit) { a.button.primary href=(cx.url_of("new", collection)) { (label) } } }
+    html! {
+        @if cx.may(Role::Edit) {
+            a.button.primary href=(cx.url_of("new", collection)) { (label) }
+        }
+    }
 }

@@ -6,7 +6,13 @@ const FEATURES_SHOWN: usize = 6;
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let models = cx.read(v1::ListModelsRequest {}).await?.models;
-    let content = html! { div.columns { @for found in &models { (model(cx, found)) } } };
+    let content = html! {
+        div.columns {
+            @for found in &models {
+                (model(cx, found))
+            }
+        }
+    };
     Ok(Page::new("Models", content)
         .summary("Trained on this cluster's history. They advise, and never move traffic.")
         .live())
@@ -65,22 +71,41 @@ fn model(cx: &Context, model: &v1::Model) -> Markup {
         html! {
             p { (model.summary) }
             dl.facts {
-                (fact("In use", html! { @if model.serving_version == 0 { "The built-in model" } @else { "Version " (model.serving_version) } }))
+                (fact("In use", html! {
+                    @if model.serving_version == 0 {
+                        "The built-in model"
+                    } @else {
+                        "Version " (model.serving_version)
+                    }
+                }))
                 (fact("Examples to learn from", text::count(model.available_examples)))
-                @if let Some(run) = &model.last_run { (fact("Last training", training_state(run))) }
-                @if model.schedule_paused { (fact("Scheduled training", "Paused")) }
+                @if let Some(run) = &model.last_run {
+                    (fact("Last training", training_state(run)))
+                }
+                @if model.schedule_paused {
+                    (fact("Scheduled training", "Paused"))
+                }
             }
             (ui::method("Scores, versions and what it looks at", html! {
-                @if let Some(run) = &model.last_run { p { (run.message) } }
+                @if let Some(run) = &model.last_run {
+                    p { (run.message) }
+                }
                 (table(&["Feature", "Influence"], features, ""))
                 (table(&["On held-out data", "#Log loss", "#AUC", "#Calibration error"], scores, ""))
                 (table(&["Version", "Algorithm", "Trained", "#Examples"], versions, ""))
                 div.muted { (ui::bullets(&model.notes)) }
             }))
-            @if cx.may(Role::Operate) { (cx.post(html! {
-                (hidden("model", &model.name))
-                div.actions { (submit("train", "Train now", "")) @if model.serving_version > 0 { (submit("rollback", "Roll back", "danger")) } }
-            })) }
+            @if cx.may(Role::Operate) {
+                (cx.post(html! {
+                    (hidden("model", &model.name))
+                    div.actions {
+                        (submit("train", "Train now", ""))
+                        @if model.serving_version > 0 {
+                            (submit("rollback", "Roll back", "danger"))
+                        }
+                    }
+                }))
+            }
         },
     )
 }

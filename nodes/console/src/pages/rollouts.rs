@@ -24,10 +24,20 @@ pub async fn list(cx: &Context) -> Result<Page> {
         row![
             cx.link("flags", key_of(&rollout.name)),
             rollout.release,
-            html! { (outcome) @if let Some(rollback) = rollback { " " small { (rollback.reason) } } },
+            html! {
+                (outcome)
+                @if let Some(rollback) = rollback {
+                    " "
+                    small { (rollback.reason) }
+                }
+            },
             text::share(rollout.basis_points),
             cx.time(rollout.start_time),
-            html! { @if rollout.end_time.is_some() { (cx.time(rollout.end_time)) } }
+            html! {
+                @if rollout.end_time.is_some() {
+                    (cx.time(rollout.end_time))
+                }
+            }
         ]
     });
 
@@ -46,7 +56,9 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let content = html! {
         (card("", table(&columns, rows, empty)))
         (cx.pager(&page.next_page_token))
-        @if let Some(note) = rollouts_cut_note(page.complete_from_time.as_ref()) { p { (note) } }
+        @if let Some(note) = rollouts_cut_note(page.complete_from_time.as_ref()) {
+            p { (note) }
+        }
     };
     Ok(Page::new("Rollouts", content)
         .summary("Present and past rollouts, and how they ended.")

@@ -29,20 +29,31 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .map(|budget| (f64::from(budget) / 100.0).to_string())
         .unwrap_or_default();
 
-    let content = html! { @if cx.has_changes() { (approvals(cx)) } fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
-        (card("Autonomy limits", cx.post(html! {
-            (hidden("etag", &oversight.etag))
-            p.muted { "The lowest of these limits and a flag's own level applies. " (text::AUTONOMY_HINT) }
-            div.fields {
-                (level("growth", "Increasing traffic", limits.growth))
-                (level("protection", "Reducing traffic", limits.protection))
-                (cx.field("budget", "Cap on new variants (%)").kind("number").example("No limit").initial(budget))
-            }
-            div.fields { @for (class, label) in ACTION_CLASSES { (level(class, label, oversight.action_limits.get(class).copied().unwrap_or_default())) } }
-            div.actions { (submit("limits", "Save limits", "primary")) }
-        })))
-        (freezes(cx, &oversight))
-    } };
+    let content = html! {
+        @if cx.has_changes() {
+            (approvals(cx))
+        }
+        fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
+            (card("Autonomy limits", cx.post(html! {
+                (hidden("etag", &oversight.etag))
+                p.muted {
+                    "The lowest of these limits and a flag's own level applies. " (text::AUTONOMY_HINT)
+                }
+                div.fields {
+                    (level("growth", "Increasing traffic", limits.growth))
+                    (level("protection", "Reducing traffic", limits.protection))
+                    (cx.field("budget", "Cap on new variants (%)").kind("number").example("No limit").initial(budget))
+                }
+                div.fields {
+                    @for (class, label) in ACTION_CLASSES {
+                        (level(class, label, oversight.action_limits.get(class).copied().unwrap_or_default()))
+                    }
+                }
+                div.actions { (submit("limits", "Save limits", "primary")) }
+            })))
+            (freezes(cx, &oversight))
+        }
+    };
 
     Ok(Page::new("Settings", content).summary(format!(
         "What needs approval in {}, and what featureops may do by itself.",
@@ -51,11 +62,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 fn approvals(cx: &Context) -> Markup {
-    html! { fieldset.narrow disabled[!cx.may(Role::Admin)] { (card("Approvals", cx.post(html! {
-        (cx.checkbox("require_approval", "on", "Changes to what users get need a second person's approval", cx.requires_approval))
-        p.muted { "The kill switch never waits. Automatic decisions follow the limits below. Only an admin can change this." }
-        div.actions { (submit("approvals", "Save approvals", "primary")) }
-    }))) } }
+    html! {
+        fieldset.narrow disabled[!cx.may(Role::Admin)] {
+            (card("Approvals", cx.post(html! {
+                (cx.checkbox("require_approval", "on", "Changes to what users get need a second person's approval", cx.requires_approval))
+                p.muted {
+                    "The kill switch never waits. Automatic decisions follow the limits below. Only an admin can change this."
+                }
+                div.actions { (submit("approvals", "Save approvals", "primary")) }
+            })))
+        }
+    }
 }
 
 fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {

@@ -88,10 +88,14 @@ pub async fn list(cx: &Context) -> Result<Page> {
 
     let content = html! {
         (ui::stats(&[("Safe to remove", total("SAFE_TO_REMOVE")), ("To review", total("REVIEW")), ("Healthy", total("HEALTHY")), ("Exempt", total("EXEMPT"))]))
-        @if !report.next_page_token.is_empty() || !cx.page_token().is_empty() { p.muted { "These counts cover this page. The weekly report covers all flags." } }
+        @if !report.next_page_token.is_empty() || !cx.page_token().is_empty() {
+            p.muted { "These counts cover this page. The weekly report covers all flags." }
+        }
         (card("", table(&["Flag", "Status", "Chance that removal is safe", "Owner", "#Uses in 30 days"], rows, empty)))
         (cx.pager(&report.next_page_token))
-        @if !report.unknown_keys.is_empty() { (card("Requested by clients, but missing", table(&["Key", "Status", "Last request", "#Requests"], unknown, ""))) }
+        @if !report.unknown_keys.is_empty() {
+            (card("Requested by clients, but missing", table(&["Key", "Status", "Last request", "#Requests"], unknown, "")))
+        }
         div.muted { (ui::bullets(&report.notes)) }
     };
 
@@ -137,14 +141,20 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 (fact("Owner", &flag.owner))
             }
             (ui::bullets(flag.reasons.iter().chain(&flag.notes)))
-            @if references > 0 && is_removable { p { strong { "Have an engineer remove it from the code below, and then archive it." } } }
+            @if references > 0 && is_removable {
+                p { strong { "Have an engineer remove it from the code below, and then archive it." } }
+            }
             (ui::method("What the model weighed", table(&["Factor", "Keep or remove", "#Log-odds"], factors, "No factors.")))
         }))
-        @if let Some(code) = flag.code.as_ref().filter(|_| references > 0) { (card(&text::plural(code.count.into(), "code reference"), ui::bullets(&code.locations))) }
+        @if let Some(code) = flag.code.as_ref().filter(|_| references > 0) {
+            (card(&text::plural(code.count.into(), "code reference"), ui::bullets(&code.locations)))
+        }
     };
 
     let actions = html! {
-        @if cx.may(Role::Edit) { (cx.confirm("keep", "Keep for 90 days", "", html! { (cx.field("reason", "Reason").required()) })) }
+        @if cx.may(Role::Edit) {
+            (cx.confirm("keep", "Keep for 90 days", "", html! { (cx.field("reason", "Reason").required()) }))
+        }
         a.button href=(cx.url_of("flags", cx.key())) { "Open the flag" }
         (flags::archive::button(&Context { back: cx.url("stale"), ..flag_page }, &stored, if is_removable && references == 0 { "primary" } else { "" }).await?)
     };

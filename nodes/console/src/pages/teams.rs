@@ -17,7 +17,11 @@ pub fn field(cx: &Context, teams: &[v1::Team], label: &str, none: &str, initial:
     let ids = teams
         .iter()
         .map(|team| (key_of(&team.name), key_of(&team.name)));
-    html! { @if !teams.is_empty() { (cx.field("team", label).initial(initial).select([("", none)].into_iter().chain(ids))) } }
+    html! {
+        @if !teams.is_empty() {
+            (cx.field("team", label).initial(initial).select([("", none)].into_iter().chain(ids)))
+        }
+    }
 }
 
 pub async fn assign(cx: &Context, flags: Vec<String>, owner: String) -> Result<u32> {
@@ -35,13 +39,19 @@ pub async fn assign(cx: &Context, flags: Vec<String>, owner: String) -> Result<u
 /// For a flag's settings.
 pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let teams = all(cx).await?;
-    Ok(
-        html! { @if !teams.is_empty() { (card("Team", cx.post(html! { fieldset.stack disabled[!cx.may_change(&flag.team)] {
-            (field(cx, &teams, "Owned by", "No team", &flag.team))
-            small { "In all environments. An admin or a reviewer of the present team can change it." }
-            (submit("team", "Save team", ""))
-        } }))) } },
-    )
+    Ok(html! {
+        @if !teams.is_empty() {
+            (card("Team", cx.post(html! {
+                fieldset.stack disabled[!cx.may_change(&flag.team)] {
+                    (field(cx, &teams, "Owned by", "No team", &flag.team))
+                    small {
+                        "In all environments. An admin or a reviewer of the present team can change it."
+                    }
+                    (submit("team", "Save team", ""))
+                }
+            })))
+        }
+    })
 }
 
 fn editor(cx: &Context, team: &v1::Team) -> Markup {
@@ -50,13 +60,20 @@ fn editor(cx: &Context, team: &v1::Team) -> Markup {
     };
     let is_new = team.name.is_empty();
     cx.confirm("save", if is_new { "Create team" } else { "Edit" }, if is_new { "primary" } else { "" }, html! {
-        @if is_new { (cx.field("key", "Name").example("payments").required()) } @else {
-            p { strong { (key_of(&team.name)) } } (hidden("key", key_of(&team.name))) (hidden("etag", &team.etag))
+        @if is_new {
+            (cx.field("key", "Name").example("payments").required())
+        } @else {
+            p { strong { (key_of(&team.name)) } }
+            (hidden("key", key_of(&team.name)))
+            (hidden("etag", &team.etag))
         }
         (text_field("description", "Description", &team.description, ""))
         (text_field("members", "Members", &team.members.join(", "), PEOPLE_HINT))
         (text_field("reviewers", "Reviewers", &team.reviewers.join(", "), "They are members too, and need the role Approve."))
-        label.check { input type="checkbox" name="require_reviewer" checked[team.require_reviewer]; " Only its reviewers can approve changes to its flags" }
+        label.check {
+            input type="checkbox" name="require_reviewer" checked[team.require_reviewer];
+            " Only its reviewers can approve changes to its flags"
+        }
     })
 }
 
@@ -65,13 +82,20 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let is_admin = cx.may(Role::Admin) && cx.has_teams();
     let rows = teams.iter().map(|team| {
         let id = key_of(&team.name);
-        let delete = html! { (hidden("key", id)) p { "The members of " strong { (id) } " keep their access." } };
+        let delete = html! {
+            (hidden("key", id))
+            p { "The members of " strong { (id) } " keep their access." }
+        };
         row![
             ui::titled(html! { strong { (id) } }, &team.description),
             team.members.join(", "),
             ui::titled(team.reviewers.join(", "), if team.require_reviewer { "One of them must approve" } else { "" }),
             html! { a href=(cx.url_with("flags", &[("team", id)])) { (text::plural(team.flags, "flag")) } },
-            html! { @if is_admin { div.actions.end { (editor(cx, team)) (cx.confirm("delete", "Delete", "quiet", delete)) } } },
+            html! {
+                @if is_admin {
+                    div.actions.end { (editor(cx, team)) (cx.confirm("delete", "Delete", "quiet", delete)) }
+                }
+            },
         ]
     });
 
@@ -81,13 +105,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
     );
 
     let content = html! {
-        @if is_admin { div.actions {
-            (editor(cx, &v1::Team::default()))
-            @if !teams.is_empty() { (cx.confirm("assign", "Assign flags by owner", "", html! {
-                (cx.field("owner", "Flags without a team whose owner is").required())
-                (field(cx, &teams, "Go to", "Choose…", ""))
-            })) }
-        } }
+        @if is_admin {
+            div.actions {
+                (editor(cx, &v1::Team::default()))
+                @if !teams.is_empty() {
+                    (cx.confirm("assign", "Assign flags by owner", "", html! {
+                        (cx.field("owner", "Flags without a team whose owner is").required())
+                        (field(cx, &teams, "Go to", "Choose…", ""))
+                    }))
+                }
+            }
+        }
         (card("", table(&["Team", "Members", "Reviewers", "Owns", "#Actions"], rows, empty)))
     };
 

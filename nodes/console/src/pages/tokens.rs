@@ -142,25 +142,54 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
     let name = text::person(key_of(&token.name));
     let revoke = html! {
         (hidden("revoked", &token.name))
-        p { strong { (name) } " loses access at once. What they scheduled or requested will not be applied, unless it is approved already." }
-        @if token.single_sign_on { p { "They can sign in again as long as the identity provider gives them a role." } }
+        p {
+            strong { (name) }
+            " loses access at once. What they scheduled or requested will not be applied, unless it is approved already."
+        }
+        @if token.single_sign_on {
+            p { "They can sign in again as long as the identity provider gives them a role." }
+        }
     };
 
     row![
         ui::titled(html! { strong { (name) } }, &token.description),
         html! {
-            @for held in roles::roles_of(token) { span.tag {
-                (text::label(held.role.as_str_name()))
-                @if let Some(environment) = &held.environment { " in " (environment) }
-                @if held.teams == Teams::Own { " for their teams" }
-                @if held.teams == Teams::All { " for all teams" }
-            } " " }
+            @for held in roles::roles_of(token) {
+                span.tag {
+                    (text::label(held.role.as_str_name()))
+                    @if let Some(environment) = &held.environment {
+                        " in " (environment)
+                    }
+                    @if held.teams == Teams::Own {
+                        " for their teams"
+                    }
+                    @if held.teams == Teams::All {
+                        " for all teams"
+                    }
+                }
+                " "
+            }
         },
         ui::titled(
             environments,
-            html! { @if !token.flag_prefix.is_empty() { "Flags " (token.flag_prefix) "* " } @if token.client_flags_only { "Client flags only" } }
+            html! {
+                @if !token.flag_prefix.is_empty() {
+                    "Flags " (token.flag_prefix) "* "
+                }
+                @if token.client_flags_only {
+                    "Client flags only"
+                }
+            }
         ),
-        html! { @if token.expired { (ui::state("expired")) } @else if token.expire_time.is_some() { (cx.time(token.expire_time)) } @else { "Never" } },
+        html! {
+            @if token.expired {
+                (ui::state("expired"))
+            } @else if token.expire_time.is_some() {
+                (cx.time(token.expire_time))
+            } @else {
+                "Never"
+            }
+        },
         html! { (update_dialog(cx, token)) (cx.confirm("revoke", "Revoke", "danger", revoke)) },
     ]
 }
@@ -174,13 +203,26 @@ fn rights_text(token: &v1::Token) -> String {
 }
 
 fn update_dialog(cx: &Context, token: &v1::Token) -> Markup {
-    html! { @if cx.caller.feature_level >= levels::STRICT_APPROVAL { (cx.confirm("update", "Change roles", "", html! {
-        (hidden("updated", &token.name))
-        (hidden("shown_rights", &rights_text(token)))
-        label.field { span { "Roles" } input name="new_roles" value=(roles::listed(&roles::roles_of(token))) required; small { (ROLES_HINT) } }
-        label.field { span { "Only in these environments" } input name="scope" value=(token.environments.join(", ")) placeholder="All"; }
-        @if token.single_sign_on { p { "At their next sign-in, the identity provider's roles apply again." } }
-    })) } }
+    html! {
+        @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
+            (cx.confirm("update", "Change roles", "", html! {
+                (hidden("updated", &token.name))
+                (hidden("shown_rights", &rights_text(token)))
+                label.field {
+                    span { "Roles" }
+                    input name="new_roles" value=(roles::listed(&roles::roles_of(token))) required;
+                    small { (ROLES_HINT) }
+                }
+                label.field {
+                    span { "Only in these environments" }
+                    input name="scope" value=(token.environments.join(", ")) placeholder="All";
+                }
+                @if token.single_sign_on {
+                    p { "At their next sign-in, the identity provider's roles apply again." }
+                }
+            }))
+        }
+    }
 }
 
 fn read_roles(cx: &Context, field: &str) -> Result<Vec<ScopedRole>> {
@@ -205,7 +247,9 @@ fn create_dialog(cx: &Context) -> Markup {
         (cx.field("name", label).hint("Shown in the audit log.").required())
         @if cx.caller.id.is_empty() {
             (hidden("role", Role::Admin.as_str_name()))
-            p.banner.warning { "The first token is an admin token. From then on, the console, the command line and clients that send events need a token." }
+            p.banner.warning {
+                "The first token is an admin token. From then on, the console, the command line and clients that send events need a token."
+            }
         } @else {
             fieldset.choices.listed {
                 legend { "Roles" }
@@ -215,7 +259,10 @@ fn create_dialog(cx: &Context) -> Markup {
                 (ui::field_error(cx.error_of("roles")))
             }
             (cx.field("further", "Roles in one environment").example("edit@staging"))
-            div.fields { (cx.field("environments", "Environments").example("All")) (cx.field("prefix", "Flag key prefix").example("Any")) }
+            div.fields {
+                (cx.field("environments", "Environments").example("All"))
+                (cx.field("prefix", "Flag key prefix").example("Any"))
+            }
             (cx.field("days", "Expires after (days)").kind("number").example("Never"))
         }
     })
@@ -347,9 +394,15 @@ pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Ou
         "Copy this token now. It will not be shown again.",
         html! {
             pre.secret { (secret) }
-            @for warning in &warnings { p { "Warning: " (warning) "." } }
-            @if is_for_people(cx) { p { "They sign in with it at " code { (cx.origin) "/console/" } "." } }
-            @if cx.path == "connect" { p { "The code below reads it from the environment variable " code { "FEATUREOPS_TOKEN" } "." } }
+            @for warning in &warnings {
+                p { "Warning: " (warning) "." }
+            }
+            @if is_for_people(cx) {
+                p { "They sign in with it at " code { (cx.origin) "/console/" } "." }
+            }
+            @if cx.path == "connect" {
+                p { "The code below reads it from the environment variable " code { "FEATUREOPS_TOKEN" } "." }
+            }
         },
     )))
 }

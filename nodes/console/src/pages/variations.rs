@@ -32,10 +32,12 @@ pub fn show(cx: &Context) -> Page {
 }
 
 pub fn constraint_fields(cx: &Context) -> Markup {
-    html! { div.fields {
-        (cx.field("claims", "True claims that the text may use").example("Free shipping, 30-day returns"))
-        (cx.field("banned", "Banned words").example("cheap, hurry"))
-    } }
+    html! {
+        div.fields {
+            (cx.field("claims", "True claims that the text may use").example("Free shipping, 30-day returns"))
+            (cx.field("banned", "Banned words").example("cheap, hurry"))
+        }
+    }
 }
 
 pub fn brief(cx: &Context) -> v1::VariationBrief {
@@ -67,13 +69,15 @@ pub fn preview(value: Option<&prost_types::Value>) -> Markup {
 
 /// With what it rests on, because the same kind of change may have been tested on quite another element.
 fn forecast(prior: Option<&v1::MemoryForecast>) -> Markup {
-    html! { @match prior {
-        None => "No forecast",
-        Some(prior) => (ui::titled(text::probability(prior.probability_better), match prior.basis.as_str() {
-            "text" => "From the wording alone".to_owned(),
-            _ => format!("From {}, on any element", text::plural(prior.experiments.into(), "past test")),
-        })),
-    } }
+    html! {
+        @match prior {
+            None => "No forecast",
+            Some(prior) => (ui::titled(text::probability(prior.probability_better), match prior.basis.as_str() {
+                "text" => "From the wording alone".to_owned(),
+                _ => format!("From {}, on any element", text::plural(prior.experiments.into(), "past test")),
+            })),
+        }
+    }
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
@@ -89,20 +93,35 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         })
         .await?;
 
-    let rows = set.variations.iter().map(|variation| row![
-        html! { (hidden("offered", &variation.variant)) label.check { input type="checkbox" name="chosen" value=(variation.variant) checked; span { (ui::titled(preview(variation.value.as_ref()), &variation.rationale)) } } },
-        text::label(&variation.source),
-        forecast(variation.prior.as_ref()),
-    ]);
+    let rows = set.variations.iter().map(|variation| {
+        row![
+            html! {
+                (hidden("offered", &variation.variant))
+                label.check {
+                    input type="checkbox" name="chosen" value=(variation.variant) checked;
+                    span { (ui::titled(preview(variation.value.as_ref()), &variation.rationale)) }
+                }
+            },
+            text::label(&variation.source),
+            forecast(variation.prior.as_ref()),
+        ]
+    });
 
     Ok(Outcome::Show(card("Variations", cx.post(html! {
         (table(&["Variant to add", "Source", "#Chance that it is better"], rows, "No variation meets these constraints."))
         (ui::method_notes("How these were written and rated", &set.notes))
-        @for (language, code) in &set.snippets { details { summary { "Code: " (language) } (ui::command(code)) } }
+        @for (language, code) in &set.snippets {
+            details { summary { "Code: " (language) } (ui::command(code)) }
+        }
         @if let Some(flag) = set.flag.as_ref().filter(|_| cx.may(Role::Edit) && !set.variations.is_empty()) {
             (ui::hidden_message("definition", flag))
-            @if cx.requires_approval { (super::changes::submit::reason(cx)) }
-            div.actions { (submit("save", &format!("Add to {}", key_of(&flag.name)), "primary")) small { "What users get does not change." } }
+            @if cx.requires_approval {
+                (super::changes::submit::reason(cx))
+            }
+            div.actions {
+                (submit("save", &format!("Add to {}", key_of(&flag.name)), "primary"))
+                small { "What users get does not change." }
+            }
         }
     }))))
 }

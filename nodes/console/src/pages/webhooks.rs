@@ -28,20 +28,62 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let rows = page.webhooks.iter().map(|webhook| {
         let id = key_of(&webhook.name);
         let delivery = webhook.delivery.clone().unwrap_or_default();
-        let label = |event: &String| EVENTS.iter().find(|(prefix, _)| prefix == event).map_or_else(|| event.clone(), |(_, label)| (*label).to_owned());
-        let events = if webhook.events.is_empty() { "Everything".to_owned() } else { webhook.events.iter().map(label).collect::<Vec<_>>().join(", ") };
+        let label = |event: &String| {
+            EVENTS
+                .iter()
+                .find(|(prefix, _)| prefix == event)
+                .map_or_else(|| event.clone(), |(_, label)| (*label).to_owned())
+        };
+        let events = if webhook.events.is_empty() {
+            "Everything".to_owned()
+        } else {
+            webhook
+                .events
+                .iter()
+                .map(label)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let status = match delivery {
-            v1::WebhookDelivery { attempts: 1.., .. } => ui::titled(ui::badge(Tone::Bad, "Failing"), &delivery.last_error),
-            v1::WebhookDelivery { failed: 1.., .. } => ui::titled(ui::badge(Tone::Warning, &format!("{} given up", delivery.failed)), &delivery.last_error),
-            _ => ui::titled(text::plural(delivery.delivered, "message"), cx.time(delivery.last_attempt_time)),
+            v1::WebhookDelivery { attempts: 1.., .. } => {
+                ui::titled(ui::badge(Tone::Bad, "Failing"), &delivery.last_error)
+            }
+            v1::WebhookDelivery { failed: 1.., .. } => ui::titled(
+                ui::badge(Tone::Warning, &format!("{} given up", delivery.failed)),
+                &delivery.last_error,
+            ),
+            _ => ui::titled(
+                text::plural(delivery.delivered, "message"),
+                cx.time(delivery.last_attempt_time),
+            ),
         };
 
-        let actions = html! { @if may_change { div.actions.end {
-            (cx.post(html! { (hidden("id", id)) (submit("ping", "Send a test", "quiet")) }))
-            (cx.confirm("delete", "Delete", "quiet", html! { (hidden("id", id)) p { strong { (id) } " gets no more messages." } }))
-        } } };
+        let actions = html! {
+            @if may_change {
+                div.actions.end {
+                    (cx.post(html! { (hidden("id", id)) (submit("ping", "Send a test", "quiet")) }))
+                    (cx.confirm("delete", "Delete", "quiet", html! {
+                        (hidden("id", id))
+                        p { strong { (id) } " gets no more messages." }
+                    }))
+                }
+            }
+        };
 
-        row![ui::titled(html! { strong { (id) } }, &webhook.url), ui::titled(events, html! { @if !webhook.team.is_empty() { "Team " (webhook.team) " " } (webhook.flags.join(", ")) }), status, actions]
+        row![
+            ui::titled(html! { strong { (id) } }, &webhook.url),
+            ui::titled(
+                events,
+                html! {
+                    @if !webhook.team.is_empty() {
+                        "Team " (webhook.team) " "
+                    }
+                    (webhook.flags.join(", "))
+                }
+            ),
+            status,
+            actions
+        ]
     });
 
     let empty = ui::empty(
@@ -50,7 +92,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     );
 
     let content = html! {
-        @if may_change { div.actions { (create_dialog(cx, &teams)) } }
+        @if may_change {
+            div.actions { (create_dialog(cx, &teams)) }
+        }
         (card("", table(&["Name", "Events", "Delivered", "#Actions"], rows, empty)))
         (cx.pager(&page.next_page_token))
     };
@@ -67,10 +111,17 @@ fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Markup {
             (cx.field("format", "Send to").select([(Format::Slack as i32, "Slack"), (Format::Generic as i32, "A webhook, as JSON")]))
         }
         (cx.field("url", "Address").kind("url").hint("For Slack, the URL of an incoming webhook.").required())
-        fieldset.choices { legend { "Events (none: everything)" } @for (prefix, label) in EVENTS { (cx.checkbox("event", prefix, label, false)) } }
+        fieldset.choices {
+            legend { "Events (none: everything)" }
+            @for (prefix, label) in EVENTS {
+                (cx.checkbox("event", prefix, label, false))
+            }
+        }
         (cx.field("flags", "Only these flags").example("All"))
         (super::teams::field(cx, teams, "Only the flags of", "Any team", ""))
-        @if cx.caller.feature_level >= levels::STRICT_APPROVAL { (cx.field("console_url", "Link to this console at").example("https://flags.example.com")) }
+        @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
+            (cx.field("console_url", "Link to this console at").example("https://flags.example.com"))
+        }
         div.stack data-when="format" data-is=(Format::Generic as i32) {
             (cx.field("headers", "Headers").example("Name: value").hint("One per line.").area())
             (cx.field("template", "Body template").example(r#"{"text": "{{summary}}"}"#).area())

@@ -73,7 +73,9 @@ fn local_target(next: &str) -> &str {
 
 fn page(console: &Console, cx: &Context, next: &str, error: Option<&Status>) -> Response {
     let content = html! {
-        @if let Some(error) = error { (ui::error(error)) }
+        @if let Some(error) = error {
+            (ui::error(error))
+        }
         @if console.oidc.is_some() {
             a.button.primary href=(cx.url_with("sign-in/oidc", &[("next", next)])) { "Continue with single sign-on" }
             p.divider { "or" }
@@ -81,7 +83,10 @@ fn page(console: &Console, cx: &Context, next: &str, error: Option<&Status>) -> 
         form.stack method="post" action="/console/sign-in" {
             (ui::hidden("csrf", &cx.csrf))
             (ui::hidden("next", next))
-            label.field { span { "Access token" } input name="secret" type="password" placeholder="fo_…" autocomplete="current-password" required; }
+            label.field {
+                span { "Access token" }
+                input name="secret" type="password" placeholder="fo_…" autocomplete="current-password" required;
+            }
             button.primary[console.oidc.is_none()] { "Sign in" }
         }
         p.muted { "An admin can add you under Settings, People." }

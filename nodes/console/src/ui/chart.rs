@@ -115,15 +115,25 @@ pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> M
         return html! {};
     }
     let x = |value: f64| format!("{:.1}%", 50.0 + 47.0 * (value / scale).clamp(-1.0, 1.0));
-    html! { svg.interval.(tone) aria-hidden="true" {
-        @for at in ["3%", "26.5%", "73.5%", "97%"] { line.tick x1=(at) x2=(at) y1="0" y2="32" {} }
-        line.zero x1="50%" x2="50%" y1="0" y2="32" {}
-        line.range x1=(x(lower)) x2=(x(upper)) y1="16" y2="16" {}
-        @if estimate.abs() <= scale { circle cx=(x(estimate)) cy="16" r="4" {} }
-        // An interval that goes on beyond the axis must not look narrow.
-        @if lower < -scale { text x="0" y="21" { "◀" } }
-        @if upper > scale { text x="100%" y="21" text-anchor="end" { "▶" } }
-    } }
+    html! {
+        svg.interval.(tone) aria-hidden="true" {
+            @for at in ["3%", "26.5%", "73.5%", "97%"] {
+                line.tick x1=(at) x2=(at) y1="0" y2="32" {}
+            }
+            line.zero x1="50%" x2="50%" y1="0" y2="32" {}
+            line.range x1=(x(lower)) x2=(x(upper)) y1="16" y2="16" {}
+            @if estimate.abs() <= scale {
+                circle cx=(x(estimate)) cy="16" r="4" {}
+            }
+            // An interval that goes on beyond the axis must not look narrow.
+            @if lower < -scale {
+                text x="0" y="21" { "◀" }
+            }
+            @if upper > scale {
+                text x="100%" y="21" text-anchor="end" { "▶" }
+            }
+        }
+    }
 }
 
 /// The axis of relative intervals. It ends at a round lift of at most 100%, so that one wide interval leaves the others legible.
@@ -147,9 +157,20 @@ impl LiftAxis {
     pub fn labels(&self) -> Markup {
         let half = text::percent(self.scale / 2.0);
         let end = text::percent(self.scale);
-        html! { div.axis aria-hidden="true" {
-            span { "-" (end) } span { "-" (half) } span { "0" } span { "+" (half) } span { @if self.is_clipped { "≥ " } "+" (end) }
-        } }
+        html! {
+            div.axis aria-hidden="true" {
+                span { "-" (end) }
+                span { "-" (half) }
+                span { "0" }
+                span { "+" (half) }
+                span {
+                    @if self.is_clipped {
+                        "≥ "
+                    }
+                    "+" (end)
+                }
+            }
+        }
     }
 }
 
@@ -168,7 +189,9 @@ pub fn meter(share: f64, label: &str) -> Markup {
     } else {
         0.0
     };
-    html! { span.meter { svg aria-hidden="true" { rect width=(format!("{width:.1}%")) height="100%" {} } (label) } }
+    html! {
+        span.meter { svg aria-hidden="true" { rect width=(format!("{width:.1}%")) height="100%" {} } (label) }
+    }
 }
 
 /// A variant's name in its series colour.
@@ -195,10 +218,18 @@ pub fn coloured_split(parts: &[(usize, &str, u32)]) -> Markup {
             .map(|(.., weight)| *weight)
             .fold(0, u32::saturating_add)
     };
-    html! { span.split {
-        svg aria-hidden="true" { @for (index, (colour, _, weight)) in parts.iter().enumerate() {
-            rect class={ "series-" (colour % COLOURS) } x=(text::share(start(index))) width=(text::share(*weight)) height="100%" {}
-        } }
-        span { @for (colour, variant, weight) in parts { (swatch(*colour, &format!("{variant} {}", text::share(*weight)))) " " } }
-    } }
+    html! {
+        span.split {
+            svg aria-hidden="true" {
+                @for (index, (colour, _, weight)) in parts.iter().enumerate() {
+                    rect class={ "series-" (colour % COLOURS) } x=(text::share(start(index))) width=(text::share(*weight)) height="100%" {}
+                }
+            }
+            span {
+                @for (colour, variant, weight) in parts {
+                    (swatch(*colour, &format!("{variant} {}", text::share(*weight)))) " "
+                }
+            }
+        }
+    }
 }

@@ -29,7 +29,9 @@ pub fn options(
         .map(|(value, label)| (value.to_string(), label))
         .collect();
     html! {
-        @for (value, label) in &choices { option value=(value) selected[value == selected] { (label) } }
+        @for (value, label) in &choices {
+            option value=(value) selected[value == selected] { (label) }
+        }
         @if !selected.is_empty() && choices.iter().all(|(value, _)| value != selected) {
             option value=(selected) selected { (selected) }
         }
@@ -43,15 +45,30 @@ pub fn zone() -> Markup {
 
 /// One of several options, drawn as a card.
 pub fn option_card(name: &str, value: &str, is_chosen: bool, title: &str, detail: &str) -> Markup {
-    html! { label.option { input type="radio" name=(name) value=(value) checked[is_chosen]; span { strong { (title) } small { (detail) } } } }
+    html! {
+        label.option {
+            input type="radio" name=(name) value=(value) checked[is_chosen];
+            span { strong { (title) } small { (detail) } }
+        }
+    }
 }
 
 pub fn field_error(error: Option<&str>) -> Markup {
-    html! { @if let Some(error) = error { small.invalid { (error) } } }
+    html! {
+        @if let Some(error) = error {
+            small.invalid { (error) }
+        }
+    }
 }
 
 pub fn suggestions(id: &str, values: impl IntoIterator<Item = impl Render>) -> Markup {
-    html! { datalist id=(id) { @for value in values { option value=(value) {} } } }
+    html! {
+        datalist id=(id) {
+            @for value in values {
+                option value=(value) {}
+            }
+        }
+    }
 }
 
 /// Lets the user pick a file, whose text the script puts into the text area `target`.
@@ -114,12 +131,16 @@ impl<'a> Field<'a> {
 
     pub fn select(self, choices: impl IntoIterator<Item = (impl ToString, impl Render)>) -> Markup {
         self.around(
-            html! { select name=(self.name) aria-invalid=[self.error.and(Some("true"))] required[self.required] { (options(choices, self.value())) } },
+            html! {
+                select name=(self.name) aria-invalid=[self.error.and(Some("true"))] required[self.required] { (options(choices, self.value())) }
+            },
         )
     }
 
     pub fn area(self) -> Markup {
-        self.around(html! { textarea name=(self.name) aria-invalid=[self.error.and(Some("true"))] rows="3" placeholder=(self.example) required[self.required] { (area_text(self.value())) } })
+        self.around(html! {
+            textarea name=(self.name) aria-invalid=[self.error.and(Some("true"))] rows="3" placeholder=(self.example) required[self.required] { (area_text(self.value())) }
+        })
     }
 
     fn value(&self) -> &str {
@@ -127,7 +148,19 @@ impl<'a> Field<'a> {
     }
 
     fn around(&self, control: Markup) -> Markup {
-        html! { label.field { span { (self.label) @if self.kind == "datetime-local" { " " (zone()) } } (control) (field_error(self.error)) small { (self.hint) } } }
+        html! {
+            label.field {
+                span {
+                    (self.label)
+                    @if self.kind == "datetime-local" {
+                        " " (zone())
+                    }
+                }
+                (control)
+                (field_error(self.error))
+                small { (self.hint) }
+            }
+        }
     }
 }
 
@@ -185,29 +218,44 @@ impl Context {
     }
 
     pub fn post_to(&self, path: &str, content: Markup) -> Markup {
-        html! { form.stack method="post" action=(self.url(path)) {
-            (hidden("csrf", &self.csrf))
-            @if !self.back.is_empty() { (hidden("back", &self.back)) }
-            (content)
-        } }
+        html! {
+            form.stack method="post" action=(self.url(path)) {
+                (hidden("csrf", &self.csrf))
+                @if !self.back.is_empty() {
+                    (hidden("back", &self.back))
+                }
+                (content)
+            }
+        }
     }
 
     /// A form that asks the page a question, and so can be linked to.
     pub fn query(&self, content: Markup) -> Markup {
-        html! { form.stack action={ "/console/" (self.path) } { (hidden("env", &self.environment)) (content) } }
+        html! {
+            form.stack action={ "/console/" (self.path) } { (hidden("env", &self.environment)) (content) }
+        }
     }
 
     /// A form that is submitted without leaving the page. Enter presses the button `first`.
     pub fn editor(&self, first: &str, content: Markup) -> Markup {
-        html! { div.editor { (self.post(html! {
-            (hidden("editing", "1"))
-            button hidden name="action" value=(first) formnovalidate {}
-            @if let Some(id) = self.form.get("amend") {
-                (hidden("amend", id))
-                p.banner.info { span { "Saving replaces " a href=(self.url_of("changes", id)) { "your request" } ". Its time and reason stay unless you enter others." } }
+        html! {
+            div.editor {
+                (self.post(html! {
+                    (hidden("editing", "1"))
+                    button hidden name="action" value=(first) formnovalidate {}
+                    @if let Some(id) = self.form.get("amend") {
+                        (hidden("amend", id))
+                        p.banner.info {
+                            span {
+                                "Saving replaces " a href=(self.url_of("changes", id)) { "your request" }
+                                ". Its time and reason stay unless you enter others."
+                            }
+                        }
+                    }
+                    (content)
+                }))
             }
-            (content)
-        })) } }
+        }
     }
 
     /// Whether the request carries an editor's fields.
@@ -220,13 +268,17 @@ impl Context {
     }
 
     pub fn search_with(&self, label: &str, filters: Markup) -> Markup {
-        html! { form.search role="search" data-instant action={ "/console/" (self.path) } {
-            (hidden("env", &self.environment))
-            @if let Some(filter) = self.form.get("filter") { (hidden("filter", filter)) }
-            input type="search" name="q" value=(self.form.raw("q")) placeholder=(label) aria-label=(label) aria-keyshortcuts="/";
-            (filters)
-            button { "Search" }
-        } }
+        html! {
+            form.search role="search" data-instant action={ "/console/" (self.path) } {
+                (hidden("env", &self.environment))
+                @if let Some(filter) = self.form.get("filter") {
+                    (hidden("filter", filter))
+                }
+                input type="search" name="q" value=(self.form.raw("q")) placeholder=(label) aria-label=(label) aria-keyshortcuts="/";
+                (filters)
+                button { "Search" }
+            }
+        }
     }
 
     /// Whether what the page shows belongs to one environment.
@@ -251,14 +303,21 @@ impl Context {
 
         html! {
             button type="button" class=(style) popovertarget=(id) { (label) }
-            dialog id=(id) popover closedby="any" aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] { (self.post(html! {
-                h2 { (label) @if self.is_in_environment() { " " (super::environment(&self.environment)) } }
-                (content)
-                div.actions.end {
-                    button type="button" popovertarget=(id) popovertargetaction="hide" { "Cancel" }
-                    (submit(action, label, if style == "danger" { style } else { "primary" }))
-                }
-            })) }
+            dialog id=(id) popover closedby="any" aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] {
+                (self.post(html! {
+                    h2 {
+                        (label)
+                        @if self.is_in_environment() {
+                            " " (super::environment(&self.environment))
+                        }
+                    }
+                    (content)
+                    div.actions.end {
+                        button type="button" popovertarget=(id) popovertargetaction="hide" { "Cancel" }
+                        (submit(action, label, if style == "danger" { style } else { "primary" }))
+                    }
+                }))
+            }
         }
     }
 }

@@ -74,11 +74,16 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                 header.top {
                     button.quiet.menu popovertarget="navigation" aria-label="Menu" { (icon("M3 5h14M3 10h14M3 15h14")) }
                     details.switcher {
-                        summary.production[cx.environment == featureops_proto::internal::PRODUCTION] { span.hidden { "Environment: " } (cx.environment) }
+                        summary.production[cx.environment == featureops_proto::internal::PRODUCTION] {
+                            span.hidden { "Environment: " }
+                            (cx.environment)
+                        }
                         div {
                             // Flags and segments have the same key everywhere.
                             @let path = if matches!(cx.segment(0), "flags" | "segments") { &cx.path } else { section };
-                            @for id in &cx.caller.environments { a href={ "/console/" (path) "?env=" (id) } { (id) } }
+                            @for id in &cx.caller.environments {
+                                a href={ "/console/" (path) "?env=" (id) } { (id) }
+                            }
                             a.muted href=(cx.url("environments")) { "Compare or create…" }
                         }
                     }
@@ -97,29 +102,46 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                         div.actions { (page.actions) }
                     }
                     (page.tabs)
-                    @if page.result_last { (page.content) (result) } @else { (result) (page.content) }
+                    @if page.result_last {
+                        (page.content)
+                        (result)
+                    } @else {
+                        (result)
+                        (page.content)
+                    }
                 }
                 dialog #sheet-frame closedby="any" {}
-                div #notice role="status" { @if let Some(notice) = notice.filter(|text| !text.is_empty()) { p { (notice) } } }
+                div #notice role="status" {
+                    @if let Some(notice) = notice.filter(|text| !text.is_empty()) {
+                        p { (notice) }
+                    }
+                }
             }
         },
     )
 }
 
 fn sidebar(cx: &Context) -> Markup {
-    html! { nav #navigation popover aria-label="Main" {
-        a.brand href=(cx.url("")) { (logo()) "featureops" }
-        (navigation::links(cx))
-        select #theme aria-label="Theme" hidden { (options([("", "Automatic theme"), ("light", "Light theme"), ("dark", "Dark theme")], "")) }
-        div.account {
-            @if cx.caller.id.is_empty() {
-                a href=(cx.url("settings/people")) { "Authentication is off" }
-            } @else {
-                span title=(cx.caller.id) { (super::text::person(&cx.caller.id)) }
-                form method="post" action="/console/sign-out" { (hidden("csrf", &cx.csrf)) button.quiet { "Sign out" } }
+    html! {
+        nav #navigation popover aria-label="Main" {
+            a.brand href=(cx.url("")) { (logo()) "featureops" }
+            (navigation::links(cx))
+            select #theme aria-label="Theme" hidden {
+                (options([("", "Automatic theme"), ("light", "Light theme"), ("dark", "Dark theme")], ""))
+            }
+            div.account {
+                @if cx.caller.id.is_empty() {
+                    a href=(cx.url("settings/people")) { "Authentication is off" }
+                } @else {
+                    span title=(cx.caller.id) { (super::text::person(&cx.caller.id)) }
+                    form method="post" action="/console/sign-out" {
+                        (hidden("csrf", &cx.csrf))
+                        button.quiet { "Sign out" }
+                    }
+                }
             }
         }
-    } }
+    }
 }
 
 /// A page for someone who may not be signed in.

@@ -105,7 +105,11 @@ pub fn csv_download(name: &str, csv: &str) -> Markup {
 
 /// The badge for a result's reading, the same on every page.
 pub fn reading(reading: Reading) -> Markup {
-    html! { @if reading != Reading::Unspecified { (badge(reading.into(), &reading_title(reading))) } }
+    html! {
+        @if reading != Reading::Unspecified {
+            (badge(reading.into(), &reading_title(reading)))
+        }
+    }
 }
 
 pub fn banner(tone: Tone, title: &str, content: impl Render) -> Markup {
@@ -117,7 +121,14 @@ pub fn error(status: &Status) -> Markup {
 }
 
 pub fn card(title: &str, content: Markup) -> Markup {
-    html! { section.card { @if !title.is_empty() { h2 { (title) } } (content) } }
+    html! {
+        section.card {
+            @if !title.is_empty() {
+                h2 { (title) }
+            }
+            (content)
+        }
+    }
 }
 
 /// Details that most readers do not need, behind a line that opens them.
@@ -127,12 +138,20 @@ pub fn folded(summary: &str, content: Markup) -> Markup {
 
 /// Folded details of how a result was reached. Only here may a page name estimators, scores and command-line options.
 pub fn method(summary: &str, content: Markup) -> Markup {
-    html! { @if !content.0.is_empty() { details.method { summary { (summary) } div.stack { (content) } } } }
+    html! {
+        @if !content.0.is_empty() {
+            details.method { summary { (summary) } div.stack { (content) } }
+        }
+    }
 }
 
 /// A method's disclosure that only lists the notes of the API.
 pub fn method_notes(summary: &str, notes: &[String]) -> Markup {
-    html! { @if !notes.is_empty() { (method(summary, bullets(notes))) } }
+    html! {
+        @if !notes.is_empty() {
+            (method(summary, bullets(notes)))
+        }
+    }
 }
 
 /// What a list shows in place of rows: why it is empty and what to do next.
@@ -161,17 +180,31 @@ pub fn table(
 /// A table that has rows. `axis` is drawn below the heading that it names.
 pub fn grid(headings: &[&str], rows: &[Vec<Markup>], axis: Option<(&str, &Markup)>) -> Markup {
     html! {
-        div.table { table {
-            thead { tr { @for heading in headings {
-                th.number[heading.starts_with('#')] scope="col" {
-                    (heading.trim_start_matches('#'))
-                    @if let Some((_, axis)) = axis.filter(|(below, _)| below == heading) { (axis) }
+        div.table {
+            table {
+                thead {
+                    tr {
+                        @for heading in headings {
+                            th.number[heading.starts_with('#')] scope="col" {
+                                (heading.trim_start_matches('#'))
+                                @if let Some((_, axis)) = axis.filter(|(below, _)| below == heading) {
+                                    (axis)
+                                }
+                            }
+                        }
+                    }
                 }
-            } } }
-            tbody { @for row in rows { tr { @for (cell, heading) in row.iter().zip(headings) {
-                td.number[heading.starts_with('#')] data-label=(heading.trim_start_matches('#')) { (cell) }
-            } } } }
-        } }
+                tbody {
+                    @for row in rows {
+                        tr {
+                            @for (cell, heading) in row.iter().zip(headings) {
+                                td.number[heading.starts_with('#')] data-label=(heading.trim_start_matches('#')) { (cell) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
     }
 }
 
@@ -181,13 +214,23 @@ pub fn titled(title: impl Render, detail: impl Render) -> Markup {
 }
 
 pub fn stats(figures: &[(&str, String)]) -> Markup {
-    html! { dl.stats { @for (label, value) in figures { div { dt { (label) } dd { (value) } } } } }
+    html! {
+        dl.stats {
+            @for (label, value) in figures {
+                div { dt { (label) } dd { (value) } }
+            }
+        }
+    }
 }
 
 /// One entry of a `dl.facts`, left out if empty.
 pub fn fact(label: &str, value: impl Render) -> Markup {
     let value = value.render();
-    html! { @if !value.0.is_empty() { div { dt { (label) } dd { (value) } } } }
+    html! {
+        @if !value.0.is_empty() {
+            div { dt { (label) } dd { (value) } }
+        }
+    }
 }
 
 /// A sentence from the API, with its `quoted` parts set as code.
@@ -195,21 +238,40 @@ pub fn prose(text: &str) -> Markup {
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }
-    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { (chip(part)) } @else { (part) } } }
+    html! {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 {
+                (chip(part))
+            } @else {
+                (part)
+            }
+        }
+    }
 }
 
 /// A person's text, with its web addresses as links.
 pub fn linked(text: &str) -> Markup {
-    html! { @for word in text.split_inclusive(char::is_whitespace) {
-        @let address = word.trim_end().trim_end_matches(['.', ',', ';', ')']);
-        @if address.starts_with("https://") || address.starts_with("http://") {
-            a href=(address) rel="noreferrer noopener" { (address) } (word.strip_prefix(address).unwrap_or_default())
-        } @else { (word) }
-    } }
+    html! {
+        @for word in text.split_inclusive(char::is_whitespace) {
+            @let address = word.trim_end().trim_end_matches(['.', ',', ';', ')']);
+            @if address.starts_with("https://") || address.starts_with("http://") {
+                a href=(address) rel="noreferrer noopener" { (address) }
+                (word.strip_prefix(address).unwrap_or_default())
+            } @else {
+                (word)
+            }
+        }
+    }
 }
 
 pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Markup {
-    html! { ul.bullets { @for line in lines { li { (prose(line)) } } } }
+    html! {
+        ul.bullets {
+            @for line in lines {
+                li { (prose(line)) }
+            }
+        }
+    }
 }
 
 /// The first `max` items, and then the number of the others.
@@ -219,22 +281,38 @@ pub fn first<T>(
     show: impl FnMut(T) -> Markup,
 ) -> Markup {
     let (shown, left_out) = Cut::new(items, max).map(show).into_parts();
-    html! { @for item in shown { (item) } @if let Some(more) = more_text(left_out) { " " small { (more) } } }
+    html! {
+        @for item in shown {
+            (item)
+        }
+        @if let Some(more) = more_text(left_out) {
+            " "
+            small { (more) }
+        }
+    }
 }
 
 /// Lines that start with `+`, `-` or a space.
 pub fn diff(text: &str) -> Markup {
-    html! { pre.diff { @for line in text.lines() {
-        @match line.chars().next() {
-            Some('+') => ins { (line) },
-            Some('-') => del { (line) },
-            _ => span { (line) },
+    html! {
+        pre.diff {
+            @for line in text.lines() {
+                @match line.chars().next() {
+                    Some('+') => ins { (line) },
+                    Some('-') => del { (line) },
+                    _ => span { (line) },
+                }
+            }
         }
-    } } }
+    }
 }
 
 pub fn chip(text: &str) -> Markup {
-    html! { @if !text.is_empty() { code.chip { (text) } } }
+    html! {
+        @if !text.is_empty() {
+            code.chip { (text) }
+        }
+    }
 }
 
 /// An environment's name. Production looks different from the others.
@@ -250,9 +328,13 @@ impl Context {
 
     /// Links to sibling pages, as (path, label).
     pub fn tabs(&self, tabs: &[(impl AsRef<str>, &str)]) -> Markup {
-        html! { nav.tabs aria-label="Sections" { @for (path, label) in tabs {
-            a href=(self.url(path.as_ref())) aria-current=[(self.path == path.as_ref()).then_some("page")] { (label) }
-        } } }
+        html! {
+            nav.tabs aria-label="Sections" {
+                @for (path, label) in tabs {
+                    a href=(self.url(path.as_ref())) aria-current=[(self.path == path.as_ref()).then_some("page")] { (label) }
+                }
+            }
+        }
     }
 
     /// Links that set the `filter` parameter to an enum's number.
@@ -269,10 +351,14 @@ impl Context {
             "direction",
         ]
         .map(|name| (name, self.form.raw(name)));
-        html! { nav.tabs aria-label="Filters" { @for (value, label) in filters {
-            a href=(self.url_with(&self.path, &[&kept[..], &[("filter", &value.to_string())]].concat()))
-                aria-current=[(self.form.choice("filter") == *value).then_some("page")] { (label) }
-        } } }
+        html! {
+            nav.tabs aria-label="Filters" {
+                @for (value, label) in filters {
+                    a href=(self.url_with(&self.path, &[&kept[..], &[("filter", &value.to_string())]].concat()))
+                        aria-current=[(self.form.choice("filter") == *value).then_some("page")] { (label) }
+                }
+            }
+        }
     }
 
     pub fn page_token(&self) -> String {
@@ -297,9 +383,15 @@ impl Context {
         ]
         .map(|name| (name, self.form.raw(name)));
         let url = |page| self.url_with(&self.path, &[&kept[..], &[("page", page)]].concat());
-        html! { div.actions.end {
-            @if !self.page_token().is_empty() { a.button href=(url("")) { "First page" } }
-            @if !next.is_empty() { a.button href=(url(next)) rel="next" { "Next page" } }
-        } }
+        html! {
+            div.actions.end {
+                @if !self.page_token().is_empty() {
+                    a.button href=(url("")) { "First page" }
+                }
+                @if !next.is_empty() {
+                    a.button href=(url(next)) rel="next" { "Next page" }
+                }
+            }
+        }
     }
 }

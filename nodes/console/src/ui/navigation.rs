@@ -121,16 +121,23 @@ pub fn pages_named(text: &str) -> impl Iterator<Item = Link> {
 pub fn links(cx: &Context) -> Markup {
     let (open, here) = current(&cx.path);
     let marked = |path: &str| (path == here).then_some("page");
-    html! { @for section in &SECTIONS {
-        @let (path, label) = section.first;
-        a.section href=(cx.url(path)) aria-current=[marked(path)] {
-            (icon(section.icon)) (label)
-            @if path == "inbox" { span.count data-load=(cx.url("parts/waiting")) {} }
+    html! {
+        @for section in &SECTIONS {
+            @let (path, label) = section.first;
+            a.section href=(cx.url(path)) aria-current=[marked(path)] {
+                (icon(section.icon))
+                (label)
+                @if path == "inbox" {
+                    span.count data-load=(cx.url("parts/waiting")) {}
+                }
+            }
+            @if path == open.path() {
+                @for (path, label) in section.further {
+                    a.further href=(cx.url(path)) aria-current=[marked(path)] { (label) }
+                }
+            }
         }
-        @if path == open.path() {
-            @for (path, label) in section.further { a.further href=(cx.url(path)) aria-current=[marked(path)] { (label) } }
-        }
-    } }
+    }
 }
 
 #[cfg(test)]

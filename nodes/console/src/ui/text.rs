@@ -161,7 +161,11 @@ pub fn author(principal: Option<&Principal>) -> String {
 
 /// A date and time, which the script shows in the viewer's zone.
 pub fn moment(time: Option<Timestamp>) -> Markup {
-    html! { @if time.is_some() { time datetime=(moment_text(time.as_ref())) { (words::time(time.as_ref())) } } }
+    html! {
+        @if time.is_some() {
+            time datetime=(moment_text(time.as_ref())) { (words::time(time.as_ref())) }
+        }
+    }
 }
 
 impl Context {
@@ -182,9 +186,15 @@ impl Context {
 pub fn estimate([lower, value, upper]: [f64; 3], format: impl Fn(f64) -> String) -> Markup {
     html! {
         strong { (format(value)) }
-        @if value.is_finite() { small {
-            @if lower.is_finite() || upper.is_finite() { (format(lower)) " to " (format(upper)) } @else { "No interval" }
-        } }
+        @if value.is_finite() {
+            small {
+                @if lower.is_finite() || upper.is_finite() {
+                    (format(lower)) " to " (format(upper))
+                } @else {
+                    "No interval"
+                }
+            }
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds two forms that make Rust code hard to read. It reads tokens, so it sees into macros and skips comments and strings.
+//! Finds three forms that make Rust code hard to read. It reads tokens, so it sees into macros and skips comments and strings.
 
 use super::tokens::{Token, tokens};
 
@@ -8,6 +8,8 @@ pub enum Fault {
     PackedBinding,
     /// A variable or an argument that is called `own`.
     NamedOwn,
+    /// A template's `@if`, `@for` or `@match` that follows other markup on its line.
+    BuriedBranch,
 }
 
 impl Fault {
@@ -15,6 +17,7 @@ impl Fault {
         match self {
             Self::PackedBinding => "bind each value in a statement of its own",
             Self::NamedOwn => "name this value for what it holds, and not `own`",
+            Self::BuriedBranch => "start this branch or loop of the template on a line of its own",
         }
     }
 }
@@ -23,6 +26,9 @@ impl Fault {
 pub fn faults(source: &str) -> Vec<(usize, Fault)> {
     let mut found = Vec::new();
     search(&tokens(source), false, &mut found);
+
+    let starts_line = |offset: usize| source[..offset].trim_end_matches(' ').ends_with('\n');
+    found.retain(|(offset, fault)| *fault != Fault::BuriedBranch || !starts_line(*offset));
 
     let line_at = |offset: usize| 1 + source[..offset].matches('\n').count();
     found
@@ -44,9 +50,18 @@ fn search(tokens: &[Token<'_>], is_in_braces: bool, found: &mut Vec<(usize, Faul
             Token::Text("own", offset) if !is_member(before, after, is_in_braces) => {
                 found.push((*offset, Fault::NamedOwn))
             }
+            Token::Text("@", offset) if is_branch(after) => {
+                found.push((*offset, Fault::BuriedBranch))
+            }
             Token::Text(..) => {}
         }
     }
+}
+
+/// Whether the tokens after `@` begin a branch or a loop.
+fn is_branch(tokens: &[Token<'_>]) -> bool {
+    let keyword = tokens.first();
+    keyword.is_some_and(|token| token.is("if") || token.is("for") || token.is("match"))
 }
 
 /// Whether a token is a tuple or an array with a comma in it.
@@ -97,13 +112,22 @@ fn values_named_own_are_found() {
         "let check = |rule: u8, own: u8| true;",
         "let own = 1;",
         r##"('"', '\'', r#"\"#, "\"", &'a own);"##,
-        "html! { @for own in rules {} }",
+        "html! { @let own = rules; }",
     ] {
         assert_eq!(
             faults(&format!("fn f() {{\n{code} }}")),
             [(2, Fault::NamedOwn)],
             "{code}"
         );
+    }
+}
+
+#[test]
+fn a_templates_branches_must_start_their_lines() {
+    for branch in ["@if is_new {}", "@for rule in rules {}", "@match state {}"] {
+        let buried = format!("html! {{\n    p {{ {branch} }}\n}}");
+        assert_eq!(faults(&buried), [(2, Fault::BuriedBranch)], "{branch}");
+        assert_eq!(faults(&format!("html! {{\n    {branch}\n}}")), []);
     }
 }
 

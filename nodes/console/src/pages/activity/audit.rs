@@ -126,8 +126,13 @@ fn sentence(record: &v1::AuditRecord) -> Markup {
         _ => ("", ui::chip(&record.resource)),
     };
     html! {
-        @if !record.refused.is_empty() { (ui::badge(Tone::Bad, "Rejected")) " " }
-        @if !record.title.is_empty() { strong { (record.title) } br; }
+        @if !record.refused.is_empty() {
+            (ui::badge(Tone::Bad, "Rejected")) " "
+        }
+        @if !record.title.is_empty() {
+            strong { (record.title) }
+            br;
+        }
         (text::author(record.principal.as_ref())) " " (verb(record, collection)) " " (object)
     }
 }
@@ -174,7 +179,9 @@ fn detail(record: &v1::AuditRecord) -> Markup {
                 &format!("decisions/{}", decision.number),
                 &[],
             );
-            return html! { a href=(page) { "Decision " (decision.number) } ", " (decision.status.to_lowercase()) };
+            return html! {
+                a href=(page) { "Decision " (decision.number) } ", " (decision.status.to_lowercase())
+            };
         }
         Some(AuditAction::ExperimentSetAllocation) => detail::show_allocation(&detail, text::share),
         Some(AuditAction::ExperimentSetLayerShare | AuditAction::HoldoutSet) => {

@@ -29,9 +29,13 @@ fn page(cx: &Context, shows_everything: bool, content: Markup) -> Page {
         ("activity", "Automatic decisions", !shows_everything),
         ("activity/all", "Everything", shows_everything),
     ];
-    let tabs = html! { nav.tabs aria-label="Filters" { @for (path, label, is_shown) in views {
-        a href=(cx.url_with(path, &flag)) aria-current=[is_shown.then_some("page")] { (label) }
-    } } };
+    let tabs = html! {
+        nav.tabs aria-label="Filters" {
+            @for (path, label, is_shown) in views {
+                a href=(cx.url_with(path, &flag)) aria-current=[is_shown.then_some("page")] { (label) }
+            }
+        }
+    };
 
     Page::new("Activity", content).tabs(tabs).live()
 }
@@ -66,13 +70,22 @@ pub async fn decisions(cx: &Context) -> Result<Page> {
     .await?;
 
     let rows = found.decisions.iter().map(|decision| {
-        let link = html! { a.key href=(cx.url_of("decisions", &decision.name)) { (decisions::headline(cx, decision)) } };
-        let traffic = html! { @if !decision.weights_after.is_empty() { (decisions::split(cx, decision, &decision.weights_after)) } };
+        let link = html! {
+            a.key href=(cx.url_of("decisions", &decision.name)) { (decisions::headline(cx, decision)) }
+        };
+        let traffic = html! {
+            @if !decision.weights_after.is_empty() {
+                (decisions::split(cx, decision, &decision.weights_after))
+            }
+        };
         row![ui::titled(link, decisions::reason(decision)), ui::state(decision.status().as_str_name()), traffic, cx.time(decision.time)]
     });
     let empty = ui::empty(
         "No decisions found",
-        html! { "They come from " a href=(cx.url("experiments")) { "experiments" } " and " a href=(cx.url("guardrails")) { "guardrails" } "." },
+        html! {
+            "They come from " a href=(cx.url("experiments")) { "experiments" } " and "
+            a href=(cx.url("guardrails")) { "guardrails" } "."
+        },
     );
 
     let content = html! {
@@ -90,13 +103,19 @@ pub async fn decisions(cx: &Context) -> Result<Page> {
 fn filters(cx: &Context, period: i32, status: i32) -> Markup {
     const FLAG: &str = "A flag's exact key";
 
-    html! { form.search role="search" data-instant action="/console/activity" {
-        (hidden("env", &cx.environment))
-        input type="search" name="q" value=(cx.form.raw("q")) placeholder=(FLAG) aria-label=(FLAG) aria-keyshortcuts="/";
-        select name="filter" aria-label="Status" { (ui::options(STATES.map(|(state, label)| (state as i32, label)), &status.to_string())) }
-        select name="period" aria-label="Period of the totals" { (ui::options(PERIODS, &period.to_string())) }
-        button { "Filter" }
-    } }
+    html! {
+        form.search role="search" data-instant action="/console/activity" {
+            (hidden("env", &cx.environment))
+            input type="search" name="q" value=(cx.form.raw("q")) placeholder=(FLAG) aria-label=(FLAG) aria-keyshortcuts="/";
+            select name="filter" aria-label="Status" {
+                (ui::options(STATES.map(|(state, label)| (state as i32, label)), &status.to_string()))
+            }
+            select name="period" aria-label="Period of the totals" {
+                (ui::options(PERIODS, &period.to_string()))
+            }
+            button { "Filter" }
+        }
+    }
 }
 
 /// Of all flags, whatever the list is filtered by.
@@ -112,10 +131,14 @@ async fn totals(cx: &Context, period_seconds: i32) -> Result<Markup> {
     let shipped = applied("promote");
     let rolled_back = applied("trip");
 
-    Ok(html! { @if cx.form.raw("q").is_empty() { (ui::stats(&[
-        ("Winners shipped", text::count(shipped)),
-        ("Rollbacks", text::count(rolled_back)),
-        ("Other decisions", text::count(all - shipped - rolled_back)),
-        ("Reverted or rejected", text::count(u64::from(digest.reverted) + u64::from(digest.rejected))),
-    ])) } })
+    Ok(html! {
+        @if cx.form.raw("q").is_empty() {
+            (ui::stats(&[
+                ("Winners shipped", text::count(shipped)),
+                ("Rollbacks", text::count(rolled_back)),
+                ("Other decisions", text::count(all - shipped - rolled_back)),
+                ("Reverted or rejected", text::count(u64::from(digest.reverted) + u64::from(digest.rejected))),
+            ]))
+        }
+    })
 }

@@ -140,24 +140,38 @@ pub async fn dialog(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> 
 
     let ends: Vec<_> = edits(&mut change).map(|edit| edit.end_time).collect();
     let share = only_share(&mut change).cloned();
-    Ok(html! { @if is_open {
-        @if let Some(path) = editor_of(&change) { a.button href=(cx.url_with(&path, &[(PARAMETER, key_of(&change.name))])) { "Edit its content" } }
-        @if is_whole { (cx.confirm("move", "Amend", "", html! {
-            (hidden("etag", &change.etag))
-            @if let Some(share) = share { div.fields {
-                (cx.field("share", "Share of users (%)").kind("number").initial(text::percent_field(share.basis_points.unwrap_or(10_000))).required())
-                (cx.field("audience", "Only for").example(r#"Everyone. Or, as: country = "DE""#)
-                    .initial(if share.conditions.is_empty() { String::new() } else { describe_clause(&share.conditions) }))
-            } }
-            @if can_wait { (cx.field("new_time", "Apply on").kind("datetime-local").initial(field_text(change.apply_time)).hint("Leave empty to apply it as soon as possible.")) }
-            @if let Some(end) = ends.first().filter(|first| ends.iter().all(|end| end == *first)) {
-                (cx.field("new_end", "Take it back on").kind("datetime-local").initial(field_text(*end)).hint("Leave empty to keep it."))
+    Ok(html! {
+        @if is_open {
+            @if let Some(path) = editor_of(&change) {
+                a.button href=(cx.url_with(&path, &[(PARAMETER, key_of(&change.name))])) { "Edit its content" }
             }
-            @if later > 0 { (cx.checkbox("with_later", "on", &format!("Move my {} by as much as the start", text::plural(later, "later step")), false)) }
-            (cx.field("reason", "Reason").initial(&change.reason))
-            @if change.needs_approval { p { "It does not apply until another person has approved it again." } }
-        })) }
-    } })
+            @if is_whole {
+                (cx.confirm("move", "Amend", "", html! {
+                    (hidden("etag", &change.etag))
+                    @if let Some(share) = share {
+                        div.fields {
+                            (cx.field("share", "Share of users (%)").kind("number").initial(text::percent_field(share.basis_points.unwrap_or(10_000))).required())
+                            (cx.field("audience", "Only for").example(r#"Everyone. Or, as: country = "DE""#)
+                                .initial(if share.conditions.is_empty() { String::new() } else { describe_clause(&share.conditions) }))
+                        }
+                    }
+                    @if can_wait {
+                        (cx.field("new_time", "Apply on").kind("datetime-local").initial(field_text(change.apply_time)).hint("Leave empty to apply it as soon as possible."))
+                    }
+                    @if let Some(end) = ends.first().filter(|first| ends.iter().all(|end| end == *first)) {
+                        (cx.field("new_end", "Take it back on").kind("datetime-local").initial(field_text(*end)).hint("Leave empty to keep it."))
+                    }
+                    @if later > 0 {
+                        (cx.checkbox("with_later", "on", &format!("Move my {} by as much as the start", text::plural(later, "later step")), false))
+                    }
+                    (cx.field("reason", "Reason").initial(&change.reason))
+                    @if change.needs_approval {
+                        p { "It does not apply until another person has approved it again." }
+                    }
+                }))
+            }
+        }
+    })
 }
 
 /// Submits the request again with the dialog's fields, which replaces its schedules.

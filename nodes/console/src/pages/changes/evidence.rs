@@ -24,11 +24,17 @@ fn last_stage(assessment: &v1::ImpactAssessment) -> Option<Stage> {
 
 /// How many users get another variant, in a sentence for each flag.
 pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
-    html! { @for (flag, assessment) in &review.impacts {
-        @if review.statuses.len() > 1 { (cx.flag_name(flag)) ": " }
-        (affected(assessment)) " "
-        @if let Some(note) = featureops_text::internal::review::missing_traffic(assessment) { (note) " " }
-    } }
+    html! {
+        @for (flag, assessment) in &review.impacts {
+            @if review.statuses.len() > 1 {
+                (cx.flag_name(flag)) ": "
+            }
+            (affected(assessment)) " "
+            @if let Some(note) = featureops_text::internal::review::missing_traffic(assessment) {
+                (note) " "
+            }
+        }
+    }
 }
 
 fn affected(assessment: &v1::ImpactAssessment) -> String {
@@ -77,44 +83,64 @@ fn affected(assessment: &v1::ImpactAssessment) -> String {
 
 /// What the estimate suggests doing. Empty if it suggests nothing.
 pub fn advice(cx: &Context, review: &v1::ChangeReview) -> Markup {
-    html! { @for assessment in review.impacts.values() {
-        @if !assessment.unknown_attributes.is_empty() {
-            // In a new tab, so that the edit under review is not lost.
-            p {
-                a href=(cx.url_with("settings/history", &[("add", &assessment.unknown_attributes.join(","))])) target="_blank" {
-                    "Add " (assessment.unknown_attributes.join(" and ")) " to the sample"
+    html! {
+        @for assessment in review.impacts.values() {
+            @if !assessment.unknown_attributes.is_empty() {
+                // In a new tab, so that the edit under review is not lost.
+                p {
+                    a href=(cx.url_with("settings/history", &[("add", &assessment.unknown_attributes.join(","))])) target="_blank" {
+                        "Add " (assessment.unknown_attributes.join(" and ")) " to the sample"
+                    }
+                    " to get an estimate."
                 }
-                " to get an estimate."
+            }
+            @let stages: Vec<String> = assessment.recommended_stages.iter().map(|stage| text::percent(stage.share)).collect();
+            @if stages.len() > 1 && last_stage(assessment).is_some_and(|stage| estimate(stage.affected_share) > 0.0) {
+                p.muted {
+                    @if assessment.lowest_risk.is_none() {
+                        "The risk of a rollback is " (assessment.risk_level) ". "
+                    }
+                    "Suggested rollout: " (stages.join(" → "))
+                }
             }
         }
-        @let stages: Vec<String> = assessment.recommended_stages.iter().map(|stage| text::percent(stage.share)).collect();
-        @if stages.len() > 1 && last_stage(assessment).is_some_and(|stage| estimate(stage.affected_share) > 0.0) {
-            p.muted {
-                @if assessment.lowest_risk.is_none() { "The risk of a rollback is " (assessment.risk_level) ". " }
-                "Suggested rollout: " (stages.join(" → "))
-            }
-        }
-    } }
+    }
 }
 
 pub fn experiments(cx: &Context, review: &v1::ChangeReview) -> Markup {
-    html! { @for reviewed in &review.experiments {
-        @let name = reviewed.experiment.as_ref().map_or("", |experiment| &experiment.name);
-        h3 { "Experiment " (cx.link("experiments", name)) }
-        dl.facts { @for (label, value) in featureops_text::internal::review::plan(reviewed).into_iter().skip(1) { (fact(label, value)) } }
-        @if let Some(result) = &reviewed.result { (effects::summary(&cx.names, result, html! { p.muted { "The result when the change was requested." } })) }
-    } }
+    html! {
+        @for reviewed in &review.experiments {
+            @let name = reviewed.experiment.as_ref().map_or("", |experiment| &experiment.name);
+            h3 { "Experiment " (cx.link("experiments", name)) }
+            dl.facts {
+                @for (label, value) in featureops_text::internal::review::plan(reviewed).into_iter().skip(1) {
+                    (fact(label, value))
+                }
+            }
+            @if let Some(result) = &reviewed.result {
+                (effects::summary(&cx.names, result, html! {
+                    p.muted { "The result when the change was requested." }
+                }))
+            }
+        }
+    }
 }
 
 /// The details of each estimate, folded away.
 pub fn estimates(cx: &Context, review: &v1::ChangeReview) -> Markup {
-    html! { @for (flag, assessment) in &review.impacts {
-        @let subject = if review.statuses.len() > 1 { format!(" for {}", cx.flag_name(flag)) } else { String::new() };
-        (ui::method(&format!("Details of the estimate{subject}"), html! {
-            @if let Some(stage) = last_stage(assessment) { (figures(cx, assessment, &stage)) }
-            @if !assessment.notes.is_empty() { div.muted { (ui::bullets(&assessment.notes)) } }
-        }))
-    } }
+    html! {
+        @for (flag, assessment) in &review.impacts {
+            @let subject = if review.statuses.len() > 1 { format!(" for {}", cx.flag_name(flag)) } else { String::new() };
+            (ui::method(&format!("Details of the estimate{subject}"), html! {
+                @if let Some(stage) = last_stage(assessment) {
+                    (figures(cx, assessment, &stage))
+                }
+                @if !assessment.notes.is_empty() {
+                    div.muted { (ui::bullets(&assessment.notes)) }
+                }
+            }))
+        }
+    }
 }
 
 fn figures(cx: &Context, assessment: &v1::ImpactAssessment, stage: &Stage) -> Markup {
@@ -146,7 +172,9 @@ fn figures(cx: &Context, assessment: &v1::ImpactAssessment, stage: &Stage) -> Ma
     html! {
         dl.facts {
             (fact("Users affected", text::estimate([share.low, share.estimate, share.high], text::percent)))
-            @if has_learned_risk { (fact("Chance of a rollback", text::probability(assessment.risk))) }
+            @if has_learned_risk {
+                (fact("Chance of a rollback", text::probability(assessment.risk)))
+            }
             @if has_revenue {
                 (fact("Their revenue per day", revenue(estimate(stage.exposed_revenue))))
                 (fact("Lost per day if it fails", revenue(estimate(stage.revenue_at_risk))))

@@ -48,10 +48,21 @@ pub async fn list(cx: &Context) -> Result<Page> {
         (State::Applied, "Applied"),
     ];
 
-    Ok(Page::new("All changes", html! { (card("", table(&["Change", "Status", "By", "Submitted"], rows, empty))) @if let Some(note) = featureops_text::internal::pages::dropped_changes_note(&page) { p.muted { (note) } } (cx.pager(&page.next_page_token)) })
-        .summary(html! { "Changes to " (cx.environment) " " a href=(cx.url("settings")) { (policy) } "." })
-        .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
-        .live())
+    Ok(Page::new(
+        "All changes",
+        html! {
+            (card("", table(&["Change", "Status", "By", "Submitted"], rows, empty)))
+            @if let Some(note) = featureops_text::internal::pages::dropped_changes_note(&page) {
+                p.muted { (note) }
+            }
+            (cx.pager(&page.next_page_token))
+        },
+    )
+    .summary(
+        html! { "Changes to " (cx.environment) " " a href=(cx.url("settings")) { (policy) } "." },
+    )
+    .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
+    .live())
 }
 
 pub fn summary(change: &v1::ChangeRequest) -> &str {
@@ -106,20 +117,34 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (obstacles(cx, &change).await?)
         div.columns.with-aside {
             div.stack { (card("What changes", review::show(cx, &change))) (comments(cx, &change)) }
-            (card("About", html! { dl.facts {
-                (fact("Reason", ui::linked(&change.reason)))
-                (fact("Requested by", html! { (text::author(change.author.as_ref())) ", " (cx.time(change.create_time)) }))
-                (fact("Asked to review", &change.requested_reviewer))
-                (fact("Approvals", html! { @for who in &change.approvals { p { (text::author(Some(who))) } } }))
-                (fact("Waits for", featureops_text::internal::review::awaited_teams(&change)))
-                @if change.apply_time.is_some() { (fact("Applies on", text::moment(change.apply_time))) }
-                @if change.reviewer.is_some() {
-                    @let verb = match change.state() { State::Rejected => "Rejected by", State::Cancelled => "Last reviewed by", _ => "Approved by" };
-                    (fact(verb, html! { (text::author(change.reviewer.as_ref())) ", " (cx.time(change.review_time)) }))
-                    (fact("Comment", &change.comment))
+            (card("About", html! {
+                dl.facts {
+                    (fact("Reason", ui::linked(&change.reason)))
+                    (fact("Requested by", html! {
+                        (text::author(change.author.as_ref())) ", " (cx.time(change.create_time))
+                    }))
+                    (fact("Asked to review", &change.requested_reviewer))
+                    (fact("Approvals", html! {
+                        @for who in &change.approvals {
+                            p { (text::author(Some(who))) }
+                        }
+                    }))
+                    (fact("Waits for", featureops_text::internal::review::awaited_teams(&change)))
+                    @if change.apply_time.is_some() {
+                        (fact("Applies on", text::moment(change.apply_time)))
+                    }
+                    @if change.reviewer.is_some() {
+                        @let verb = match change.state() { State::Rejected => "Rejected by", State::Cancelled => "Last reviewed by", _ => "Approved by" };
+                        (fact(verb, html! {
+                            (text::author(change.reviewer.as_ref())) ", " (cx.time(change.review_time))
+                        }))
+                        (fact("Comment", &change.comment))
+                    }
+                    (fact("Flags", ui::first(&change.flags, 20, |flag| html! {
+                        p { (cx.link("flags", flag)) }
+                    })))
                 }
-                (fact("Flags", ui::first(&change.flags, 20, |flag| html! { p { (cx.link("flags", flag)) } })))
-            } }))
+            }))
         }
     };
 
@@ -143,13 +168,31 @@ fn comments(cx: &Context, change: &v1::ChangeRequest) -> Markup {
         .into_iter()
         .any(|role| cx.may(role))
         || cx.may_request(&cx.environment);
-    html! { @if cx.has_teams() && (may_comment || !change.comments.is_empty()) { (card("Comments", html! {
-        @if !change.comments.is_empty() { ul.feed { @for comment in &change.comments { li {
-            div { strong { (text::author(comment.author.as_ref())) } p.written { (ui::linked(&comment.text)) } }
-            div { (cx.time(comment.time)) }
-        } } } }
-        @if may_comment { (cx.post(html! { (cx.field("text", "Your comment").required().area()) div.actions { (submit("comment", "Add comment", "")) } })) }
-    })) } }
+    html! {
+        @if cx.has_teams() && (may_comment || !change.comments.is_empty()) {
+            (card("Comments", html! {
+                @if !change.comments.is_empty() {
+                    ul.feed {
+                        @for comment in &change.comments {
+                            li {
+                                div {
+                                    strong { (text::author(comment.author.as_ref())) }
+                                    p.written { (ui::linked(&comment.text)) }
+                                }
+                                div { (cx.time(comment.time)) }
+                            }
+                        }
+                    }
+                }
+                @if may_comment {
+                    (cx.post(html! {
+                        (cx.field("text", "Your comment").required().area())
+                        div.actions { (submit("comment", "Add comment", "")) }
+                    }))
+                }
+            }))
+        }
+    }
 }
 
 /// What an approver must know before reading the review.
@@ -160,9 +203,15 @@ pub async fn obstacles(cx: &Context, change: &v1::ChangeRequest) -> Result<Marku
             .is_some_and(|time| time.seconds * 1_000 <= cx.now_ms);
     Ok(html! {
         (super::experiments::shipping::cautions(cx, change).await?)
-        @if !change.conflict.is_empty() { (ui::banner(Tone::Warning, "This change cannot be approved as it is", ui::prose(&change.conflict))) }
-        @if is_overdue { p.banner.warning { "Its time has passed, so approving it applies it at once." } }
-        @if change.state() == State::Failed { (ui::banner(Tone::Bad, "It was not applied", ui::prose(&change.comment))) }
+        @if !change.conflict.is_empty() {
+            (ui::banner(Tone::Warning, "This change cannot be approved as it is", ui::prose(&change.conflict)))
+        }
+        @if is_overdue {
+            p.banner.warning { "Its time has passed, so approving it applies it at once." }
+        }
+        @if change.state() == State::Failed {
+            (ui::banner(Tone::Bad, "It was not applied", ui::prose(&change.comment)))
+        }
     })
 }
 
@@ -199,19 +248,28 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup>
             action,
             label,
             style,
-            html! { (hidden("etag", &change.etag)) p { strong { (summary(change)) } } p { (explanation) } (cx.field("comment", "Comment")) },
+            html! {
+                (hidden("etag", &change.etag))
+                p { strong { (summary(change)) } }
+                p { (explanation) }
+                (cx.field("comment", "Comment"))
+            },
         )
     };
 
     Ok(html! {
         @if is_pending && is_own {
             span.muted { "Another person must approve it." }
-            @if !change.conflict.is_empty() { (cx.post(html! { (hidden("etag", &change.etag)) (submit("refresh", "Refresh", "primary")) })) }
+            @if !change.conflict.is_empty() {
+                (cx.post(html! { (hidden("etag", &change.etag)) (submit("refresh", "Refresh", "primary")) }))
+            }
         }
         @if (is_pending || change.state() == State::Scheduled) && (is_own || cx.may(Role::Edit) || cx.may(Role::Operate)) {
             (dialog("cancel", "Withdraw", "", "Nothing of it will be applied."))
         }
-        @if is_own { (amend::dialog(cx, change).await?) }
+        @if is_own {
+            (amend::dialog(cx, change).await?)
+        }
         @if is_pending && !is_own && cx.may(Role::Approve) {
             (dialog("reject", "Reject", "danger", "Its author can amend it."))
             @if change.conflict.is_empty() {

@@ -61,12 +61,26 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
         !is_told && change.flags.len() <= 1 && (1..=OPEN_LINES_MAX).contains(&changed_lines.len());
 
     html! {
-        p.lead { @if !summary.is_empty() { strong { (summary) } " " } (evidence::affected_users(cx, &review)) }
-        @if !review.warnings.is_empty() { div.banner.warning { (ui::bullets(&review.warnings)) } }
+        p.lead {
+            @if !summary.is_empty() {
+                strong { (summary) } " "
+            }
+            (evidence::affected_users(cx, &review))
+        }
+        @if !review.warnings.is_empty() {
+            div.banner.warning { (ui::bullets(&review.warnings)) }
+        }
         (evidence::advice(cx, &review))
-        @if shows_audiences { (audiences(change, &changed)) }
-        @if shows_lines { (ui::diff(&changed_lines.join("\n"))) }
-        @if !review.timeline.is_empty() { h3 { "Timeline" } (super::timeline::show(&review.timeline, |_| html! {})) }
+        @if shows_audiences {
+            (audiences(change, &changed))
+        }
+        @if shows_lines {
+            (ui::diff(&changed_lines.join("\n")))
+        }
+        @if !review.timeline.is_empty() {
+            h3 { "Timeline" }
+            (super::timeline::show(&review.timeline, |_| html! {}))
+        }
         (evidence::experiments(cx, &review))
 
         div.disclosures {
@@ -74,9 +88,17 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
                 (ui::folded(&format!("{} whose variant changes", text::plural(changed.len() as u64, "group")), audiences(change, &changed)))
             }
             @if !unchanged.is_empty() || !review.notes.is_empty() {
-                (ui::folded("Who is not affected", html! { (audiences(change, &unchanged)) div.muted { (ui::bullets(&review.notes)) } }))
+                (ui::folded("Who is not affected", html! {
+                    (audiences(change, &unchanged))
+                    div.muted { (ui::bullets(&review.notes)) }
+                }))
             }
-            @if !review.diff.is_empty() { details open[!is_told && !shows_lines] { summary { "All changed settings" } (ui::diff(&review.diff)) } }
+            @if !review.diff.is_empty() {
+                details open[!is_told && !shows_lines] {
+                    summary { "All changed settings" }
+                    (ui::diff(&review.diff))
+                }
+            }
             (evidence::estimates(cx, &review))
         }
     }
@@ -88,13 +110,28 @@ fn audiences(change: &v1::ChangeRequest, audiences: &[&v1::AudienceShare]) -> Ma
         .iter()
         .any(|step| matches!(step.request, Some(Operation::StartRollout(_))));
     let rows = audiences.iter().take(AUDIENCES_MAX).map(|share| {
-        let audience = html! { @if change.flags.len() > 1 { (ui::chip(&share.flag)) " " } (share.audience) };
-        let after = html! { @if share.before == share.after && !share.after.is_empty() { span.muted { "No change" } } @else { strong { (words::shares(&share.after)) } } };
+        let audience = html! {
+            @if change.flags.len() > 1 {
+                (ui::chip(&share.flag)) " "
+            }
+            (share.audience)
+        };
+        let after = html! {
+            @if share.before == share.after && !share.after.is_empty() {
+                span.muted { "No change" }
+            } @else {
+                strong { (words::shares(&share.after)) }
+            }
+        };
         row![audience, words::shares(&share.before), after]
     });
 
     html! {
         (table(&["Audience", "Before", if is_rollout { "At the last stage" } else { "After" }], rows, ""))
-        @if audiences.len() > AUDIENCES_MAX { p.muted { (text::plural((audiences.len() - AUDIENCES_MAX) as u64, "more audience")) " are not shown." } }
+        @if audiences.len() > AUDIENCES_MAX {
+            p.muted {
+                (text::plural((audiences.len() - AUDIENCES_MAX) as u64, "more audience")) " are not shown."
+            }
+        }
     }
 }

@@ -188,16 +188,22 @@ fn reviewed(preview: &v1::ChangeRequest) -> String {
 /// The reason field of a dialog whose change may need approval.
 pub fn reason(cx: &Context) -> Markup {
     let field = cx.field("reason", "Reason");
-    html! { @if cx.requires_approval || cx.may_request(&cx.environment) && !cx.may(Role::Edit) {
-        (field.required().hint("Nothing changes until another person approves."))
-    } @else if cx.has_changes() { (field.example("Optional")) } }
+    html! {
+        @if cx.requires_approval || cx.may_request(&cx.environment) && !cx.may(Role::Edit) {
+            (field.required().hint("Nothing changes until another person approves."))
+        } @else if cx.has_changes() {
+            (field.example("Optional"))
+        }
+    }
 }
 
 /// What a confirmation answers if the review is no longer the one that the user saw.
 pub fn outdated() -> Outcome {
-    Outcome::Show(
-        html! { p.banner.warning role="alert" { "Something has changed since you opened this review. Nothing was saved. Review it again." } },
-    )
+    Outcome::Show(html! {
+        p.banner.warning role="alert" {
+            "Something has changed since you opened this review. Nothing was saved. Review it again."
+        }
+    })
 }
 
 /// The review and the button that confirms it, inside the form that led to it.
@@ -233,22 +239,39 @@ pub fn confirmation(
         (false, true) => "",
     };
 
-    html! { section #review .card tabindex="-1" {
-        h2 { (title) }
-        (more)
-        (super::review::with_summary(cx, preview))
-        (hidden("reviewed", &reviewed(preview)))
-        div.confirm {
-            @if cx.has_changes() {
-                (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
-                @if preview.needs_approval && cx.has_teams() { (cx.field("reviewer", "Ask to review").example("Optional: an email address or a token's name")) }
-                @if !options.is_empty() { details open[is_set] { summary { (options) } div.stack {
-                    @if can_schedule { (cx.field("apply_time", "Apply on").kind("datetime-local").hint("Leave empty to apply it as soon as possible.")) }
-                    @if is_switch { (cx.field("end_time", "Take it back on").kind("datetime-local").hint("Leave empty to keep it.")) }
-                    @if !preview.needs_approval { (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false)) }
-                } } }
+    html! {
+        section #review .card tabindex="-1" {
+            h2 { (title) }
+            (more)
+            (super::review::with_summary(cx, preview))
+            (hidden("reviewed", &reviewed(preview)))
+            div.confirm {
+                @if cx.has_changes() {
+                    (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
+                    @if preview.needs_approval && cx.has_teams() {
+                        (cx.field("reviewer", "Ask to review").example("Optional: an email address or a token's name"))
+                    }
+                    @if !options.is_empty() {
+                        details open[is_set] {
+                            summary { (options) }
+                            div.stack {
+                                @if can_schedule {
+                                    (cx.field("apply_time", "Apply on").kind("datetime-local").hint("Leave empty to apply it as soon as possible."))
+                                }
+                                @if is_switch {
+                                    (cx.field("end_time", "Take it back on").kind("datetime-local").hint("Leave empty to keep it."))
+                                }
+                                @if !preview.needs_approval {
+                                    (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false))
+                                }
+                            }
+                        }
+                    }
+                }
+                div.actions {
+                    (submit("save", if preview.needs_approval { "Request approval" } else { label }, "primary"))
+                }
             }
-            div.actions { (submit("save", if preview.needs_approval { "Request approval" } else { label }, "primary")) }
         }
-    } }
+    }
 }

@@ -238,11 +238,21 @@ pub fn fields(
         @for (index, condition) in conditions.iter().enumerate() {
             @let error = cx.error_of(&name(&format!("values.{index}")));
             div.condition {
-                span { @if index == 0 { "If" } @else { "and" } }
+                span {
+                    @if index == 0 {
+                        "If"
+                    } @else {
+                        "and"
+                    }
+                }
                 input name=(name("attribute")) value=(condition.attribute) list=(ATTRIBUTES) placeholder="Attribute" aria-label="Attribute" autocomplete="off";
-                select name=(name("operator")) aria-label="Operator" { (ui::options(operators(), condition.operator.as_str_name())) }
+                select name=(name("operator")) aria-label="Operator" {
+                    (ui::options(operators(), condition.operator.as_str_name()))
+                }
                 select name=(name("type")) aria-label="Type of the values" {
-                    @for (kind, label) in KINDS { option value=(label) selected[kind == condition.kind] { (label) } }
+                    @for (kind, label) in KINDS {
+                        option value=(label) selected[kind == condition.kind] { (label) }
+                    }
                 }
                 button.quiet name="action" value={ (prefix) ":" (index) } aria-label="Remove condition" formnovalidate { "×" }
                 textarea name=(name("values")) rows="1" placeholder="Values, separated by commas or lines" aria-label="Values" aria-invalid=[error.and(Some("true"))] { (ui::area_text(&condition.values)) }
@@ -251,7 +261,9 @@ pub fn fields(
         }
         div.actions.indented {
             button.quiet name="action" value={ (prefix) ":add" } formnovalidate { "+ Add condition" }
-            @if conditions.is_empty() { small { (without_any) } }
+            @if conditions.is_empty() {
+                small { (without_any) }
+            }
         }
     }
 }
@@ -261,20 +273,24 @@ pub fn short_fields(cx: &Context, prefix: &str) -> Markup {
     let name = |field: &str| format!("{prefix}.{field}");
     let mut conditions = read(&cx.form, prefix);
     conditions.resize_with(SHORT_ROWS, ConditionForm::default);
-    html! { @for (index, condition) in conditions.iter().enumerate() {
-        @let which = if index == 0 { "First" } else { "Second" };
-        div.condition.short {
-            input name=(name("attribute")) value=(condition.attribute) list=(DIALOG_ATTRIBUTES) placeholder=(if index == 0 { "Attribute" } else { "and attribute" }) aria-label={ (which) " attribute" } autocomplete="off";
-            select name=(name("operator")) aria-label={ (which) " operator" } {
-                (ui::options(OPERATORS.map(|(operator, label)| (operator.as_str_name(), label)), condition.operator.as_str_name()))
+    html! {
+        @for (index, condition) in conditions.iter().enumerate() {
+            @let which = if index == 0 { "First" } else { "Second" };
+            div.condition.short {
+                input name=(name("attribute")) value=(condition.attribute) list=(DIALOG_ATTRIBUTES) placeholder=(if index == 0 { "Attribute" } else { "and attribute" }) aria-label={ (which) " attribute" } autocomplete="off";
+                select name=(name("operator")) aria-label={ (which) " operator" } {
+                    (ui::options(OPERATORS.map(|(operator, label)| (operator.as_str_name(), label)), condition.operator.as_str_name()))
+                }
+                select name=(name("type")) aria-label={ (which) " type" } {
+                    @for (kind, label) in KINDS {
+                        option value=(label) selected[kind == condition.kind] { (label) }
+                    }
+                }
+                input name=(name("values")) value=(condition.values) placeholder="Values" aria-label={ (which) " values" } autocomplete="off";
             }
-            select name=(name("type")) aria-label={ (which) " type" } {
-                @for (kind, label) in KINDS { option value=(label) selected[kind == condition.kind] { (label) } }
-            }
-            input name=(name("values")) value=(condition.values) placeholder="Values" aria-label={ (which) " values" } autocomplete="off";
+            (ui::field_error(cx.error_of(&name(&format!("values.{index}")))))
         }
-        (ui::field_error(cx.error_of(&name(&format!("values.{index}")))))
-    } }
+    }
 }
 
 pub fn parse_short(form: &Form, prefix: &str) -> Result<Vec<v1::Condition>> {
@@ -302,11 +318,21 @@ fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Marku
     let is_negation = matches!(condition.operator, Operator::NotIn | Operator::NotEquals)
         && condition.attribute.trim() != "targetingKey";
     html! {
-        @for typed_value in typed.iter().take(CHIPS_MAX) { span.value { (typed_value.label) " " i { (typed_value.kind) } } }
-        @if typed.len() > CHIPS_MAX { span.muted { "and " (typed.len() - CHIPS_MAX) " more" } }
-        @for choice in unused.take(SUGGESTIONS_MAX) { button.suggestion type="button" data-suggest=(values::item_text(choice)) { "+ " (choice) } }
+        @for typed_value in typed.iter().take(CHIPS_MAX) {
+            span.value { (typed_value.label) " " i { (typed_value.kind) } }
+        }
+        @if typed.len() > CHIPS_MAX {
+            span.muted { "and " (typed.len() - CHIPS_MAX) " more" }
+        }
+        @for choice in unused.take(SUGGESTIONS_MAX) {
+            button.suggestion type="button" data-suggest=(values::item_text(choice)) { "+ " (choice) }
+        }
         (ui::field_error(error))
-        @if let Some(doubt) = known.doubt(condition, &typed) { small.doubt { (doubt) } }
-        @if is_negation && !typed.is_empty() { small { "This also matches when " (condition.attribute) " is not set." } }
+        @if let Some(doubt) = known.doubt(condition, &typed) {
+            small.doubt { (doubt) }
+        }
+        @if is_negation && !typed.is_empty() {
+            small { "This also matches when " (condition.attribute) " is not set." }
+        }
     }
 }

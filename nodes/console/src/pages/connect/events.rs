@@ -59,17 +59,32 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let names = events.iter().take(NAMES_MAX).map(|event| {
         let is_guarded = !event.guarded_flags.is_empty();
         let reasons = html! {
-            @for reason in &event.reasons { p { (text::count(reason.events)) ": " (outcome(reason.verdict(), is_guarded)) } }
-            @if let Some(near) = nearest(&event.name, read()).filter(|_| event.metrics.is_empty()) { small { "Did you mean " (ui::chip(near)) "?" } }
+            @for reason in &event.reasons {
+                p { (text::count(reason.events)) ": " (outcome(reason.verdict(), is_guarded)) }
+            }
+            @if let Some(near) = nearest(&event.name, read()).filter(|_| event.metrics.is_empty()) {
+                small { "Did you mean " (ui::chip(near)) "?" }
+            }
         };
 
         let metrics = html! {
             (ui::first(&event.metrics, 5, |key| html! { p { (cx.link("metrics", key)) } }))
-            (ui::first(&event.guarded_flags, 5, |key| html! { small { "Guardrail of " (cx.link("flags", key)) } }))
-            @if event.metrics.is_empty() && !event.name.starts_with('(') && cx.may(Role::Edit) { a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" } }
+            (ui::first(&event.guarded_flags, 5, |key| html! {
+                small { "Guardrail of " (cx.link("flags", key)) }
+            }))
+            @if event.metrics.is_empty() && !event.name.starts_with('(') && cx.may(Role::Edit) {
+                a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" }
+            }
         };
 
-        row![html! { strong { (event.name) } }, text::count(event.received), text::count(event.counted), reasons, metrics, cx.time(event.last_time)]
+        row![
+            html! { strong { (event.name) } },
+            text::count(event.received),
+            text::count(event.counted),
+            reasons,
+            metrics,
+            cx.time(event.last_time)
+        ]
     });
 
     let latest = latest.iter().rev().take(LATEST_MAX).map(|event| {
@@ -100,15 +115,21 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let empty = ui::empty(
         "No events yet",
-        html! { "Send one with " code { "track" } ", as " a href=(cx.url("connect")) { "the code" } " shows." },
+        html! {
+            "Send one with " code { "track" } ", as " a href=(cx.url("connect")) { "the code" } " shows."
+        },
     );
 
     let content = html! {
         (card("Events", html! {
             (table(&["Event", "#Received", "#Counted in experiments", "The others, on arrival", "Read by", "Last seen"], names, empty))
-            @if events.len() > NAMES_MAX { p.muted { "These are the most frequent of " (events.len()) " names." } }
+            @if events.len() > NAMES_MAX {
+                p.muted { "These are the most frequent of " (events.len()) " names." }
+            }
         }))
-        @if !events.is_empty() { (card("Latest events", table(&["Event", "#Value", "Result", "Received"], latest, ""))) }
+        @if !events.is_empty() {
+            (card("Latest events", table(&["Event", "#Value", "Result", "Received"], latest, "")))
+        }
         (telemetry(cx).await?)
     };
 
@@ -129,8 +150,20 @@ async fn telemetry(cx: &Context) -> Result<Markup> {
         .await?;
 
     let rows = report.series.iter().take(SERIES_MAX).map(|series| {
-        let traffic = html! { @if series.flag.is_empty() { "All traffic" } @else { (cx.link("flags", &series.flag)) " " (ui::chip(&series.variant)) } };
-        row![series.metric, traffic, text::number(series.count), text::number(series.mean.unwrap_or(series.sum)), cx.time(series.last_time)]
+        let traffic = html! {
+            @if series.flag.is_empty() {
+                "All traffic"
+            } @else {
+                (cx.link("flags", &series.flag)) " " (ui::chip(&series.variant))
+            }
+        };
+        row![
+            series.metric,
+            traffic,
+            text::number(series.count),
+            text::number(series.mean.unwrap_or(series.sum)),
+            cx.time(series.last_time)
+        ]
     });
 
     let points: Vec<String> = report
@@ -147,9 +180,16 @@ async fn telemetry(cx: &Context) -> Result<Markup> {
     Ok(card(
         "Telemetry",
         html! {
-            @if !points.is_empty() { p.muted { "Data points in the last 15 minutes: " (points.join(", ")) "." } }
+            @if !points.is_empty() {
+                p.muted { "Data points in the last 15 minutes: " (points.join(", ")) "." }
+            }
             (table(&["Metric", "Of", "#Observations", "#Mean or total", "Last seen"], rows, empty))
-            @if report.series.len() > SERIES_MAX { p.muted { (report.series.len() - SERIES_MAX + report.omitted_series as usize) " more series are not shown." } }
+            @if report.series.len() > SERIES_MAX {
+                p.muted {
+                    (report.series.len() - SERIES_MAX + report.omitted_series as usize)
+                    " more series are not shown."
+                }
+            }
         },
     ))
 }

@@ -61,25 +61,40 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = html! {
         (card("1. Create a token", token_step(cx)))
         (card("2. Add the code", html! {
-            nav.tabs aria-label="Languages" { @for other in &snippets::LANGUAGES {
-                a href=(cx.url_with("connect", &[("flag", key), ("language", other.name)])) aria-current=[(other.name == language.name).then_some("page")] { (other.name) }
-            } }
+            nav.tabs aria-label="Languages" {
+                @for other in &snippets::LANGUAGES {
+                    a href=(cx.url_with("connect", &[("flag", key), ("language", other.name)])) aria-current=[(other.name == language.name).then_some("page")] { (other.name) }
+                }
+            }
             p.muted { (ui::prose(language.setup)) }
             (ui::command(&language.code(cx, key, flag.as_ref())))
             @if language.name == "Browser" && cx.caller.feature_level >= levels::STRICT_APPROVAL && flag.as_ref().is_some_and(|flag| !flag.for_clients) {
-                p.banner.warning { "A browser token cannot see this flag yet. " a href=(cx.url(&format!("flags/{key}/settings"))) { "Let browsers and apps see it" } "." }
+                p.banner.warning {
+                    "A browser token cannot see this flag yet. "
+                    a href=(cx.url(&format!("flags/{key}/settings"))) { "Let browsers and apps see it" } "."
+                }
             }
         }))
         (card("3. Run it", html! {
             @if flag_usage.last_use_time.is_some() {
-                (ui::banner(Tone::Good, "First evaluation received", html! { (cx.link("flags", key)) " was last evaluated " (cx.time(flag_usage.last_use_time)) "." }))
+                (ui::banner(Tone::Good, "First evaluation received", html! {
+                    (cx.link("flags", key)) " was last evaluated " (cx.time(flag_usage.last_use_time)) "."
+                }))
             } @else if flag_usage.hidden_clients {
                 (ui::banner(Tone::Good, "A client has fetched the flags", "It evaluates them by itself, so single evaluations may not show here."))
             } @else {
-                (ui::banner(Tone::Neutral, "Waiting for the first evaluation", html! { "Of " (ui::chip(key)) ". It can take a minute to show here." }))
+                (ui::banner(Tone::Neutral, "Waiting for the first evaluation", html! {
+                    "Of " (ui::chip(key)) ". It can take a minute to show here."
+                }))
             }
-            (ui::first(&usage.unknown_keys, 3, |unknown| html! { p.muted { "Clients also ask for " (ui::chip(&unknown.key)) ", which is no flag in " (cx.environment) "." } }))
-            @if flag.is_none() { p { a href=(cx.url("new/flags")) { "Create a flag" } " for the code to read." } }
+            (ui::first(&usage.unknown_keys, 3, |unknown| html! {
+                p.muted {
+                    "Clients also ask for " (ui::chip(&unknown.key)) ", which is no flag in " (cx.environment) "."
+                }
+            }))
+            @if flag.is_none() {
+                p { a href=(cx.url("new/flags")) { "Create a flag" } " for the code to read." }
+            }
         }))
     };
 
@@ -95,13 +110,18 @@ pub async fn show(cx: &Context) -> Result<Page> {
 fn token_step(cx: &Context) -> Markup {
     html! {
         @if cx.caller.id.is_empty() {
-            p.muted { "Authentication is off, so no token is needed yet. " a href=(cx.url("settings/people")) { "Add a person" } " to turn it on." }
+            p.muted {
+                "Authentication is off, so no token is needed yet. "
+                a href=(cx.url("settings/people")) { "Add a person" } " to turn it on."
+            }
         } @else if cx.may(Role::Admin) {
             p.muted { "It works only in " (cx.environment) ", and cannot change anything." }
-            div.actions { (cx.confirm("create", "Create token", "primary", html! {
-                (cx.field("name", "Application").example("shop").required())
-                (cx.field("kind", "It runs").select([("server", "On a server: keep the token secret"), ("browser", "In a browser or an app: it sees only flags for browsers and apps")]))
-            })) }
+            div.actions {
+                (cx.confirm("create", "Create token", "primary", html! {
+                    (cx.field("name", "Application").example("shop").required())
+                    (cx.field("kind", "It runs").select([("server", "On a server: keep the token secret"), ("browser", "In a browser or an app: it sees only flags for browsers and apps")]))
+                }))
+            }
         } @else {
             p.muted { "Ask an admin to create one on this page." }
         }

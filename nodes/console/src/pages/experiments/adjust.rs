@@ -15,10 +15,14 @@ pub fn excluded_segments(
             .iter()
             .any(|excluded| excluded == key)
     };
-    html! { fieldset.choices {
-        legend { "Leave out of the result" }
-        @for key in segments.iter().map(|segment| key_of(&segment.name)) { (cx.checkbox("excluded", key, key, is_excluded(key))) }
-    } }
+    html! {
+        fieldset.choices {
+            legend { "Leave out of the result" }
+            @for key in segments.iter().map(|segment| key_of(&segment.name)) {
+                (cx.checkbox("excluded", key, key, is_excluded(key)))
+            }
+        }
+    }
 }
 
 pub fn exclusion_dialog(
@@ -30,14 +34,20 @@ pub fn exclusion_dialog(
         experiment.state(),
         v1::experiment::State::Running | v1::experiment::State::Paused
     );
-    html! { @if is_open && !segments.is_empty() {
-        div.actions { (cx.confirm("exclude", "Exclude segments", "", html! {
-            (hidden("flag", &experiment.flag))
-            (hidden("etag", &experiment.etag))
-            (excluded_segments(cx, experiment, segments))
-            p { "These users keep their variants, but do not count in the result. Harm to them still trips a guardrail. The result will say that this was chosen after the start." }
-        })) }
-    } }
+    html! {
+        @if is_open && !segments.is_empty() {
+            div.actions {
+                (cx.confirm("exclude", "Exclude segments", "", html! {
+                    (hidden("flag", &experiment.flag))
+                    (hidden("etag", &experiment.etag))
+                    (excluded_segments(cx, experiment, segments))
+                    p {
+                        "These users keep their variants, but do not count in the result. Harm to them still trips a guardrail. The result will say that this was chosen after the start."
+                    }
+                }))
+            }
+        }
+    }
 }
 
 pub fn dialogs(
@@ -64,13 +74,21 @@ pub fn dialogs(
         @if result.source() == v1::experiment_result::Source::History && !unused.is_empty() {
             (cx.confirm("add-metric", "Add metric", "", html! {
                 (cx.field("metric", "Metric").select(unused.iter().map(|metric| (key_of(&metric.name), metrics::with_direction(cx, metric)))))
-                p { "Its events count from the start of the experiment. If it is worse under a winner, the result is mixed." }
+                p {
+                    "Its events count from the start of the experiment. If it is worse under a winner, the result is mixed."
+                }
             }))
         }
         @if experiment.enrollment_close_time.is_none() {
             (cx.confirm("close", "Close enrollment", "", html! {
-                p { "No more users join, and this cannot be undone. Enrolled users keep their variant while their windows finish. Everyone else gets the flag's default." }
-                @if experiment.duration_seconds > 0 { p.banner.warning { "Closing before the planned end gives up the last look, so small effects stay undecided." } }
+                p {
+                    "No more users join, and this cannot be undone. Enrolled users keep their variant while their windows finish. Everyone else gets the flag's default."
+                }
+                @if experiment.duration_seconds > 0 {
+                    p.banner.warning {
+                        "Closing before the planned end gives up the last look, so small effects stay undecided."
+                    }
+                }
             }))
         }
     }

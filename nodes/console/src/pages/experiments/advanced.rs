@@ -72,7 +72,9 @@ pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Re
         (card("Other metrics", html! {
             fieldset.choices {
                 legend { "Secondary metrics: harm to one makes the result mixed" }
-                @for key in keys.clone().chain(unlisted) { (cx.checkbox("secondary", key, &cx.metric_name(key), draft.secondary_metrics.iter().any(|secondary_metric| secondary_metric == key))) }
+                @for key in keys.clone().chain(unlisted) {
+                    (cx.checkbox("secondary", key, &cx.metric_name(key), draft.secondary_metrics.iter().any(|secondary_metric| secondary_metric == key)))
+                }
             }
             (metrics::guardrail_choices(cx, &all, draft))
         }))
@@ -80,10 +82,15 @@ pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Re
         (card("Variants and traffic", traffic_fields(cx, flag, draft)))
         (card("Sample size", html! {
             (cx.field("duration", "Enroll for (days)").kind("number").initial(Some(draft.duration_seconds as f64 / (DAY_SECONDS as f64)).filter(|days| *days > 0.0).map(|days| days.to_string()).unwrap_or_default()).example("No end").hint("With an end, one last look finds smaller effects than continuous looks do. It cannot be changed after the start."))
-            p.muted { @match planned_users(draft) {
-                Some(users) => { (text::plural(users, "user")) " are planned. Enter a baseline to replace that with a new estimate." }
-                None => "Optional. The result is valid whenever you look, without a planned size.",
-            } }
+            p.muted {
+                @match planned_users(draft) {
+                    Some(users) => {
+                        (text::plural(users, "user"))
+                        " are planned. Enter a baseline to replace that with a new estimate."
+                    }
+                    None => "Optional. The result is valid whenever you look, without a planned size.",
+                }
+            }
             div.fields {
                 (cx.field("baseline", "Baseline").kind("number").hint("Today's conversion rate in %, or the mean."))
                 (cx.field("standard_deviation", "Standard deviation").kind("number").hint("Per user. Leave empty for a conversion rate."))
@@ -126,10 +133,14 @@ fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Mark
         }
         fieldset.choices {
             legend { "Variants to include" }
-            @for name in flag.variants.keys() { (cx.checkbox("arm", name, &cx.variant_name(name), draft.arms.iter().any(|arm| arm.variant == *name))) }
+            @for name in flag.variants.keys() {
+                (cx.checkbox("arm", name, &cx.variant_name(name), draft.arms.iter().any(|arm| arm.variant == *name)))
+            }
         }
         div data-check="split" aria-live="polite" { (starting_split(cx, &shown(cx, draft))) }
-        div data-when="policy" data-is="TREE LINUCB" { (cx.field("attributes", "Attributes to personalize on").initial(bandit.attributes.join(", ")).example("country, device, visits")) }
+        div data-when="policy" data-is="TREE LINUCB" {
+            (cx.field("attributes", "Attributes to personalize on").initial(bandit.attributes.join(", ")).example("country, device, visits"))
+        }
         div data-when="policy" data-is="GAUSSIAN_PROCESS" {
             (cx.field("parameters", "Parameters").initial(parameters.join("\n")).example("discount 0.0 0.3\npage_size 10 50 integer").hint("One per line: name, minimum and maximum. Trials take the place of the variants above.").area())
         }
@@ -161,7 +172,11 @@ pub fn starting_split(cx: &Context, draft: &v1::Experiment) -> Markup {
     let weights =
         featureops_proto::initial_weights(&established, draft.control_floor_basis_points, cap)
             .filter(|_| is_plain);
-    html! { @if let Some(weights) = weights { (chart::split(&variants, &weights)) } }
+    html! {
+        @if let Some(weights) = weights {
+            (chart::split(&variants, &weights))
+        }
+    }
 }
 
 async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
@@ -192,19 +207,29 @@ async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup>
     };
 
     Ok(html! {
-        @if cx.has_changes() { div.fields {
-            (cx.field("audience", "Who takes part").initial(&draft.audience).hint("A segment. Users who match one of the flag's rules never do.").select(choices("Everyone", segments.iter().map(|segment| &segment.name).collect())))
-            (cx.field("unit", "Randomize by").initial(&draft.unit_attribute).example("The user's key").hint("An attribute such as accountId, so that its users get one variant."))
-        } }
-        @if !layers.is_empty() { div.fields {
-            (cx.field("layer", "Layer").initial(&draft.layer).select(choices("None", layers.iter().map(|layer| &layer.name).collect())))
-            (cx.field("layer_share", "Share of the layer (%)").kind("number").initial(text::percent_field(share)))
-        } }
-        @if !segments.is_empty() { (super::adjust::excluded_segments(cx, draft, &segments)) }
-        @if !holdouts.is_empty() { fieldset.choices {
-            legend { "Holdouts" }
-            @for key in holdouts.iter().map(|holdout| key_of(&holdout.name)) { (cx.checkbox("holdout", key, key, draft.holdouts.iter().any(|holdout_key| holdout_key == key))) }
-        } }
+        @if cx.has_changes() {
+            div.fields {
+                (cx.field("audience", "Who takes part").initial(&draft.audience).hint("A segment. Users who match one of the flag's rules never do.").select(choices("Everyone", segments.iter().map(|segment| &segment.name).collect())))
+                (cx.field("unit", "Randomize by").initial(&draft.unit_attribute).example("The user's key").hint("An attribute such as accountId, so that its users get one variant."))
+            }
+        }
+        @if !layers.is_empty() {
+            div.fields {
+                (cx.field("layer", "Layer").initial(&draft.layer).select(choices("None", layers.iter().map(|layer| &layer.name).collect())))
+                (cx.field("layer_share", "Share of the layer (%)").kind("number").initial(text::percent_field(share)))
+            }
+        }
+        @if !segments.is_empty() {
+            (super::adjust::excluded_segments(cx, draft, &segments))
+        }
+        @if !holdouts.is_empty() {
+            fieldset.choices {
+                legend { "Holdouts" }
+                @for key in holdouts.iter().map(|holdout| key_of(&holdout.name)) {
+                    (cx.checkbox("holdout", key, key, draft.holdouts.iter().any(|holdout_key| holdout_key == key)))
+                }
+            }
+        }
     })
 }
 
@@ -273,11 +298,23 @@ async fn estimate(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
             .map(|days| days.ceil() as u64)
         });
 
-    Ok(html! { div #review .banner.info tabindex="-1" {
-        h3 { "About " (text::plural(users, "user")) @if let Some([_, total]) = days { ", or " (text::plural(total, "day")) } }
-        @if let Some([enrollment, _]) = days { p { "Enrolling them takes " (text::plural(enrollment, "day")) ". The rest is the wait for the metric's window." } }
-        p { "For 80% power at a 5% error rate with a fixed split, however often you check the results." }
-    } })
+    Ok(html! {
+        div #review .banner.info tabindex="-1" {
+            h3 {
+                "About " (text::plural(users, "user"))
+                @if let Some([_, total]) = days {
+                    ", or " (text::plural(total, "day"))
+                }
+            }
+            @if let Some([enrollment, _]) = days {
+                p {
+                    "Enrolling them takes " (text::plural(enrollment, "day"))
+                    ". The rest is the wait for the metric's window."
+                }
+            }
+            p { "For 80% power at a 5% error rate with a fixed split, however often you check the results." }
+        }
+    })
 }
 
 /// The checked boxes of a list. Those that were checked before keep their order.

@@ -11,15 +11,29 @@ pub fn show(cx: &Context, written: Option<&v1::ExperimentConclusion>) -> Markup 
         "Edit the conclusion"
     };
 
-    html! { @if !is_empty || cx.may(Role::Edit) { (card("Conclusion", html! {
-        @if is_empty { p.muted { "Record what you decided and learned. The search of past results finds it." } }
-        @if !written.conclusion.is_empty() { p { (written.conclusion) } }
-        @if !written.learned.is_empty() { p { strong { "What we learned: " } (written.learned) } }
-        @if cx.may(Role::Edit) { div.actions { (cx.confirm("conclude", button, "", html! {
-            (cx.field("conclusion", "What we decided, and why").initial(&written.conclusion).area())
-            (cx.field("learned", "What we learned").initial(&written.learned).area())
-        })) } }
-    })) } }
+    html! {
+        @if !is_empty || cx.may(Role::Edit) {
+            (card("Conclusion", html! {
+                @if is_empty {
+                    p.muted { "Record what you decided and learned. The search of past results finds it." }
+                }
+                @if !written.conclusion.is_empty() {
+                    p { (written.conclusion) }
+                }
+                @if !written.learned.is_empty() {
+                    p { strong { "What we learned: " } (written.learned) }
+                }
+                @if cx.may(Role::Edit) {
+                    div.actions {
+                        (cx.confirm("conclude", button, "", html! {
+                            (cx.field("conclusion", "What we decided, and why").initial(&written.conclusion).area())
+                            (cx.field("learned", "What we learned").initial(&written.learned).area())
+                        }))
+                    }
+                }
+            }))
+        }
+    }
 }
 
 pub async fn save(cx: &Context) -> Result<Outcome> {

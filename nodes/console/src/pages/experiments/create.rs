@@ -37,18 +37,28 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let form = cx.post(html! {
         button hidden name="action" value="check" formnovalidate {}
         (card("", html! {
-            div.field { span { "Flag" } p { (cx.link("flags", &key)) " " a href=(cx.url(PATH)) { "Choose another" } } }
+            div.field {
+                span { "Flag" }
+                p { (cx.link("flags", &key)) " " a href=(cx.url(PATH)) { "Choose another" } }
+            }
             (basic_fields(cx, &flag).await?)
         }))
-        details.advanced open[is_open] { summary { "Advanced" } div.stack {
-            (card("", html! { (cx.field("key", "Key").initial(free_key(cx, &flag).await?)) }))
-            // The short form has none of these fields, so it must not clear them.
-            @if cx.posted && cx.form.get(advanced::MARK).is_none() {
-                (advanced::fields(&cx.embed(&cx.environment, PATH).await?, &flag, &draft).await?)
-            } @else { (advanced::fields(cx, &flag, &draft).await?) }
-        } }
+        details.advanced open[is_open] {
+            summary { "Advanced" }
+            div.stack {
+                (card("", html! { (cx.field("key", "Key").initial(free_key(cx, &flag).await?)) }))
+                // The short form has none of these fields, so it must not clear them.
+                @if cx.posted && cx.form.get(advanced::MARK).is_none() {
+                    (advanced::fields(&cx.embed(&cx.environment, PATH).await?, &flag, &draft).await?)
+                } @else {
+                    (advanced::fields(cx, &flag, &draft).await?)
+                }
+            }
+        }
         div.actions {
-            @if run::obstacle(&flag).is_none() { (submit("start", "Start experiment", "primary")) }
+            @if run::obstacle(&flag).is_none() {
+                (submit("start", "Start experiment", "primary"))
+            }
             button name="action" value="create" formnovalidate { "Save as draft" }
             a.button.quiet data-discard href=(cx.url("experiments")) { "Cancel" }
         }
@@ -63,7 +73,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
 /// For the flag's Release dialog.
 pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let more = cx.url_with(PATH, &[("flag", key_of(&flag.name)), ("more", "1")]);
-    let start = html! { @if run::obstacle(flag).is_none() { (submit("start", "Start experiment", "primary")) } };
+    let start = html! {
+        @if run::obstacle(flag).is_none() {
+            (submit("start", "Start experiment", "primary"))
+        }
+    };
     Ok(cx.post_to(
         PATH,
         html! {
@@ -85,10 +99,16 @@ async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     Ok(html! {
         (hidden("flag", key_of(&flag.name)))
         @match (run::obstacle(flag), variants.split_first()) {
-            (Some(obstacle), _) => p.banner.warning { "The flag " (obstacle.problem()) ". " (remedy(&obstacle)) },
+            (Some(obstacle), _) => p.banner.warning {
+                "The flag " (obstacle.problem()) ". " (remedy(&obstacle))
+            },
             (None, Some((control, others))) => p {
                 "Compares " strong { (others.join(", ")) } " with " strong { (control) }
-                @if flag.rules.is_empty() { " among all users." } @else { " among the users whom no rule matches." }
+                @if flag.rules.is_empty() {
+                    " among all users."
+                } @else {
+                    " among the users whom no rule matches."
+                }
             },
             (None, None) => {},
         }
@@ -98,8 +118,14 @@ async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             (ui::option_card("kind", "test", !optimizes, "A/B test", "The split stays fixed. You read the result and ship."))
             (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic then moves to the leaders, and the winner ships by itself unless the environment limits that."))
         }
-        div data-check="first-split" { @if !split.0.is_empty() { "It starts with this split:" (split) } }
-        @if cx.requires_approval { (change::reason(cx)) }
+        div data-check="first-split" {
+            @if !split.0.is_empty() {
+                "It starts with this split:" (split)
+            }
+        }
+        @if cx.requires_approval {
+            (change::reason(cx))
+        }
     })
 }
 
@@ -157,21 +183,38 @@ async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
 
     Ok(html! {
         @if choices.is_empty() {
-            p.banner.warning { span { "There are no metrics or events yet. " a href=(cx.url("new/metrics")) { "Create a metric" } " first." } }
+            p.banner.warning {
+                span {
+                    "There are no metrics or events yet. "
+                    a href=(cx.url("new/metrics")) { "Create a metric" } " first."
+                }
+            }
         } @else if choices.len() > CHIPS_MAX {
             (cx.field("metric", "Metric to improve").initial(chosen).required().select([(String::new(), "Choose…".to_owned())].into_iter().chain(choices)))
-        } @else { fieldset.chips {
-            legend { "Metric to improve" }
-            @for (value, label) in &choices { label { input type="radio" name="metric" value=(value) checked[value == chosen || value == only] required; (label) } }
-            (ui::field_error(cx.error_of("metric")))
-        } }
-        @if !unread.is_empty() { fieldset.chips {
-            legend { "For a new metric: should more or fewer users have this event?" }
-            @for (value, label) in [("more", "More is better"), ("fewer", "Fewer is better")] {
-                label { input type="radio" name="direction" value=(value) checked[cx.form.raw("direction") == value]; (label) }
+        } @else {
+            fieldset.chips {
+                legend { "Metric to improve" }
+                @for (value, label) in &choices {
+                    label {
+                        input type="radio" name="metric" value=(value) checked[value == chosen || value == only] required;
+                        (label)
+                    }
+                }
+                (ui::field_error(cx.error_of("metric")))
             }
-            (ui::field_error(cx.error_of("direction")))
-        } }
+        }
+        @if !unread.is_empty() {
+            fieldset.chips {
+                legend { "For a new metric: should more or fewer users have this event?" }
+                @for (value, label) in [("more", "More is better"), ("fewer", "Fewer is better")] {
+                    label {
+                        input type="radio" name="direction" value=(value) checked[cx.form.raw("direction") == value];
+                        (label)
+                    }
+                }
+                (ui::field_error(cx.error_of("direction")))
+            }
+        }
     })
 }
 
@@ -217,7 +260,10 @@ pub async fn show_edit(cx: &Context) -> Result<Page> {
             (metric_field(cx, if cx.posted { cx.form.raw("metric") } else { &draft.primary_metric }).await?)
         }))
         (advanced::fields(cx, &flag, &draft).await?)
-        div.actions { (submit("save", "Save draft", "primary")) a.button data-discard href=(cx.url_of("experiments", &draft.name)) { "Cancel" } }
+        div.actions {
+            (submit("save", "Save draft", "primary"))
+            a.button data-discard href=(cx.url_of("experiments", &draft.name)) { "Cancel" }
+        }
     });
 
     Ok(Page::new(
@@ -249,13 +295,19 @@ async fn stored_draft(cx: &Context) -> Result<v1::Experiment> {
 pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     let found = flags::list::matches(cx).await?;
     let rows = found.flags.iter().map(|flag| {
-        let link = html! { a.key href=(cx.url_with(&cx.path, &[("flag", key_of(&flag.name))])) { (names::of_flag(flag)) } };
-        row![ui::titled(link, &flag.description), ui::first(flag.variants.keys(), 6, |name| html! { span.tag { (names::of_variant(flag, name)) } " " })]
+        let link = html! {
+            a.key href=(cx.url_with(&cx.path, &[("flag", key_of(&flag.name))])) { (names::of_flag(flag)) }
+        };
+        row![ui::titled(link, &flag.description), ui::first(flag.variants.keys(), 6, |name| html! {
+            span.tag { (names::of_variant(flag, name)) } " "
+        })]
     });
     let empty = ui::empty("No flags found", create_button(cx, "flags", "Create flag"));
-    Ok(
-        html! { (cx.search("Search flags")) (card("", table(&["Flag", "Variants"], rows, empty))) (cx.pager(&found.next_page_token)) },
-    )
+    Ok(html! {
+        (cx.search("Search flags"))
+        (card("", table(&["Flag", "Variants"], rows, empty)))
+        (cx.pager(&found.next_page_token))
+    })
 }
 
 /// The experiment with the form's fields, and the metric that must be created for it.

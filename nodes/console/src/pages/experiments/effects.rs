@@ -19,13 +19,21 @@ pub fn summary(names: &Names, measured: &v1::ExperimentResult, context: Markup) 
             h2 { (headline::title(result)) }
             (context)
             (headline::further_harms(result))
-            @if !result.action.is_empty() { p.action { strong { (ui::prose(&result.action)) } " " (expectation(result)) } }
-            @if !headline::says_all(result) { p { (ui::prose(&result.headline)) } }
+            @if !result.action.is_empty() {
+                p.action { strong { (ui::prose(&result.action)) } " " (expectation(result)) }
+            }
+            @if !headline::says_all(result) {
+                p { (ui::prose(&result.headline)) }
+            }
             p { (gain(names, measured)) }
-            @for warning in result.warnings.iter().filter(|warning| warning.blocks && is_blocked) { p { (ui::prose(&warning.text)) } }
+            @for warning in result.warnings.iter().filter(|warning| warning.blocks && is_blocked) {
+                p { (ui::prose(&warning.text)) }
+            }
         }
         @for warning in result.warnings.iter().filter(|warning| !(warning.blocks && is_blocked)) {
-            p.banner.(if warning.blocks { Tone::Bad } else { Tone::Warning }) { span { (ui::prose(&warning.text)) } }
+            p.banner.(if warning.blocks { Tone::Bad } else { Tone::Warning }) {
+                span { (ui::prose(&warning.text)) }
+            }
         }
     }
 }
@@ -55,7 +63,9 @@ pub fn gain(names: &Names, result: &v1::ExperimentResult) -> Markup {
                 (false, false) => "less",
             }
             " a month (" (size(lower.abs().min(upper.abs()))) " to " (size(lower.abs().max(upper.abs()))) ")"
-            @if let Some(users) = gain.monthly_users { ", at " (text::about(users)) " new users a month" }
+            @if let Some(users) = gain.monthly_users {
+                ", at " (text::about(users)) " new users a month"
+            }
         }
         "."
     }
@@ -69,26 +79,36 @@ pub fn small_chart(result: &v1::ExperimentResult) -> Markup {
             .iter()
             .find(|cell| cell.variant == result.variant)
     });
-    html! { @if let Some(cell) = cell.filter(|cell| cell.lift.is_some()) {
-        @let tone = Tone::from(cell.reading());
-        div.small-chart {
-            (chart::interval(bounds(cell), chart::scale(bounds(cell)), tone))
-            div.figure.(tone) { strong { (text::lift(cell.lift())) } small { (format::interval_text(cell.lift_lower, cell.lift_upper)) } }
+    html! {
+        @if let Some(cell) = cell.filter(|cell| cell.lift.is_some()) {
+            @let tone = Tone::from(cell.reading());
+            div.small-chart {
+                (chart::interval(bounds(cell), chart::scale(bounds(cell)), tone))
+                div.figure.(tone) {
+                    strong { (text::lift(cell.lift())) }
+                    small { (format::interval_text(cell.lift_lower, cell.lift_upper)) }
+                }
+            }
         }
-    } }
+    }
 }
 
 fn detectable(effect: &v1::DetectableEffect) -> Markup {
-    html! { "By " (text::moment(effect.time)) ", this traffic can detect a change of " (featureops_text::format::digits(100.0 * effect.lift, 2)) "%" }
+    html! {
+        "By " (text::moment(effect.time)) ", this traffic can detect a change of "
+        (featureops_text::format::digits(100.0 * effect.lift, 2)) "%"
+    }
 }
 
 /// When to expect a verdict.
 fn expectation(result: &v1::ExperimentResult) -> Markup {
-    html! { @match (format::first_verdict_time(result), result.outlook.last()) {
-        (Some(time), _) => { "The first recommendation is possible on " (text::moment(Some(time))) "." }
-        (None, Some(effect)) => { (detectable(effect)) "." }
-        (None, None) => {}
-    } }
+    html! {
+        @match (format::first_verdict_time(result), result.outlook.last()) {
+            (Some(time), _) => { "The first recommendation is possible on " (text::moment(Some(time))) "." }
+            (None, Some(effect)) => { (detectable(effect)) "." }
+            (None, None) => {}
+        }
+    }
 }
 
 /// The table of all metrics. Its counts, intervals and method show on demand.
@@ -116,19 +136,36 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
         section.card.result.untrusted[result.reading() == Reading::Blocked] {
             (metrics(&cx.names, &result.metrics))
             // These say what the data cover, and why a change is not the ratio of the two values beside it.
-            @for note in result.notes.iter().filter(is_about_lifts) { small { (ui::prose(&note.text)) } }
+            @for note in result.notes.iter().filter(is_about_lifts) {
+                small { (ui::prose(&note.text)) }
+            }
             details.more.method {
-                summary { "Show counts, intervals and method" @if !source.is_empty() { small { (source) ", " (cx.time(result.data_time)) } } }
+                summary {
+                    "Show counts, intervals and method"
+                    @if !source.is_empty() {
+                        small { (source) ", " (cx.time(result.data_time)) }
+                    }
+                }
                 ul.bullets {
-                    @if headline::says_all(result) { li { (ui::prose(&result.headline)) } }
-                    @for variant_result in format::other_variants(result) { li { (ui::prose(&variant_result.text)) } }
-                    @for effect in &result.outlook { li { (detectable(effect)) ", with " (text::plural(effect.users, "user")) "." } }
-                    @for note in result.notes.iter().filter(|note| !is_about_lifts(note)) { li { (ui::prose(&note.text)) } }
+                    @if headline::says_all(result) {
+                        li { (ui::prose(&result.headline)) }
+                    }
+                    @for variant_result in format::other_variants(result) {
+                        li { (ui::prose(&variant_result.text)) }
+                    }
+                    @for effect in &result.outlook {
+                        li { (detectable(effect)) ", with " (text::plural(effect.users, "user")) "." }
+                    }
+                    @for note in result.notes.iter().filter(|note| !is_about_lifts(note)) {
+                        li { (ui::prose(&note.text)) }
+                    }
                 }
             }
             (ui::csv_download(key_of(&result.name), &sheet::of_result(result)))
         }
-        @if !result.after_stop.is_empty() { (card(format::AFTER_STOP, metrics(&cx.names, &result.after_stop))) }
+        @if !result.after_stop.is_empty() {
+            (card(format::AFTER_STOP, metrics(&cx.names, &result.after_stop)))
+        }
     }
 }
 
@@ -181,7 +218,12 @@ fn bounds(cell: &v1::MetricCell) -> [f64; 3] {
 /// One row for each metric and treatment: the primary metric first, then those that are harmed.
 pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
     let axis = chart::LiftAxis::new(all.iter().flat_map(|metric| &metric.cells).flat_map(bounds));
-    let on_demand = |shown: &str, detail: &str| html! { span title=(detail) { (shown) } small.detail { (detail) } };
+    let on_demand = |shown: &str, detail: &str| {
+        html! {
+            span title=(detail) { (shown) }
+            small.detail { (detail) }
+        }
+    };
     let mut ordered: Vec<_> = all.iter().enumerate().collect();
     ordered.sort_by_key(|(at, metric)| {
         (
@@ -222,15 +264,31 @@ pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
         rows.extend(cells.map(|(index, (cell, row))| {
             let tone = Tone::from(row.reading);
             let mut cells = row![
-                html! { @if index == 1 { strong { (name) } small { (marks(metric)) } } @else { span.muted { (name) } } },
+                html! {
+                    @if index == 1 {
+                        strong { (name) }
+                        small { (marks(metric)) }
+                    } @else {
+                        span.muted { (name) }
+                    }
+                },
                 value(control_cell, &control),
                 value(cell, &row),
                 html! { div.figure.(tone) { strong { (on_demand(&row.lift, &row.interval)) } } },
                 chart::interval(bounds(cell), axis.scale, tone),
-                html! { (ui::reading(row.reading)) small.detail { "p-value " (row.p_value) } @for remark in &row.remarks { small.detail { (remark) } } },
+                html! {
+                    (ui::reading(row.reading))
+                    small.detail { "p-value " (row.p_value) }
+                    @for remark in &row.remarks {
+                        small.detail { (remark) }
+                    }
+                },
             ];
 
-            cells.splice(1..1, (variants.len() > 2).then(|| chart::swatch(index, &names.variant(&cell.variant))));
+            cells.splice(
+                1..1,
+                (variants.len() > 2).then(|| chart::swatch(index, &names.variant(&cell.variant))),
+            );
             cells
         }));
     }
@@ -248,8 +306,11 @@ pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
     ];
     headings.splice(1..1, (variants.len() > 2).then_some("Variant"));
     html! {
-        @if rows.is_empty() { (ui::empty("No results yet", "They appear once users have seen the flag.")) }
-        @else { (ui::grid(&headings, &rows, Some((INTERVAL, &axis.labels())))) }
+        @if rows.is_empty() {
+            (ui::empty("No results yet", "They appear once users have seen the flag."))
+        } @else {
+            (ui::grid(&headings, &rows, Some((INTERVAL, &axis.labels()))))
+        }
         @for metric in all.iter().filter(|metric| !metric.unavailable.is_empty()) {
             p { strong { (names.metric(format::metric_key(metric))) } ": " (ui::prose(&metric.unavailable)) }
         }

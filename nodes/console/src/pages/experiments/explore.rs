@@ -76,7 +76,10 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
                 "",
                 ui::empty(
                     "The event history is off",
-                    html! { a href=(cx.url("settings/history")) { "Turn it on" } " to break down experiments from then on." },
+                    html! {
+                        a href=(cx.url("settings/history")) { "Turn it on" }
+                        " to break down experiments from then on."
+                    },
                 ),
             ),
             Err(error) => cx.reject(&error),
@@ -189,8 +192,16 @@ fn rows(
     };
     let axis = chart::LiftAxis::new(rows.iter().flat_map(lift));
     let cells = rows.iter().take(ROWS_MAX).map(|row| {
-        let conversions = html! { @if is_rate { (text::number(row.total)) " converted" } };
-        let change = html! { @if row.lift.is_some() { (text::estimate(lift(row), text::lift)) } };
+        let conversions = html! {
+            @if is_rate {
+                (text::number(row.total)) " converted"
+            }
+        };
+        let change = html! {
+            @if row.lift.is_some() {
+                (text::estimate(lift(row), text::lift))
+            }
+        };
         row![
             html! { strong { (label(row)) } },
             cx.variant_name(&row.variant),
@@ -211,9 +222,17 @@ fn rows(
     ];
 
     html! {
-        @if rows.is_empty() { (ui::empty("Waiting for users", "The history holds no user who matches.")) }
-        @else { (ui::grid(&headings, &cells.collect::<Vec<_>>(), Some(("95% interval", &axis.labels())))) }
-        @if rows.len() > ROWS_MAX { p.muted { (text::plural((rows.len() - ROWS_MAX) as u64, "more row")) " are not shown. Narrow the question to see them." } }
+        @if rows.is_empty() {
+            (ui::empty("Waiting for users", "The history holds no user who matches."))
+        } @else {
+            (ui::grid(&headings, &cells.collect::<Vec<_>>(), Some(("95% interval", &axis.labels()))))
+        }
+        @if rows.len() > ROWS_MAX {
+            p.muted {
+                (text::plural((rows.len() - ROWS_MAX) as u64, "more row"))
+                " are not shown. Narrow the question to see them."
+            }
+        }
     }
 }
 
@@ -221,10 +240,14 @@ fn rows(
 fn note_text(result: &v1::QueryResult, note: &v1::QueryNote) -> Markup {
     match FindingId::of(&note.id) {
         Some(FindingId::Early) if result.interaction.is_none() => {
-            html! { "Some users joined too recently for the metric's whole window. A variant that only makes people act sooner therefore looks better." }
+            html! {
+                "Some users joined too recently for the metric's whole window. A variant that only makes people act sooner therefore looks better."
+            }
         }
         Some(FindingId::NoInterval) => {
-            html! { "Some groups have too few users for an interval of the lift. The CSV file has the interval of the difference." }
+            html! {
+                "Some groups have too few users for an interval of the lift. The CSV file has the interval of the difference."
+            }
         }
         _ => ui::prose(&note.text),
     }
@@ -232,16 +255,36 @@ fn note_text(result: &v1::QueryResult, note: &v1::QueryNote) -> Markup {
 
 fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
     html! {
-        @if !result.complete { (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text)))) }
-        @if let Some(whole) = &result.result { (effects::summary(&cx.names, whole, html! {})) (effects::details(cx, whole)) }
-        @else { (card("", html! {
-            @for note in result.notes.iter().filter(|note| note.id == FindingId::Interaction) { p { (ui::prose(&note.text)) } }
-            (rows(cx, metric, &result.rows, "Group", |row| &row.segment))
-            @if result.exploratory { small { "This question was chosen after the start. Confirm a finding with a new experiment before acting on it." } }
-            ul.bullets.muted { @for note in result.notes.iter().filter(|note| note.id != FindingId::Interaction) { li { (note_text(result, note)) } } }
-            (ui::csv_download(&format!("{}-breakdown", cx.key()), &sheet::of_query(result, false)))
-        })) }
-        @if !result.steps.is_empty() { (card("Funnel steps", rows(cx, metric, &result.steps, "Step", |row| &row.step))) }
-        @if result.result.is_some() || (cx.form.get("by") == Some("") && result.interaction.is_none()) { (over_time::daily_lift(cx, result)) }
+        @if !result.complete {
+            (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text))))
+        }
+        @if let Some(whole) = &result.result {
+            (effects::summary(&cx.names, whole, html! {}))
+            (effects::details(cx, whole))
+        } @else {
+            (card("", html! {
+                @for note in result.notes.iter().filter(|note| note.id == FindingId::Interaction) {
+                    p { (ui::prose(&note.text)) }
+                }
+                (rows(cx, metric, &result.rows, "Group", |row| &row.segment))
+                @if result.exploratory {
+                    small {
+                        "This question was chosen after the start. Confirm a finding with a new experiment before acting on it."
+                    }
+                }
+                ul.bullets.muted {
+                    @for note in result.notes.iter().filter(|note| note.id != FindingId::Interaction) {
+                        li { (note_text(result, note)) }
+                    }
+                }
+                (ui::csv_download(&format!("{}-breakdown", cx.key()), &sheet::of_query(result, false)))
+            }))
+        }
+        @if !result.steps.is_empty() {
+            (card("Funnel steps", rows(cx, metric, &result.steps, "Step", |row| &row.step)))
+        }
+        @if result.result.is_some() || (cx.form.get("by") == Some("") && result.interaction.is_none()) {
+            (over_time::daily_lift(cx, result))
+        }
     }
 }

@@ -80,7 +80,13 @@ fn is_primary_worse(result: &v1::ExperimentResult) -> bool {
 
 /// A variant that is shown by its text has its quotation marks already.
 fn quoted(variant: &str) -> Markup {
-    html! { @if variant.starts_with('“') { (variant) } @else { q { (variant) } } }
+    html! {
+        @if variant.starts_with('“') {
+            (variant)
+        } @else {
+            q { (variant) }
+        }
+    }
 }
 
 pub fn title(result: &v1::ExperimentResult) -> Markup {
@@ -96,7 +102,14 @@ pub fn title(result: &v1::ExperimentResult) -> Markup {
             Reading::Blocked => "These numbers cannot be trusted",
             Reading::Unspecified => "No result",
         }
-        @if !changes.is_empty() { @if matches!(result.reading(), Reading::Early | Reading::Inconclusive) { ", but " } @else { ": " } (changes) }
+        @if !changes.is_empty() {
+            @if matches!(result.reading(), Reading::Early | Reading::Inconclusive) {
+                ", but "
+            } @else {
+                ": "
+            }
+            (changes)
+        }
     }
 }
 
@@ -115,11 +128,15 @@ pub fn says_all(result: &v1::ExperimentResult) -> bool {
 
 /// The harms that the title leaves out, so that all show without scrolling.
 pub fn further_harms(result: &v1::ExperimentResult) -> Markup {
-    html! { @for variant_result in result.variants.iter().filter(|_| result.reading() != Reading::Blocked) {
-        @let harms = harms(result, variant_result);
-        @let rest = harms.get(if variant_result.variant == result.variant { NAMED_HARMS_MAX } else { 0 }..).unwrap_or_default();
-        @if !rest.is_empty() { p { "Also worse under " (quoted(&variant_result.variant)) ": " (listed(rest)) "." } }
-    } }
+    html! {
+        @for variant_result in result.variants.iter().filter(|_| result.reading() != Reading::Blocked) {
+            @let harms = harms(result, variant_result);
+            @let rest = harms.get(if variant_result.variant == result.variant { NAMED_HARMS_MAX } else { 0 }..).unwrap_or_default();
+            @if !rest.is_empty() {
+                p { "Also worse under " (quoted(&variant_result.variant)) ": " (listed(rest)) "." }
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -63,7 +63,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 cx.variant_name(&experiment.shipped_variant)
             ),
             finding,
-            html! { @if experiment.start_time.is_some() { (text::count(result.enrolled_users)) } },
+            html! {
+                @if experiment.start_time.is_some() {
+                    (text::count(result.enrolled_users))
+                }
+            },
             cx.time(experiment.start_time)
         ]);
     }

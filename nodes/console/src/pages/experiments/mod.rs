@@ -83,9 +83,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
     let summary = html! {
-        @if !experiment.hypothesis.is_empty() { (experiment.hypothesis) " · " }
-        @if experiment.external.is_some() { "Assigned by another system" } @else { "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (cx.flag_name(&experiment.flag)) } }
-        @if has_started { " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time)) }
+        @if !experiment.hypothesis.is_empty() {
+            (experiment.hypothesis) " · "
+        }
+        @if experiment.external.is_some() {
+            "Assigned by another system"
+        } @else {
+            "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (cx.flag_name(&experiment.flag)) }
+        }
+        @if has_started {
+            " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time))
+        }
     };
 
     let requests = match experiment.external {
@@ -94,7 +102,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
 
     let content = html! {
-        @for change in &requests { p.banner.info { "Awaiting approval: " (super::changes::link(cx, change)) } }
+        @for change in &requests {
+            p.banner.info { "Awaiting approval: " (super::changes::link(cx, change)) }
+        }
         (content)
     };
 
@@ -108,8 +118,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let page = Page::new(cx.key(), content)
         .status(status(&experiment))
         .summary(summary)
-        .tabs(html! { @if has_started { (cx.tabs(&tabs)) } })
-        .actions(html! { @if may_act { (actions(cx, &experiment, &current, &check, &metrics)) } });
+        .tabs(html! {
+            @if has_started {
+                (cx.tabs(&tabs))
+            }
+        })
+        .actions(html! {
+            @if may_act {
+                (actions(cx, &experiment, &current, &check, &metrics))
+            }
+        });
 
     Ok(if is_live { page.live() } else { page })
 }
@@ -264,13 +282,19 @@ fn actions(
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
-                @for metric in metrics.iter().filter(|metric| key_of(&metric.name) == experiment.primary_metric) { p { "The goal is " (super::metrics::with_direction(cx, metric)) "." } }
-                @for point in check.points.iter().filter(|point| point.id == ChecklistPoint::Flag && point.open) { (shipping::notice(point)) }
+                @for metric in metrics.iter().filter(|metric| key_of(&metric.name) == experiment.primary_metric) {
+                    p { "The goal is " (super::metrics::with_direction(cx, metric)) "." }
+                }
+                @for point in check.points.iter().filter(|point| point.id == ChecklistPoint::Flag && point.open) {
+                    (shipping::notice(point))
+                }
                 (cx.field("autonomy", "Autonomy").initial(level as i32).hint(text::AUTONOMY_HINT).select(levels))
                 (change::reason(cx))
             })),
             State::Running => {
-                @if experiment.enrollment_close_time.is_none() { (traffic::dialogs(cx, experiment)) }
+                @if experiment.enrollment_close_time.is_none() {
+                    (traffic::dialogs(cx, experiment))
+                }
                 (cx.confirm("pause", "Pause", "", html! {
                     p { "The split no longer changes by itself, and nothing is shipped." }
                     p { (who_is_served(cx, experiment)) }
@@ -281,9 +305,13 @@ fn actions(
             State::Paused => (cx.post(submit("start", "Resume", ""))),
             _ => {},
         }
-        @if matches!(experiment.state(), State::Running | State::Paused) { (adjust::dialogs(cx, experiment, &result, metrics)) }
+        @if matches!(experiment.state(), State::Running | State::Paused) {
+            (adjust::dialogs(cx, experiment, &result, metrics))
+        }
         @if experiment.state() != State::Draft {
-            (cx.confirm("stop", "Stop", "danger", html! { p { "The experiment ends for good, without changing the flag's default variant." } }))
+            (cx.confirm("stop", "Stop", "danger", html! {
+                p { "The experiment ends for good, without changing the flag's default variant." }
+            }))
             (shipping::dialog(cx, experiment, &result, check))
         }
     }

@@ -28,9 +28,12 @@ pub async fn lift(cx: &Context, key: &str) -> Result<Markup> {
             cx.read_flag_names(vec![&experiment.flag]).await?;
             Ok(daily_lift(cx, &answer))
         }
-        Err(_) if !is_kept => Ok(html! { p.muted {
-            "The lift over time needs the event history. " a href=(cx.url("settings/history")) { "Turn it on" } " for later experiments."
-        } }),
+        Err(_) if !is_kept => Ok(html! {
+            p.muted {
+                "The lift over time needs the event history. "
+                a href=(cx.url("settings/history")) { "Turn it on" } " for later experiments."
+            }
+        }),
         Err(error) => Err(error),
     }
 }
@@ -162,10 +165,12 @@ pub async fn traffic(
         );
     }
 
-    Ok(html! { div.columns {
-        (traffic.card("Share of traffic", ""))
-        (best.card("Chance of being best", "It is recorded with each decision of a bandit."))
-    } })
+    Ok(html! {
+        div.columns {
+            (traffic.card("Share of traffic", ""))
+            (best.card("Chance of being best", "It is recorded with each decision of a bandit."))
+        }
+    })
 }
 
 pub async fn enrollment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {

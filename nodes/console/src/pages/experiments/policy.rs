@@ -52,15 +52,30 @@ pub fn show(
 
     let largest = chart::scale(status.trials.iter().map(|trial| trial.mean));
     let trials = status.trials.iter().map(|trial| {
-        let values = html! { @for (parameter, value) in parameters.clone().zip(&trial.values) { (ui::chip(&format!("{} = {}", parameter.name, text::number(*value)))) " " } };
-        row![trial.variant, values, text::count(trial.users), chart::meter(trial.mean / largest, &text::number(trial.mean)), ui::state(&trial.state)]
+        let values = html! {
+            @for (parameter, value) in parameters.clone().zip(&trial.values) {
+                (ui::chip(&format!("{} = {}", parameter.name, text::number(*value)))) " "
+            }
+        };
+        row![
+            trial.variant,
+            values,
+            text::count(trial.users),
+            chart::meter(trial.mean / largest, &text::number(trial.mean)),
+            ui::state(&trial.state)
+        ]
     });
 
     card(
         "What it has learned",
         html! {
-            @for sentence in personalization_texts(status, &cx.metric_name(&experiment.primary_metric)) { p { (sentence) } }
-            @if !status.rules.is_empty() { h3 { "Who gets what" } (ui::command(&status.rules.join("\n"))) }
+            @for sentence in personalization_texts(status, &cx.metric_name(&experiment.primary_metric)) {
+                p { (sentence) }
+            }
+            @if !status.rules.is_empty() {
+                h3 { "Who gets what" }
+                (ui::command(&status.rules.join("\n")))
+            }
             (table(&["Personalization against", "#Its mean", "#Difference", "95% interval", "Result"], lifts, ""))
             (table(&["Trial", "Parameters", "#Users", &cx.metric_name(&experiment.primary_metric), "Status"], trials, ""))
             (ui::method("How this was estimated", html! {

@@ -123,14 +123,21 @@ pub fn controls(cx: &Context) -> Markup {
         .any(|name| is_set(cx, name));
 
     html! {
-        select name="outcome" aria-label="Result" { (ui::options(OUTCOMES.map(|(reading, label)| (reading as i32, label)), raw("outcome"))) }
+        select name="outcome" aria-label="Result" {
+            (ui::options(OUTCOMES.map(|(reading, label)| (reading as i32, label)), raw("outcome")))
+        }
         select name="shipped" aria-label="Shipping" { (ui::options(SHIPPING, raw("shipped"))) }
-        select name="sort" aria-label="Order" { (ui::options(ORDERS.map(|(order, label)| (order as i32, label)), raw("sort"))) }
+        select name="sort" aria-label="Order" {
+            (ui::options(ORDERS.map(|(order, label)| (order as i32, label)), raw("sort")))
+        }
         details open[has_more] {
             summary { "More filters" }
             label.field { span { "Metric" } input name="metric" value=(raw("metric")); }
-            label.field { span { "Change in that metric" }
-                select name="direction" { (ui::options(DIRECTIONS.map(|(direction, label)| (direction as i32, label)), raw("direction"))) }
+            label.field {
+                span { "Change in that metric" }
+                select name="direction" {
+                    (ui::options(DIRECTIONS.map(|(direction, label)| (direction as i32, label)), raw("direction")))
+                }
             }
             label.field { span { "Started by" } input name="person" value=(raw("person")); }
             label.field { span { "Ended on or after" } input type="date" name="from" value=(raw("from")); }
@@ -147,8 +154,12 @@ pub fn footer(cx: &Context, found: &v1::FindExperimentsResponse) -> Markup {
     };
 
     html! {
-        @if found.total > 0 || !found.notes.is_empty() { p.muted { (total_text(found)) } }
-        @for note in &found.notes { p.muted { (note) } }
+        @if found.total > 0 || !found.notes.is_empty() {
+            p.muted { (total_text(found)) }
+        }
+        @for note in &found.notes {
+            p.muted { (note) }
+        }
         (cx.pager(&next))
     }
 }

@@ -20,9 +20,19 @@ pub async fn show(
     let is_bandit = experiment.policy() == v1::experiment::Policy::Thompson;
     let is_partly_shipped = ship_limit.is_some_and(|point| point.open);
     let arms = current.arms.iter().enumerate().map(|(index, arm)| {
-        let traffic = weight(experiment, arm, is_partly_shipped).map_or_else(|| "Set by the flag".to_owned(), text::share);
-        let best = html! { @if let Some(best) = arm.probability_best { (chart::meter(best, &text::probability(best))) } };
-        row![chart::swatch(index, &cx.variant_name(&arm.variant)), text::count(arm.units), traffic, best]
+        let traffic = weight(experiment, arm, is_partly_shipped)
+            .map_or_else(|| "Set by the flag".to_owned(), text::share);
+        let best = html! {
+            @if let Some(best) = arm.probability_best {
+                (chart::meter(best, &text::probability(best)))
+            }
+        };
+        row![
+            chart::swatch(index, &cx.variant_name(&arm.variant)),
+            text::count(arm.units),
+            traffic,
+            best
+        ]
     });
 
     let result = fallback::of_analysis(analysis);
@@ -36,31 +46,59 @@ pub async fn show(
     let breakdown = cx.url(&format!("experiments/{}/explore", cx.key()));
     Ok(html! {
         (effects::summary(&cx.names, &result, outcome(cx, experiment, &result, ship_limit)))
-        @if analysis.stale { p.banner.warning { "This node cannot reach the leader, so these results may be out of date." } }
+        @if analysis.stale {
+            p.banner.warning { "This node cannot reach the leader, so these results may be out of date." }
+        }
         (effects::details(cx, &result))
         @if result.enrolled_users > 0 && result.reading() != Reading::Blocked {
-            (cx.deferred(&format!("lift/{}", cx.key()), html! { a href=(breakdown) { "See the lift over time" } }))
+            (cx.deferred(&format!("lift/{}", cx.key()), html! {
+                a href=(breakdown) { "See the lift over time" }
+            }))
             (card("Segments", html! {
-                @if result.segments.is_empty() { p.muted { "So far, the data show no group of users that responds differently." } } @else {
-                    ul.bullets { @for segment in &result.segments { li {
-                        (ui::prose(&segment.text))
-                        @if !segment.command.is_empty() { (ui::folded("A command that ends the experiment, and tests only those users", ui::command(&segment.command))) }
-                    } } }
-                    small { "These were found by searching. Confirm one with a new experiment before acting on it." }
+                @if result.segments.is_empty() {
+                    p.muted { "So far, the data show no group of users that responds differently." }
+                } @else {
+                    ul.bullets {
+                        @for segment in &result.segments {
+                            li {
+                                (ui::prose(&segment.text))
+                                @if !segment.command.is_empty() {
+                                    (ui::folded("A command that ends the experiment, and tests only those users", ui::command(&segment.command)))
+                                }
+                            }
+                        }
+                    }
+                    small {
+                        "These were found by searching. Confirm one with a new experiment before acting on it."
+                    }
                 }
                 p { a href=(breakdown) { "Break the result down by country, platform or another attribute" } }
             }))
         }
-        @if is_bandit { (over_time::traffic(cx, experiment, current, is_partly_shipped).await?) }
-        @if let Some(status) = &current.bandit { (policy::show(cx, experiment, status, is_early)) }
+        @if is_bandit {
+            (over_time::traffic(cx, experiment, current, is_partly_shipped).await?)
+        }
+        @if let Some(status) = &current.bandit {
+            (policy::show(cx, experiment, status, is_early))
+        }
         (super::conclusion::show(cx, current.conclusion.as_ref()))
         (phases::show(cx, &analysis.earlier_phases))
         (card("Variants", html! {
             @let best = if is_early { "Chance of being best, early result" } else { "Chance of being best" };
             (table(["Variant", "#Users", "#Assigned share", best].get(..3 + usize::from(is_bandit)).unwrap_or_default(), arms, ""))
-            @for exclusion in &experiment.exclusions { p { (ui::prose(&automation::exclusion(exclusion))) } }
-            @if experiment.state() == State::Running && experiment.policy() != v1::experiment::Policy::Fixed { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !says(&result, reason)))) } }
-            @if !current.last_decision.is_empty() { p { a href=(cx.url_with("activity", &[("q", &experiment.flag)])) { "See all decisions on this flag" } } }
+            @for exclusion in &experiment.exclusions {
+                p { (ui::prose(&automation::exclusion(exclusion))) }
+            }
+            @if experiment.state() == State::Running && experiment.policy() != v1::experiment::Policy::Fixed {
+                div.muted {
+                    (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !says(&result, reason))))
+                }
+            }
+            @if !current.last_decision.is_empty() {
+                p {
+                    a href=(cx.url_with("activity", &[("q", &experiment.flag)])) { "See all decisions on this flag" }
+                }
+            }
         }))
     })
 }
@@ -91,12 +129,20 @@ fn outcome(
     html! {
         @match (experiment.state(), experiment.shipped_variant.as_str()) {
             (State::Stopped, "") => p { strong { "Ended without shipping." } },
-            (State::Stopped, shipped) => p { strong { "Shipped " (cx.variant_name(shipped)) "." } " " (flag("See the flag")) },
-            (State::Tripped, _) => p { strong { "Rolled back to the safe variant." } " " (flag("See why, and resume the flag")) },
+            (State::Stopped, shipped) => p {
+                strong { "Shipped " (cx.variant_name(shipped)) "." } " " (flag("See the flag"))
+            },
+            (State::Tripped, _) => p {
+                strong { "Rolled back to the safe variant." } " " (flag("See why, and resume the flag"))
+            },
             _ if is_warned("flag_obstacle") => p { (flag("Edit the flag")) },
             _ => {},
         }
-        @if shipping::is_model_shipped(experiment) { (shipping::model_note(experiment)) }
-        @if let Some(point) = ship_limit.filter(|_| !is_warned("partly_shipped")) { p { (shipping::sentence(point)) } }
+        @if shipping::is_model_shipped(experiment) {
+            (shipping::model_note(experiment))
+        }
+        @if let Some(point) = ship_limit.filter(|_| !is_warned("partly_shipped")) {
+            p { (shipping::sentence(point)) }
+        }
     }
 }

@@ -12,9 +12,11 @@ pub fn show(
 ) -> Markup {
     let search = analysis.segments.clone().unwrap_or_default();
     let rows = search.findings.iter().map(|finding| {
-        let segment = html! { @for condition in &finding.conditions {
-            (ui::chip(&format!("{} = {}", condition.attribute, if condition.value.is_empty() { "(not set)" } else { &condition.value }))) " "
-        } };
+        let segment = html! {
+            @for condition in &finding.conditions {
+                (ui::chip(&format!("{} = {}", condition.attribute, if condition.value.is_empty() { "(not set)" } else { &condition.value }))) " "
+            }
+        };
         let p_value = featureops_text::internal::result::p_text(finding.adjusted_p_value);
         row![segment, cx.variant_name(&finding.variant), text::percent(finding.share), difference(finding.effect), difference(finding.others_effect), p_value]
     });
@@ -28,14 +30,24 @@ pub fn show(
     card(
         "Where the effect differs",
         html! {
-            @if let Some(first) = search.findings.first() { p { (segment_text(&search, first, &conditions_text(first))) } }
-            @if let Some(warning) = segments_warning(analysis) { p { (warning) } }
-            @if search.units > 0 { p.muted {
-                (text::plural(search.candidates, "segment")) " tested on " (text::plural(search.units, "sampled user")) ". Effects are absolute changes in "
-                (cx.metric_name(&search.metric)) ". Confirm a finding with a new experiment before acting on it."
-            } }
+            @if let Some(first) = search.findings.first() {
+                p { (segment_text(&search, first, &conditions_text(first))) }
+            }
+            @if let Some(warning) = segments_warning(analysis) {
+                p { (warning) }
+            }
+            @if search.units > 0 {
+                p.muted {
+                    (text::plural(search.candidates, "segment")) " tested on "
+                    (text::plural(search.units, "sampled user")) ". Effects are absolute changes in "
+                    (cx.metric_name(&search.metric))
+                    ". Confirm a finding with a new experiment before acting on it."
+                }
+            }
             (table(&["Segment", "Variant", "#Users", "#Effect", "#Effect on others", "#p-value"], rows, empty))
-            @if !search.findings.is_empty() { (ui::csv_download("segments", &sheet::of_segments(&search))) }
+            @if !search.findings.is_empty() {
+                (ui::csv_download("segments", &sheet::of_segments(&search)))
+            }
         },
     )
 }

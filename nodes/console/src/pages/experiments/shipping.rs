@@ -60,12 +60,16 @@ pub async fn proposed_result(
 /// What speaks against shipping the variant. Empty if nothing does.
 pub fn caution(cx: &Context, result: &v1::ExperimentResult, variant: &str) -> Markup {
     let variant = &cx.variant_name(variant);
-    html! { @if let Some(caution) = format::caution(&cx.names.in_result(result), variant) {
-        section.banner.warning {
-            h3 { (format::reading_title(caution.reading)) ": " (ui::chip(variant)) }
-            @for line in &caution.lines { p { (ui::prose(line)) } }
+    html! {
+        @if let Some(caution) = format::caution(&cx.names.in_result(result), variant) {
+            section.banner.warning {
+                h3 { (format::reading_title(caution.reading)) ": " (ui::chip(variant)) }
+                @for line in &caution.lines {
+                    p { (ui::prose(line)) }
+                }
+            }
         }
-    } }
+    }
 }
 
 /// The cautions for the variants that a pending change ships.
@@ -85,7 +89,11 @@ pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup
             all.push(caution(cx, &result(cx, name).await?, variant));
         }
     }
-    Ok(html! { @for one in all { (one) } })
+    Ok(html! {
+        @for one in all {
+            (one)
+        }
+    })
 }
 
 pub fn notice(point: &Point) -> Markup {
@@ -131,10 +139,19 @@ pub fn dialog(
     });
 
     cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
-        p { @if winner.is_none() { "No variant has won yet. " } "Shipping ends the experiment for good." }
+        p {
+            @if winner.is_none() {
+                "No variant has won yet. "
+            }
+            "Shipping ends the experiment for good."
+        }
         (cx.field("winner", "Variant").required().select([("", "Choose…".to_owned())].into_iter().chain(choices)))
         // Without the script, all descriptions show. Each names its variant.
-        @for arm in &experiment.arms { div.stack data-when="winner" data-equals=(arm.variant) { (description(cx, experiment, result, check, &arm.variant)) } }
+        @for arm in &experiment.arms {
+            div.stack data-when="winner" data-equals=(arm.variant) {
+                (description(cx, experiment, result, check, &arm.variant))
+            }
+        }
         (super::change::reason(cx))
     })
 }
@@ -159,14 +176,27 @@ fn description(
     let caution = caution(cx, result, variant);
 
     html! {
-        @if variant == PERSONALIZED_ARM && experiment.bandit.iter().any(v1::BanditSettings::is_contextual) { (model_note(experiment)) }
-        @else { p { strong { (cx.variant_name(variant)) } " becomes the flag's default. The flag's rules and overrides stay." } }
-        @if is_control { p { "This is the control, so the variants under test reach nobody any more." } }
+        @if variant == PERSONALIZED_ARM && experiment.bandit.iter().any(v1::BanditSettings::is_contextual) {
+            (model_note(experiment))
+        } @else {
+            p {
+                strong { (cx.variant_name(variant)) }
+                " becomes the flag's default. The flag's rules and overrides stay."
+            }
+        }
+        @if is_control {
+            p { "This is the control, so the variants under test reach nobody any more." }
+        }
         @if let Some(row) = measured.filter(|_| caution.0.is_empty()) {
-            p { (ui::reading(row.reading)) " " (cx.metric_name(&experiment.primary_metric)) " changed by " (row.lift) " (" (row.interval) ")." }
+            p {
+                (ui::reading(row.reading)) " " (cx.metric_name(&experiment.primary_metric)) " changed by "
+                (row.lift) " (" (row.interval) ")."
+            }
         }
         (caution)
-        @if let Some(point) = ship_point(check, variant) { (notice(point)) }
+        @if let Some(point) = ship_point(check, variant) {
+            (notice(point))
+        }
     }
 }
 
@@ -180,8 +210,15 @@ pub fn is_model_shipped(experiment: &v1::Experiment) -> bool {
 
 /// What shipping a contextual bandit's model means. Empty for other experiments.
 pub fn model_note(experiment: &v1::Experiment) -> Markup {
-    html! { @if let Some(bandit) = experiment.bandit.as_ref().filter(|bandit| bandit.is_contextual()) { p {
-        "Shipping " (ui::chip(PERSONALIZED_ARM)) " adds the learned rules after the flag's own, and leaves its default as it is. The flag's history can revert that."
-        @if bandit.algorithm() == Algorithm::Linucb { " The rules only approximate the model, so their lift can differ from the measured one." }
-    } } }
+    html! {
+        @if let Some(bandit) = experiment.bandit.as_ref().filter(|bandit| bandit.is_contextual()) {
+            p {
+                "Shipping " (ui::chip(PERSONALIZED_ARM))
+                " adds the learned rules after the flag's own, and leaves its default as it is. The flag's history can revert that."
+                @if bandit.algorithm() == Algorithm::Linucb {
+                    " The rules only approximate the model, so their lift can differ from the measured one."
+                }
+            }
+        }
+    }
 }

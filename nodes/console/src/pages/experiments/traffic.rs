@@ -9,18 +9,26 @@ pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Markup {
     };
     html! {
         (cx.confirm("weights", "Set split", "", html! {
-            div.fields { @for (index, (variant, weight)) in allocation.variants.iter().zip(&allocation.weights_basis_points).enumerate() {
-                (cx.field(&format!("weight{index}"), &format!("{} (%)", cx.variant_name(variant))).kind("number").initial(text::percent_field(*weight)).required())
-            } }
+            div.fields {
+                @for (index, (variant, weight)) in allocation.variants.iter().zip(&allocation.weights_basis_points).enumerate() {
+                    (cx.field(&format!("weight{index}"), &format!("{} (%)", cx.variant_name(variant))).kind("number").initial(text::percent_field(*weight)).required())
+                }
+            }
             (ui::field_error(cx.error_of("weight")))
-            @if cx.has_changes() { (cx.checkbox("new_users_only", "on", "Only for new users", true)) }
-            p.muted { "If users who have joined are moved too, the results start again. A variant with 0% stays out until you give it a share again." }
+            @if cx.has_changes() {
+                (cx.checkbox("new_users_only", "on", "Only for new users", true))
+            }
+            p.muted {
+                "If users who have joined are moved too, the results start again. A variant with 0% stays out until you give it a share again."
+            }
             (change::reason(cx))
         }))
-        @if !experiment.layer.is_empty() { (cx.confirm("layer", "Set share of layer", "", html! {
-            (cx.field("share", &format!("Share of {} (%)", experiment.layer)).kind("number").initial(text::percent_field(experiment.layer_share_basis_points)).required())
-            (change::reason(cx))
-        })) }
+        @if !experiment.layer.is_empty() {
+            (cx.confirm("layer", "Set share of layer", "", html! {
+                (cx.field("share", &format!("Share of {} (%)", experiment.layer)).kind("number").initial(text::percent_field(experiment.layer_share_basis_points)).required())
+                (change::reason(cx))
+            }))
+        }
     }
 }
 

@@ -34,20 +34,26 @@ pub fn show(
         .map(|arm| (&arm.variant, cx.variant_name(&arm.variant)));
 
     html! {
-        @if let Some(found) = &uplift.report { (report(cx, experiment, found, format)) }
+        @if let Some(found) = &uplift.report {
+            (report(cx, experiment, found, format))
+        }
         (card("Find out whom a variant helps", html! {
             @if let Some(run) = uplift.run.as_ref().filter(|run| run.state() != v1::training_run::State::Promoted) {
                 p { (ui::state(run.state().as_str_name())) " " (run.message) }
             }
-            (cx.post(html! { fieldset.stack disabled[!cx.may(Role::Edit)] {
-                p.muted { "A model looks at all recorded attributes together, such as country and platform. Training it does not change traffic." }
-                div.fields {
-                    (cx.field("treatment", "Variant").select(treatments))
-                    (cx.field("groups", "Check fairness across").hint("Attributes, separated by commas."))
-                    (cx.field("cost", "Cost per user who gets it").kind("number").hint("In the unit of the primary metric."))
+            (cx.post(html! {
+                fieldset.stack disabled[!cx.may(Role::Edit)] {
+                    p.muted {
+                        "A model looks at all recorded attributes together, such as country and platform. Training it does not change traffic."
+                    }
+                    div.fields {
+                        (cx.field("treatment", "Variant").select(treatments))
+                        (cx.field("groups", "Check fairness across").hint("Attributes, separated by commas."))
+                        (cx.field("cost", "Cost per user who gets it").kind("number").hint("In the unit of the primary metric."))
+                    }
+                    div.actions { (submit("train", "Train model", "")) }
                 }
-                div.actions { (submit("train", "Train model", "")) }
-            } }))
+            }))
         }))
     }
 }
@@ -69,7 +75,13 @@ pub async fn train(cx: &Context) -> Result<Outcome> {
 }
 
 fn rules(suggested: &[v1::Rule]) -> Markup {
-    html! { ol.bullets { @for rule in suggested { li { (text::sentence(&words::rule(rule))) } } } }
+    html! {
+        ol.bullets {
+            @for rule in suggested {
+                li { (text::sentence(&words::rule(rule))) }
+            }
+        }
+    }
 }
 
 fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rule]) -> Markup {
@@ -78,16 +90,26 @@ fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rul
         ..Default::default()
     };
 
-    html! { @if cx.may(Role::Edit) && experiment.external.is_none() { (cx.confirm("target", "Serve these rules", "primary", html! {
-        (ui::hidden_message("rules", &reviewed))
-        p {
-            @if experiment.end_time.is_none() { "The experiment ends for good. " }
-            "These rules are added after the flag's own. The flag's history can revert that."
+    html! {
+        @if cx.may(Role::Edit) && experiment.external.is_none() {
+            (cx.confirm("target", "Serve these rules", "primary", html! {
+                (ui::hidden_message("rules", &reviewed))
+                p {
+                    @if experiment.end_time.is_none() {
+                        "The experiment ends for good. "
+                    }
+                    "These rules are added after the flag's own. The flag's history can revert that."
+                }
+                (rules(suggested))
+                @if !experiment.audience.is_empty() {
+                    p {
+                        "They apply only to the experiment's audience, the segment " (experiment.audience) "."
+                    }
+                }
+                (change::reason(cx))
+            }))
         }
-        (rules(suggested))
-        @if !experiment.audience.is_empty() { p { "They apply only to the experiment's audience, the segment " (experiment.audience) "." } }
-        (change::reason(cx))
-    })) } }
+    }
 }
 
 /// Adds the rules that the dialog showed to the flag, and ends the experiment.
@@ -157,7 +179,10 @@ fn report(
     });
 
     html! {
-        (ui::banner(Tone::Info, title, html! { p { (report.summary) } (ui::method_notes("About this model", &report.notes)) }))
+        (ui::banner(Tone::Info, title, html! {
+            p { (report.summary) }
+            (ui::method_notes("About this model", &report.notes))
+        }))
         (card(&format!("Effect of {} on {}", cx.variant_name(&report.treatment), cx.metric_name(&report.outcome)), html! {
             dl.facts {
                 (fact("Users", text::count(report.users.into())))
@@ -168,21 +193,32 @@ fn report(
             details.more.method {
                 summary { "Show the model's score" }
                 p {
-                    "The Qini coefficient is " (text::estimate([report.qini_lower, report.qini, report.qini_upper], text::number))
+                    "The Qini coefficient is "
+                    (text::estimate([report.qini_lower, report.qini, report.qini_upper], text::number))
                     ". It says how well the model ranks users by their effect, where 0 is chance."
                 }
             }
             (ui::csv_download("uplift", &featureops_text::internal::sheet::of_uplift(report)))
         }))
-        @if report.heterogeneity { (card("Whom to target", html! {
-            (groups("Segment", &report.segments, format))
-            @if !report.rules.is_empty() { h3 { "Suggested rules" } (rules(&report.rules)) div.actions { (target_button(cx, experiment, &report.rules)) } }
-            (table(&["Trait", "#Most responsive fifth", "#Others"], traits, ""))
-        })) }
-        @for fairness in &report.fairness { (card(&format!("Fairness by {}", fairness.attribute), html! {
-            @for warning in &fairness.warnings { p.banner.warning { (warning) } }
-            (groups("Group", &fairness.groups, format))
-        })) }
+        @if report.heterogeneity {
+            (card("Whom to target", html! {
+                (groups("Segment", &report.segments, format))
+                @if !report.rules.is_empty() {
+                    h3 { "Suggested rules" }
+                    (rules(&report.rules))
+                    div.actions { (target_button(cx, experiment, &report.rules)) }
+                }
+                (table(&["Trait", "#Most responsive fifth", "#Others"], traits, ""))
+            }))
+        }
+        @for fairness in &report.fairness {
+            (card(&format!("Fairness by {}", fairness.attribute), html! {
+                @for warning in &fairness.warnings {
+                    p.banner.warning { (warning) }
+                }
+                (groups("Group", &fairness.groups, format))
+            }))
+        }
     }
 }
 

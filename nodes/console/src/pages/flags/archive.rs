@@ -22,10 +22,19 @@ pub async fn button(cx: &Context, flag: &v1::Flag, style: &str) -> Result<Markup
     Ok(cx.confirm("archive", "Archive flag", style, html! {
         (hidden("etag", &flag.etag))
         @if usage.evaluations > 0 {
-            p.banner.warning { "It is still in use: " (text::plural(usage.evaluations, "evaluation")) " in the last 7 days, the latest " (cx.time(usage.last_use_time)) "." }
-        } @else { p { "No single evaluations were counted in the last 7 days." } }
-        @if usage.hidden_clients { p { "Some clients read all flags at once, so they may use it without being counted." } }
-        p { "Clients get the error \"flag not found\" and use the fallback value in their code. You can restore the flag later." }
+            p.banner.warning {
+                "It is still in use: " (text::plural(usage.evaluations, "evaluation"))
+                " in the last 7 days, the latest " (cx.time(usage.last_use_time)) "."
+            }
+        } @else {
+            p { "No single evaluations were counted in the last 7 days." }
+        }
+        @if usage.hidden_clients {
+            p { "Some clients read all flags at once, so they may use it without being counted." }
+        }
+        p {
+            "Clients get the error \"flag not found\" and use the fallback value in their code. You can restore the flag later."
+        }
         (change::reason(cx))
     }))
 }
@@ -42,13 +51,15 @@ pub async fn restore_button(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         .filter(|version| version.change != ChangeKind::Archive)
         .find_map(|version| Some((version.flag_version, version.definition.as_ref()?)));
 
-    Ok(
-        html! { @if let Some((number, definition)) = last.filter(|_| cx.may(Role::Edit)) { (cx.confirm("revert", "Restore", "primary", html! {
-            (hidden("version", &number.to_string()))
-            (hidden("etag", &flag.etag))
-            p { "The flag serves again as it did before it was archived:" }
-            div { (super::list::serving(cx, definition)) }
-            (change::reason(cx))
-        })) } },
-    )
+    Ok(html! {
+        @if let Some((number, definition)) = last.filter(|_| cx.may(Role::Edit)) {
+            (cx.confirm("revert", "Restore", "primary", html! {
+                (hidden("version", &number.to_string()))
+                (hidden("etag", &flag.etag))
+                p { "The flag serves again as it did before it was archived:" }
+                div { (super::list::serving(cx, definition)) }
+                (change::reason(cx))
+            }))
+        }
+    })
 }

@@ -92,10 +92,22 @@ async fn still_used(cx: &Context) -> Result<Markup> {
         used.extend(usage.filter(|usage| usage.evaluations > 0));
     }
     Ok(html! {
-        @if !used.is_empty() { (ui::banner(Tone::Warning, "Remove these from your code first", html! { ul.bullets { @for usage in &used {
-            li { (ui::chip(key_of(&usage.flag))) " had " (text::plural(usage.evaluations, "evaluation")) " in the last " (USAGE_DAYS) " days." }
-        } } })) }
-        @if is_partial { p.muted { "Some clients read all flags at once, so they may use these without being counted." } }
+        @if !used.is_empty() {
+            (ui::banner(Tone::Warning, "Remove these from your code first", html! {
+                ul.bullets {
+                    @for usage in &used {
+                        li {
+                            (ui::chip(key_of(&usage.flag))) " had "
+                            (text::plural(usage.evaluations, "evaluation")) " in the last " (USAGE_DAYS)
+                            " days."
+                        }
+                    }
+                }
+            }))
+        }
+        @if is_partial {
+            p.muted { "Some clients read all flags at once, so they may use these without being counted." }
+        }
     })
 }
 
@@ -106,10 +118,17 @@ async fn review(cx: &Context) -> Result<Markup> {
         "untag" => ("Untag", html! {}),
         _ => ("Tag", html! {}),
     };
-    let title = html! { (label) " " (text::plural(preview.operations.len() as u64, "flag")) " in " (ui::environment(&cx.environment)) };
+    let title = html! {
+        (label) " " (text::plural(preview.operations.len() as u64, "flag")) " in "
+        (ui::environment(&cx.environment))
+    };
     Ok(cx.post(html! {
-        @for key in selected(cx)? { (hidden(SELECTED, key)) }
-        @for name in ["do", "tags"] { (hidden(name, cx.form.raw(name))) }
+        @for key in selected(cx)? {
+            (hidden(SELECTED, key))
+        }
+        @for name in ["do", "tags"] {
+            (hidden(name, cx.form.raw(name)))
+        }
         (change::confirmation(cx, &preview, title, &format!("{label} flags"), false, more))
     }))
 }

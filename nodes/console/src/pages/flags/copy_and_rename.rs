@@ -8,19 +8,30 @@ use crate::pages::changes::{self};
 use crate::pages::prelude::*;
 
 pub fn show(cx: &Context, flag: &v1::Flag) -> Markup {
-    html! { @if !flag.archived && cx.may_request(&cx.environment) { (card("Copy and rename", html! { div.actions {
-        (cx.confirm("duplicate", "Duplicate flag", "", html! {
-            p { "The copy has the same variants and rules, and is off. Its percentages choose other users." }
-            (cx.field("new_key", "Key of the copy").required())
-            (changes::submit::reason(cx))
-        }))
-        (cx.confirm("rename", "Rename a variant", "", html! { (hidden("etag", &flag.etag))
-            p { "Users keep their values. Code that reads the variant's name gets the new one, and past usage stays under the old one." }
-            (cx.field("old_name", "Variant to rename").select(flag.variants.keys().map(|name| (name, names::of_variant(flag, name)))))
-            (cx.field("new_name", "New name").required())
-            (changes::submit::reason(cx))
-        }))
-    } })) } }
+    html! {
+        @if !flag.archived && cx.may_request(&cx.environment) {
+            (card("Copy and rename", html! {
+                div.actions {
+                    (cx.confirm("duplicate", "Duplicate flag", "", html! {
+                        p {
+                            "The copy has the same variants and rules, and is off. Its percentages choose other users."
+                        }
+                        (cx.field("new_key", "Key of the copy").required())
+                        (changes::submit::reason(cx))
+                    }))
+                    (cx.confirm("rename", "Rename a variant", "", html! {
+                        (hidden("etag", &flag.etag))
+                        p {
+                            "Users keep their values. Code that reads the variant's name gets the new one, and past usage stays under the old one."
+                        }
+                        (cx.field("old_name", "Variant to rename").select(flag.variants.keys().map(|name| (name, names::of_variant(flag, name)))))
+                        (cx.field("new_name", "New name").required())
+                        (changes::submit::reason(cx))
+                    }))
+                }
+            }))
+        }
+    }
 }
 
 pub async fn duplicate(cx: &Context) -> Result<Outcome> {

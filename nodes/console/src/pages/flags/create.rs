@@ -35,14 +35,22 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (cx.field("type", "Type").select(types.map(|(kind, label)| (kind as i32, label))))
             (cx.field("purpose", "Purpose").select(PURPOSES))
         }
-        div.stack data-when="type" data-is="2 3 4" { (variant_fields(cx, variants, "The first is the default and the safe variant.")) }
-        div.fields { (cx.field("owner", "Owner").example("payments")) (cx.field("tags", "Tags").example("web, checkout")) }
+        div.stack data-when="type" data-is="2 3 4" {
+            (variant_fields(cx, variants, "The first is the default and the safe variant."))
+        }
+        div.fields {
+            (cx.field("owner", "Owner").example("payments"))
+            (cx.field("tags", "Tags").example("web, checkout"))
+        }
         (crate::pages::teams::field(cx, &teams, "Team", "Yours, if you are in one", ""))
         (super::settings::client_field(cx, false))
         @if let others @ [_, ..] = editable_others(cx).as_slice() {
             (cx.checkbox("everywhere", "on", &format!("Also create it in {}", others.join(", ")), true))
         }
-        div.actions { (submit("create", "Create flag", "primary")) a.button data-discard href=(cx.url("flags")) { "Cancel" } }
+        div.actions {
+            (submit("create", "Create flag", "primary"))
+            a.button data-discard href=(cx.url("flags")) { "Cancel" }
+        }
     });
 
     Ok(

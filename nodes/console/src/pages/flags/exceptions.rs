@@ -129,10 +129,15 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         @if !forced.is_empty() {
             @let typed = if cx.is_editing() { overrides(&cx.form).ok() } else { Some(flag.forced.clone()) };
             (editable(cx, is_edited("add-override", typed.as_ref() == Some(&flag.forced)), overrides_line(flag, &typed.unwrap_or_default()), html! {
-                p.muted { "These users get a variant whatever the rules say, and take part in no experiment. Separate keys with commas or lines." }
+                p.muted {
+                    "These users get a variant whatever the rules say, and take part in no experiment. Separate keys with commas or lines."
+                }
                 @for (variant, users) in &forced {
                     (hidden("forced_variant", variant))
-                    label.field { span { "Always " (variant) " for" } textarea name="forced" rows="1" { (ui::area_text(users)) } }
+                    label.field {
+                        span { "Always " (variant) " for" }
+                        textarea name="forced" rows="1" { (ui::area_text(users)) }
+                    }
                 }
                 (ui::field_error(cx.error_of("forced")))
             }))
@@ -140,12 +145,19 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         @if !required.is_empty() {
             @let is_same = prerequisites(&cx.form).is_ok_and(|typed| typed == flag.prerequisites);
             (editable(cx, is_edited("add-prerequisite", is_same), prerequisites_line(flag, &required), html! {
-                p.muted { "Users for whom one of these does not hold get the default variant. Clear a flag to remove it." }
+                p.muted {
+                    "Users for whom one of these does not hold get the default variant. Clear a flag to remove it."
+                }
                 (ui::suggestions("flags", others.iter().map(|other| key_of(&other.name)).filter(|key| *key != cx.key())))
-                @for (key, variants) in &required { div.fields {
-                    label.field { span { "Required flag" } input name="required_flag" value=(key) list="flags" autocomplete="off"; }
-                    label.field { span { "Must serve" } input name="required_variants" value=(variants); }
-                } }
+                @for (key, variants) in &required {
+                    div.fields {
+                        label.field {
+                            span { "Required flag" }
+                            input name="required_flag" value=(key) list="flags" autocomplete="off";
+                        }
+                        label.field { span { "Must serve" } input name="required_variants" value=(variants); }
+                    }
+                }
                 (ui::field_error(cx.error_of("prerequisites")))
             }))
         }
@@ -156,19 +168,38 @@ fn overrides_line(flag: &v1::Flag, forced: &BTreeMap<String, String>) -> Markup 
     let named: Vec<&str> = forced.keys().take(NAMED_MAX).map(String::as_str).collect();
     let who = html! {
         strong { (text::plural(forced.len() as u64, "listed user")) }
-        small { (named.join(", ")) @if forced.len() > NAMED_MAX { " and others" } }
+        small {
+            (named.join(", "))
+            @if forced.len() > NAMED_MAX {
+                " and others"
+            }
+        }
     };
-    let gets = html! { @for variant in flag.variants.keys() {
-        @let users = forced.values().filter(|forced_variant| *forced_variant == variant).count();
-        @if users > 0 { (sentences::variant(flag, variant)) @if users < forced.len() { " (" (users) ") " } }
-    } };
+    let gets = html! {
+        @for variant in flag.variants.keys() {
+            @let users = forced.values().filter(|forced_variant| *forced_variant == variant).count();
+            @if users > 0 {
+                (sentences::variant(flag, variant))
+                @if users < forced.len() {
+                    " (" (users) ") "
+                }
+            }
+        }
+    };
     sentences::line("", who, gets)
 }
 
 fn prerequisites_line(flag: &v1::Flag, required: &[(String, String)]) -> Markup {
-    let who = html! { @for (index, (key, variants)) in required.iter().enumerate() {
-        @if index == 0 { "Unless " } @else { " and " } strong { (key) " serves " (variants) }
-    } };
+    let who = html! {
+        @for (index, (key, variants)) in required.iter().enumerate() {
+            @if index == 0 {
+                "Unless "
+            } @else {
+                " and "
+            }
+            strong { (key) " serves " (variants) }
+        }
+    };
     sentences::line("", who, sentences::variant(flag, flag.default_variant()))
 }
 
@@ -179,7 +210,9 @@ pub fn buttons(cx: &Context, flag: &v1::Flag) -> Markup {
         !flag.forced.is_empty()
     };
     html! {
-        @if !has_overrides && cx.action() != "add-override" { (submit("add-override", "+ Override users", "quiet")) }
+        @if !has_overrides && cx.action() != "add-override" {
+            (submit("add-override", "+ Override users", "quiet"))
+        }
         (submit("add-prerequisite", "+ Add prerequisite", "quiet"))
     }
 }

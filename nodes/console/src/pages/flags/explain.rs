@@ -154,11 +154,14 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             p { (cause(&flag, &response.steps, &evaluation)) }
             @if let Some(first) = missing.first() {
                 p.banner.warning {
-                    "The flag's rules read " (missing.join(" and ")) ", which you did not enter. featureops does not look users up, so the real user may get another variant. "
+                    "The flag's rules read " (missing.join(" and "))
+                    ", which you did not enter. featureops does not look users up, so the real user may get another variant. "
                     "Add a line such as " (ui::chip(&format!("{first} = …"))) " under Attributes."
                 }
             }
-            dl.facts { (fact("Value", ui::chip(&evaluation.value.as_ref().map(text::value_text).unwrap_or_default()))) }
+            dl.facts {
+                (fact("Value", ui::chip(&evaluation.value.as_ref().map(text::value_text).unwrap_or_default())))
+            }
             (ui::method("Every step of the evaluation", table(&["Step", "Finding", "Matched"], steps, "")))
         },
     )))

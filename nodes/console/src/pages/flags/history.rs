@@ -33,41 +33,82 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         change.needs_approval || change.apply_time.is_some() || !change.reason.is_empty()
     });
     let rows = Cut::new(notable, REQUESTS_MAX).map(|change| {
-        let reviewer = html! { @if change.reviewer.is_some() { (ui::titled(text::author(change.reviewer.as_ref()), &change.comment)) } };
-        let author = ui::titled(text::author(change.author.as_ref()), cx.time(change.create_time));
-        row![ui::titled(changes::link(cx, change), &change.reason), changes::badge(change), author, reviewer]
+        let reviewer = html! {
+            @if change.reviewer.is_some() {
+                (ui::titled(text::author(change.reviewer.as_ref()), &change.comment))
+            }
+        };
+        let author = ui::titled(
+            text::author(change.author.as_ref()),
+            cx.time(change.create_time),
+        );
+        row![
+            ui::titled(changes::link(cx, change), &change.reason),
+            changes::badge(change),
+            author,
+            reviewer
+        ]
     });
 
     let (rows, older_requests) = rows.into_parts();
     let oldest = versions.last().map_or(1, |version| version.flag_version);
     let timeline = card(
         "",
-        html! { ol.timeline { @for (index, version) in versions.iter().enumerate() { li {
-            div.heading {
-                div {
-                    strong { "Version " (version.flag_version) } " " (ui::state(if version.schedule.is_empty() { &version.change } else { "scheduled" }))
-                    small {
-                        (text::author(version.principal.as_ref())) ", " (cx.time(version.time))
-                        @if version.approver.is_some() { " · approved by " (text::author(version.approver.as_ref())) }
-                        @if !version.description.is_empty() { " · " (ui::linked(&version.description)) }
-                        @if !version.decision.is_empty() { " · " a href=(cx.url_of("decisions", &version.decision)) { "Decision " (key_of(&version.decision)) } }
+        html! {
+            ol.timeline {
+                @for (index, version) in versions.iter().enumerate() {
+                    li {
+                        div.heading {
+                            div {
+                                strong { "Version " (version.flag_version) } " "
+                                (ui::state(if version.schedule.is_empty() { &version.change } else { "scheduled" }))
+                                small {
+                                    (text::author(version.principal.as_ref())) ", " (cx.time(version.time))
+                                    @if version.approver.is_some() {
+                                        " · approved by " (text::author(version.approver.as_ref()))
+                                    }
+                                    @if !version.description.is_empty() {
+                                        " · " (ui::linked(&version.description))
+                                    }
+                                    @if !version.decision.is_empty() {
+                                        " · "
+                                        a href=(cx.url_of("decisions", &version.decision)) {
+                                            "Decision " (key_of(&version.decision))
+                                        }
+                                    }
+                                }
+                            }
+                            (restore(cx, flag, version))
+                        }
+                        @if let Some(definition) = &version.definition {
+                            (ui::diff(&diff(before(index), definition)))
+                        }
                     }
                 }
-                (restore(cx, flag, version))
             }
-            @if let Some(definition) = &version.definition { (ui::diff(&diff(before(index), definition))) }
-        } } } },
+        },
     );
 
     Ok(html! {
         (timeline)
-        @if oldest > 1 { p.muted {
-            "Versions before " (oldest) " are not kept. "
-            a href=(cx.url_with("activity/all", &[("q", cx.key())])) { "The audit log" } " has their changes."
-        } }
-        @if !rows.is_empty() { (card("Change requests", table(&["Change", "Status", "Requested by", "Reviewed by"], rows, ""))) }
-        @if older_requests > 0 { p.muted { "The table leaves out " (text::plural(older_requests as u64, "older change request")) "." } }
-        @if let Some(note) = dropped_changes_note(&requests) { p.muted { (note) } }
+        @if oldest > 1 {
+            p.muted {
+                "Versions before " (oldest) " are not kept. "
+                a href=(cx.url_with("activity/all", &[("q", cx.key())])) { "The audit log" }
+                " has their changes."
+            }
+        }
+        @if !rows.is_empty() {
+            (card("Change requests", table(&["Change", "Status", "Requested by", "Reviewed by"], rows, "")))
+        }
+        @if older_requests > 0 {
+            p.muted {
+                "The table leaves out " (text::plural(older_requests as u64, "older change request")) "."
+            }
+        }
+        @if let Some(note) = dropped_changes_note(&requests) {
+            p.muted { (note) }
+        }
     })
 }
 
@@ -79,13 +120,17 @@ fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Ma
     let changes = definition
         .map(|definition| diff(Some(flag), definition))
         .filter(|changes| flag.archived || !changes.is_empty());
-    html! { @if let Some(changes) = changes {
-        (cx.confirm("revert", &format!("Revert to version {}", version.flag_version), "", html! {
-            (hidden("version", &version.flag_version.to_string()))
-            (hidden("etag", &flag.etag))
-            @if !cx.requires_approval { p { "This takes effect in " strong { (cx.environment) } " at once." } }
-            (ui::diff(&changes))
-            (crate::pages::changes::submit::reason(cx))
-        }))
-    } }
+    html! {
+        @if let Some(changes) = changes {
+            (cx.confirm("revert", &format!("Revert to version {}", version.flag_version), "", html! {
+                (hidden("version", &version.flag_version.to_string()))
+                (hidden("etag", &flag.etag))
+                @if !cx.requires_approval {
+                    p { "This takes effect in " strong { (cx.environment) } " at once." }
+                }
+                (ui::diff(&changes))
+                (crate::pages::changes::submit::reason(cx))
+            }))
+        }
+    }
 }

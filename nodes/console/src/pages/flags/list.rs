@@ -77,9 +77,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .await?;
 
     let choice = |name: &str, any: &str, values: &[String]| {
-        html! { @if !values.is_empty() { select name=(name) aria-label=(text::label(name)) {
-            (ui::options([("", any)].into_iter().chain(values.iter().map(|value| (value.as_str(), value.as_str()))), cx.form.raw(name)))
-        } } }
+        html! {
+            @if !values.is_empty() {
+                select name=(name) aria-label=(text::label(name)) {
+                    (ui::options([("", any)].into_iter().chain(values.iter().map(|value| (value.as_str(), value.as_str()))), cx.form.raw(name)))
+                }
+            }
+        }
     };
 
     let teams = crate::pages::teams::all(cx).await?;
@@ -92,29 +96,55 @@ pub async fn show(cx: &Context) -> Result<Page> {
     .skip(cx.caller.teams.is_empty().into());
 
     let controls = html! {
-        @if !teams.is_empty() { select name="team" aria-label="Team" {
-            (ui::options(kinds.chain(teams.iter().map(|team| (key_of(&team.name), key_of(&team.name)))), team_choice(cx)))
-        } }
+        @if !teams.is_empty() {
+            select name="team" aria-label="Team" {
+                (ui::options(kinds.chain(teams.iter().map(|team| (key_of(&team.name), key_of(&team.name)))), team_choice(cx)))
+            }
+        }
         (choice("owner", "Any owner", &found.owners))
         (choice("tag", "Any tag", &found.tags))
-        select name="sort" aria-label="Order" { (ui::options(ORDERS.map(|(order, label)| (order as i32, label)), cx.form.raw("sort"))) }
+        select name="sort" aria-label="Order" {
+            (ui::options(ORDERS.map(|(order, label)| (order as i32, label)), cx.form.raw("sort")))
+        }
     };
 
     let content = html! {
         (cx.search_with("Search by name, key, description, owner or tag", controls))
-        @if found.flags.is_empty() { (card("", empty(cx))) } @else { (selectable(cx, &found).await?) }
+        @if found.flags.is_empty() {
+            (card("", empty(cx)))
+        } @else {
+            (selectable(cx, &found).await?)
+        }
         (pager(cx, &found))
-        @if !found.elsewhere.is_empty() { p.muted {
-            "Only in other environments: "
-            @for (index, key) in found.elsewhere.iter().enumerate() { @if index > 0 { ", " } (cx.link("flags", key)) }
-            @if found.elsewhere.len() >= ELSEWHERE_MAX { ". There may be more, so narrow the search." }
-        } }
+        @if !found.elsewhere.is_empty() {
+            p.muted {
+                "Only in other environments: "
+                @for (index, key) in found.elsewhere.iter().enumerate() {
+                    @if index > 0 {
+                        ", "
+                    }
+                    (cx.link("flags", key))
+                }
+                @if found.elsewhere.len() >= ELSEWHERE_MAX {
+                    ". There may be more, so narrow the search."
+                }
+            }
+        }
     };
 
     Ok(Page::new("Flags", content)
-        .summary(format!("{} in {}", text::plural(found.total, "flag"), cx.environment))
+        .summary(format!(
+            "{} in {}",
+            text::plural(found.total, "flag"),
+            cx.environment
+        ))
         .tabs(cx.filters(&FILTERS.map(|(filter, label)| (filter.into(), label))))
-        .actions(html! { @if cx.may(Role::Edit) { a.button href=(cx.url("import")) { "Import" } } (create_button(cx, "flags", "Create flag")) })
+        .actions(html! {
+            @if cx.may(Role::Edit) {
+                a.button href=(cx.url("import")) { "Import" }
+            }
+            (create_button(cx, "flags", "Create flag"))
+        })
         .live())
 }
 
@@ -147,8 +177,12 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
         && cx.form.choice("filter") != Filter::Archived as i32;
     let coming = |key: &str| {
         html! {
-            @if let Some(next) = schedules.iter().find(|schedule| schedule.flag == key) { small { "Changes " (cx.time(next.time)) } }
-            @if requests.iter().any(|change| change.flags.iter().any(|changed_flag| changed_flag == key)) { small { "Awaiting approval" } }
+            @if let Some(next) = schedules.iter().find(|schedule| schedule.flag == key) {
+                small { "Changes " (cx.time(next.time)) }
+            }
+            @if requests.iter().any(|change| change.flags.iter().any(|changed_flag| changed_flag == key)) {
+                small { "Awaiting approval" }
+            }
         }
     };
 
@@ -156,17 +190,37 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
         let key = key_of(&flag.name);
         let status = |id: &&str| html! {
             @match summary.statuses.get(*id) {
-                Some(status) => div.status { (switch::toggle(cx, id, flag, status)) (super::served_badge(status, summary.served.get(*id).map(|variant| names::of_variant(flag, variant)).as_ref())) },
+                Some(status) => div.status {
+                    (switch::toggle(cx, id, flag, status))
+                    (super::served_badge(status, summary.served.get(*id).map(|variant| names::of_variant(flag, variant)).as_ref()))
+                },
                 None if *id == cx.environment => (super::status(cx, flag)),
                 None => a.muted href=(url_in(id, &format!("flags/{key}"), &[])) { "Not there" },
             }
-            @if *id == cx.environment { (coming(key)) }
+            @if *id == cx.environment {
+                (coming(key))
+            }
         };
 
-        let name = html! { div.selectable {
-            @if may_select { label.check { input type="checkbox" name=(bulk::SELECTED) value=(key) aria-label={ "Select " (key) }; } }
-            div { a.key href=(cx.url_of("flags", key)) { (names::of_flag(flag)) } @if !flag.display_name.is_empty() { " " (ui::chip(key)) } @for tag in flag.tags.iter().take(3) { " " span.tag { (tag) } } small.clipped { (flag.description) } }
-        } };
+        let name = html! {
+            div.selectable {
+                @if may_select {
+                    label.check {
+                        input type="checkbox" name=(bulk::SELECTED) value=(key) aria-label={ "Select " (key) };
+                    }
+                }
+                div {
+                    a.key href=(cx.url_of("flags", key)) { (names::of_flag(flag)) }
+                    @if !flag.display_name.is_empty() {
+                        " " (ui::chip(key))
+                    }
+                    @for tag in flag.tags.iter().take(3) {
+                        " " span.tag { (tag) }
+                    }
+                    small.clipped { (flag.description) }
+                }
+            }
+        };
 
         let last = row![usage(cx, summary), ui::titled(cx.time(flag.update_time), if flag.team.is_empty() { &flag.owner } else { &flag.team })];
         [name].into_iter().chain(environments.iter().map(status)).chain(last).collect()
@@ -179,28 +233,36 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
     ]
     .concat();
 
-    Ok(html! { form.stack data-sheet action="/console/bulk/flags" {
-        (hidden("env", &cx.environment))
-        (card("", table(&headings, rows, "")))
-        @if may_select { div.bulk {
-            button.quiet type="button" data-select-all data-needs-script hidden { "Select all" }
-            input name="tags" aria-label="Tag to add or remove" placeholder="Tag" autocomplete="off";
-            button name="do" value="tag" { "Add tag" }
-            button name="do" value="untag" { "Remove tag" }
-            button.danger name="do" value="archive" { "Archive" }
-        } }
-    } })
+    Ok(html! {
+        form.stack data-sheet action="/console/bulk/flags" {
+            (hidden("env", &cx.environment))
+            (card("", table(&headings, rows, "")))
+            @if may_select {
+                div.bulk {
+                    button.quiet type="button" data-select-all data-needs-script hidden { "Select all" }
+                    input name="tags" aria-label="Tag to add or remove" placeholder="Tag" autocomplete="off";
+                    button name="do" value="tag" { "Add tag" }
+                    button name="do" value="untag" { "Remove tag" }
+                    button.danger name="do" value="archive" { "Archive" }
+                }
+            }
+        }
+    })
 }
 
 fn usage(cx: &Context, summary: &Summary) -> Markup {
-    html! { @match &summary.usage {
-        None => (text::MISSING),
-        Some(usage) if usage.evaluations > 0 => (text::count(usage.evaluations)),
-        // Clients that read all flags at once may use it.
-        Some(usage) if usage.hidden_clients => span.muted { "None counted" },
-        Some(usage) if usage.last_use_time.is_some() => span.muted { "Last " (cx.time(usage.last_use_time)) },
-        Some(_) => span.muted { "None" },
-    } }
+    html! {
+        @match &summary.usage {
+            None => (text::MISSING),
+            Some(usage) if usage.evaluations > 0 => (text::count(usage.evaluations)),
+            // Clients that read all flags at once may use it.
+            Some(usage) if usage.hidden_clients => span.muted { "None counted" },
+            Some(usage) if usage.last_use_time.is_some() => span.muted {
+                "Last " (cx.time(usage.last_use_time))
+            },
+            Some(_) => span.muted { "None" },
+        }
+    }
 }
 
 fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Markup {
@@ -217,11 +279,21 @@ fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Markup {
             &[&kept[..], &[("skip", &skip.to_string())]].concat(),
         )
     };
-    html! { @if !found.flags.is_empty() && (first > 0 || end < found.total) { div.actions.end {
-        span.muted { (text::count(first + 1)) " to " (text::count(end)) " of " (text::count(found.total)) }
-        @if first > 0 { a.button href=(url(first.saturating_sub(PAGE_SIZE.unsigned_abs().into()))) rel="prev" { "Previous page" } }
-        @if end < found.total { a.button href=(url(end)) rel="next" { "Next page" } }
-    } } }
+    html! {
+        @if !found.flags.is_empty() && (first > 0 || end < found.total) {
+            div.actions.end {
+                span.muted {
+                    (text::count(first + 1)) " to " (text::count(end)) " of " (text::count(found.total))
+                }
+                @if first > 0 {
+                    a.button href=(url(first.saturating_sub(PAGE_SIZE.unsigned_abs().into()))) rel="prev" { "Previous page" }
+                }
+                @if end < found.total {
+                    a.button href=(url(end)) rel="next" { "Next page" }
+                }
+            }
+        }
+    }
 }
 
 /// What users get who match no rule's conditions, and how many rules serve others.
@@ -248,10 +320,26 @@ pub fn serving(cx: &Context, flag: &v1::Flag) -> Markup {
     html! {
         @match variants.as_slice() {
             [] => span.muted { "By JsonLogic targeting" },
-            [only] => { (ui::chip(only)) @if !has_exception { span.muted { " for everyone" } } }
+            [only] => {
+                (ui::chip(only))
+                @if !has_exception {
+                    span.muted { " for everyone" }
+                }
+            }
             _ => (chart::split(&variants, &weights)),
         }
-        @if targeted > 0 { small { "Unless " @if targeted == 1 { "its rule matches" } @else { "one of " (targeted) " rules matches" } } }
-        @for qualifier in &serving.qualifiers { small { (sentence(qualifier)) } }
+        @if targeted > 0 {
+            small {
+                "Unless "
+                @if targeted == 1 {
+                    "its rule matches"
+                } @else {
+                    "one of " (targeted) " rules matches"
+                }
+            }
+        }
+        @for qualifier in &serving.qualifiers {
+            small { (sentence(qualifier)) }
+        }
     }
 }

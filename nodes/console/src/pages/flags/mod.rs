@@ -65,15 +65,38 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let tabs = tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label));
     let content = html! {
-        @if is_foreign { p.muted { "You can read this flag. It belongs to " @if flag.team.is_empty() { "no team" } @else { "the team " (flag.team) } ", so you cannot change it." } }
+        @if is_foreign {
+            p.muted {
+                "You can read this flag. It belongs to "
+                @if flag.team.is_empty() {
+                    "no team"
+                } @else {
+                    "the team " (flag.team)
+                }
+                ", so you cannot change it."
+            }
+        }
         (warnings(cx, &flag).await?)
-        @if cx.segment(2).is_empty() { (rollout::show(cx, &flag).await?) (pending::show(cx).await?) }
+        @if cx.segment(2).is_empty() {
+            (rollout::show(cx, &flag).await?)
+            (pending::show(cx).await?)
+        }
         (content)
     };
 
     let page = Page::new(names::of_flag(&flag), content)
-        .status(html! { (status(cx, &flag)) @if !flag.team.is_empty() { " " span.tag title="Team" { (flag.team) } } })
-        .summary(html! { @if !flag.display_name.is_empty() { (ui::chip(cx.key())) " " } (flag.description) })
+        .status(html! {
+            (status(cx, &flag))
+            @if !flag.team.is_empty() {
+                " " span.tag title="Team" { (flag.team) }
+            }
+        })
+        .summary(html! {
+            @if !flag.display_name.is_empty() {
+                (ui::chip(cx.key())) " "
+            }
+            (flag.description)
+        })
         .actions(actions(cx, &flag).await?)
         .tabs(html! { (environments::tabs(cx).await?) (cx.tabs(&tabs)) })
         .live();
@@ -201,16 +224,24 @@ pub fn badge(status: &v1::FlagStatus) -> Markup {
 }
 
 async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    Ok(
-        html! { @if flag.archived { (archive::restore_button(cx, flag).await?) } @else {
+    Ok(html! {
+        @if flag.archived {
+            (archive::restore_button(cx, flag).await?)
+        } @else {
             a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
-            @if flag.trip.is_some() { (resume_dialog(cx, flag, "primary", resume_warnings(cx, flag).await)) } @else {
-                @if cx.may(Role::Operate) || cx.may(Role::Member) { (kill_switch(cx, flag, has_campaign(cx).await?)) }
+            @if flag.trip.is_some() {
+                (resume_dialog(cx, flag, "primary", resume_warnings(cx, flag).await))
+            } @else {
+                @if cx.may(Role::Operate) || cx.may(Role::Member) {
+                    (kill_switch(cx, flag, has_campaign(cx).await?))
+                }
                 (switch::button(cx, flag))
-                @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() { (release::dialog(cx, flag).await?) }
+                @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() {
+                    (release::dialog(cx, flag).await?)
+                }
             }
-        } },
-    )
+        }
+    })
 }
 
 /// The warnings in the review of a resume. `None` if the caller cannot have one, and then the node is asked when they press the button.
@@ -244,18 +275,28 @@ fn resume_dialog(
     } else {
         "Resume"
     };
-    html! { @if cx.may(Role::Operate) || may_only_request { (cx.confirm("resume", label, style, html! {
-        p { "The rules of " (ui::chip(cx.key())) " apply again." }
-        @if let Some(warnings) = &warnings {
-            @if !warnings.is_empty() { div.banner.warning { (ui::bullets(warnings)) } }
-            (consequences::all_shown())
-        } @else {
-            @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
-            @if flag.rollout_basis_points.is_some() { p { "Its rollout starts from the first stage." } }
-            (consequences::reversible_shown())
+    html! {
+        @if cx.may(Role::Operate) || may_only_request {
+            (cx.confirm("resume", label, style, html! {
+                p { "The rules of " (ui::chip(cx.key())) " apply again." }
+                @if let Some(warnings) = &warnings {
+                    @if !warnings.is_empty() {
+                        div.banner.warning { (ui::bullets(warnings)) }
+                    }
+                    (consequences::all_shown())
+                } @else {
+                    @for edit in &flag.waiting_edits {
+                        p.banner.warning { (edit) }
+                    }
+                    @if flag.rollout_basis_points.is_some() {
+                        p { "Its rollout starts from the first stage." }
+                    }
+                    (consequences::reversible_shown())
+                }
+                (cx.field("reason", "Reason").required().hint(if cx.requires_approval || may_only_request { "Nothing changes until another person approves." } else { "" }))
+            }))
         }
-        (cx.field("reason", "Reason").required().hint(if cx.requires_approval || may_only_request { "Nothing changes until another person approves." } else { "" }))
-    })) } }
+    }
 }
 
 async fn has_campaign(cx: &Context) -> Result<bool> {
@@ -270,15 +311,30 @@ async fn has_campaign(cx: &Context) -> Result<bool> {
 fn kill_switch(cx: &Context, flag: &v1::Flag, has_campaign: bool) -> Markup {
     cx.confirm("trip", "Kill switch", "danger", html! {
         @if let Some(safe) = &flag.safe_variant {
-            p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " at once, until a person resumes the flag. It needs no approval." }
+            p {
+                "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe))
+                " at once, until a person resumes the flag. It needs no approval."
+            }
         } @else if cx.requires_approval && cx.caller.feature_level >= levels::STRICT_APPROVAL {
-            p { "This flag has no safe variant. Everyone gets the variant that is false or, without one, the fallback value in their code." }
+            p {
+                "This flag has no safe variant. Everyone gets the variant that is false or, without one, the fallback value in their code."
+            }
         } @else {
-            p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }
+            p {
+                "This flag has no safe variant. "
+                a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" }
+                " first."
+            }
         }
-        @if flag.rollout_basis_points.is_some() { p { "Its rollout waits until then, and starts again from the first stage." } }
-        @if flag.allocation.is_some() { p { "Its experiment waits until then, and its result starts over." } }
-        @if has_campaign { p { "Its campaign pauses, until a person resumes that too." } }
+        @if flag.rollout_basis_points.is_some() {
+            p { "Its rollout waits until then, and starts again from the first stage." }
+        }
+        @if flag.allocation.is_some() {
+            p { "Its experiment waits until then, and its result starts over." }
+        }
+        @if has_campaign {
+            p { "Its campaign pauses, until a person resumes that too." }
+        }
         (cx.field("reason", "Reason").required())
     })
 }
@@ -298,7 +354,9 @@ pub async fn trip_reason(cx: &Context, trip: &v1::Trip) -> Result<Markup> {
         p { (decision.as_ref().map_or_else(|| trip.reason.clone(), super::decisions::reason)) }
         p {
             "Rolled back by " (text::author(trip.principal.as_ref())) " " (cx.time(trip.time)) ". "
-            @if decision.is_some() { a href=(cx.url_of("decisions", &trip.decision)) { "See the evidence" } }
+            @if decision.is_some() {
+                a href=(cx.url_of("decisions", &trip.decision)) { "See the evidence" }
+            }
         }
     })
 }
@@ -313,10 +371,16 @@ async fn trip_reach(cx: &Context, flag: &v1::Flag) -> Markup {
     {
         Ok(found) => html! {
             p { (text::sentence(&reach::summary(&found))) "." }
-            @for line in reach::unconfirmed(&found) { p { strong { (text::sentence(&line)) "." } } }
+            @for line in reach::unconfirmed(&found) {
+                p { strong { (text::sentence(&line)) "." } }
+            }
         },
         Err(_) => {
-            html! { p { "It is not known which nodes and relays have applied this. Reload the page to ask again." } }
+            html! {
+                p {
+                    "It is not known which nodes and relays have applied this. Reload the page to ask again."
+                }
+            }
         }
     }
 }
@@ -329,9 +393,15 @@ async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                 (trip_reach(cx, flag).await)
             }))
         }
-        @for edit in &flag.waiting_edits { p.banner.warning { (edit) } }
-        @if flag.archived { (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the fallback value in their code.")) }
-        @if !flag.warnings.is_empty() { (ui::banner(Tone::Warning, "Part of this imported flag does not work", ui::bullets(&flag.warnings))) }
+        @for edit in &flag.waiting_edits {
+            p.banner.warning { (edit) }
+        }
+        @if flag.archived {
+            (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the fallback value in their code."))
+        }
+        @if !flag.warnings.is_empty() {
+            (ui::banner(Tone::Warning, "Part of this imported flag does not work", ui::bullets(&flag.warnings)))
+        }
     })
 }
 

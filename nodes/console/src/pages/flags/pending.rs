@@ -64,13 +64,21 @@ pub async fn show(cx: &Context) -> Result<Markup> {
         let schedule = schedules
             .iter()
             .find(|schedule| schedule.name == step.schedule);
-        html! { @if let Some(schedule) = schedule { (controls(cx, schedule)) } }
+        html! {
+            @if let Some(schedule) = schedule {
+                (controls(cx, schedule))
+            }
+        }
     };
 
     Ok(html! {
         (rejection(cx).await?)
-        @if !rows.is_empty() { (card("Pending changes", table(&["Change", "When", "Status", "By"], rows, ""))) }
-        @if !timeline.is_empty() { (card("Timeline", changes::timeline::show(&timeline, controls))) }
+        @if !rows.is_empty() {
+            (card("Pending changes", table(&["Change", "When", "Status", "By"], rows, "")))
+        }
+        @if !timeline.is_empty() {
+            (card("Timeline", changes::timeline::show(&timeline, controls)))
+        }
     })
 }
 
@@ -81,17 +89,32 @@ fn controls(cx: &Context, schedule: &v1::Schedule) -> Markup {
         .map(|intent| &intent.change)
         .filter(|name| name.contains("/changes/"));
     let is_end = schedule.name.ends_with("-end");
-    html! { div.actions {
-        span.muted { (text::author(schedule.author.as_ref())) @if request.is_none() && !schedule.description.is_empty() { ": " (schedule.description) } }
-        @if let Some(name) = request { a.button.quiet href=(cx.url_of("changes", name)) { "Open request" } }
-        @if cx.may(Role::Edit) { (cx.confirm("unschedule", "Cancel change", "quiet", html! {
-            (hidden("schedule", key_of(&schedule.name)))
-            p {
-                "The change on " (text::moment(schedule.time)) " will not happen. "
-                @if is_end { "What it would take back then stays." } @else { "Neither will the other parts of its change request." }
+    html! {
+        div.actions {
+            span.muted {
+                (text::author(schedule.author.as_ref()))
+                @if request.is_none() && !schedule.description.is_empty() {
+                    ": " (schedule.description)
+                }
             }
-        })) }
-    } }
+            @if let Some(name) = request {
+                a.button.quiet href=(cx.url_of("changes", name)) { "Open request" }
+            }
+            @if cx.may(Role::Edit) {
+                (cx.confirm("unschedule", "Cancel change", "quiet", html! {
+                    (hidden("schedule", key_of(&schedule.name)))
+                    p {
+                        "The change on " (text::moment(schedule.time)) " will not happen. "
+                        @if is_end {
+                            "What it would take back then stays."
+                        } @else {
+                            "Neither will the other parts of its change request."
+                        }
+                    }
+                }))
+            }
+        }
+    }
 }
 
 /// Says so if the flag's latest change was rejected in the last days.
@@ -113,9 +136,14 @@ async fn rejection(cx: &Context) -> Result<Markup> {
                 .is_some_and(|time| cx.now_ms / 1_000 - time.seconds < FAILURE_SECONDS)
     };
 
-    Ok(
-        html! { @if let Some(change) = latest.filter(is_news) { p.banner.neutral { span {
-            (text::author(change.reviewer.as_ref())) " rejected " (changes::link(cx, &change)) " " (cx.time(change.review_time)) ". " (change.comment)
-        } } } },
-    )
+    Ok(html! {
+        @if let Some(change) = latest.filter(is_news) {
+            p.banner.neutral {
+                span {
+                    (text::author(change.reviewer.as_ref())) " rejected " (changes::link(cx, &change)) " "
+                    (cx.time(change.review_time)) ". " (change.comment)
+                }
+            }
+        }
+    })
 }

@@ -18,11 +18,17 @@ pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         dialog #release .stack popover closedby="any" aria-label="Release" data-reopen[cx.action() == "rollout-start" && cx.problem.get().is_some()] {
             h2 { "Release " (names::of_flag(flag)) " in " (ui::environment(&cx.environment)) }
             div.options role="radiogroup" aria-label="Way to release" {
-                @if has_rollouts { (way("rollout", true, "Guarded rollout", "Grows in stages, and rolls back on harm.")) }
-                @if cx.has_changes() { (way("share", false, "Share", "A fixed percentage, until you change it.")) }
+                @if has_rollouts {
+                    (way("rollout", true, "Guarded rollout", "Grows in stages, and rolls back on harm."))
+                }
+                @if cx.has_changes() {
+                    (way("share", false, "Share", "A fixed percentage, until you change it."))
+                }
                 (way("experiment", !has_rollouts, "Experiment", "Measures the effect on a metric."))
             }
-            @if has_rollouts { div.way-rollout { (rollout::start_form(cx, flag).await?) } }
+            @if has_rollouts {
+                div.way-rollout { (rollout::start_form(cx, flag).await?) }
+            }
             (conditions::Known::of_users(cx).await?.suggestions_for_dialog())
             div.way-share { (share_form(cx, flag)) }
             div.way-experiment { (experiments::create::short_form(cx, flag).await?) }
@@ -32,7 +38,12 @@ pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 
 /// The buttons that end each of the dialog's forms.
 pub fn buttons(confirm: Markup) -> Markup {
-    html! { div.actions.end { button type="button" popovertarget="release" popovertargetaction="hide" { "Cancel" } (confirm) } }
+    html! {
+        div.actions.end {
+            button type="button" popovertarget="release" popovertargetaction="hide" { "Cancel" }
+            (confirm)
+        }
+    }
 }
 
 /// Nothing if only one variant can be meant.
@@ -43,13 +54,20 @@ pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
         .filter(|variant| Some(*variant) != off_variant(flag))
         .collect();
     variants.sort_by_key(|variant| *variant == flag.default_variant());
-    html! { @if on_variant(flag).is_none() || flag.variants.len() > 2 { (cx.field(name, "Variant").select(variants.into_iter().map(|variant| (variant, names::of_variant(flag, variant))))) } }
+    html! {
+        @if on_variant(flag).is_none() || flag.variants.len() > 2 {
+            (cx.field(name, "Variant").select(variants.into_iter().map(|variant| (variant, names::of_variant(flag, variant)))))
+        }
+    }
 }
 
 /// The fields that choose who takes part, and what they are split by.
 pub fn audience_fields(cx: &Context, audience: &str, by: &str) -> Markup {
     html! {
-        fieldset.stack { legend { "Only for (leave empty for everyone)" } (conditions::short_fields(cx, audience)) }
+        fieldset.stack {
+            legend { "Only for (leave empty for everyone)" }
+            (conditions::short_fields(cx, audience))
+        }
         (cx.field(by, "Split by").example("The user. Or, as: accountId"))
     }
 }
@@ -63,11 +81,16 @@ pub fn audience(cx: &Context, field: &str) -> Result<Vec<v1::Condition>> {
 }
 
 fn share_form(cx: &Context, flag: &v1::Flag) -> Markup {
-    html! { form.stack data-sheet action={ "/console/flags/" (cx.key()) "/release" } {
-        (hidden("env", &cx.environment))
-        (hidden("to", "share"))
-        div.fields { (cx.field("share", "Share of users (%)").kind("number").initial(10).required()) (variant_field(cx, flag, "variant")) }
-        (audience_fields(cx, "audience", "by"))
-        (buttons(html! { button.primary { "Review share" } }))
-    } }
+    html! {
+        form.stack data-sheet action={ "/console/flags/" (cx.key()) "/release" } {
+            (hidden("env", &cx.environment))
+            (hidden("to", "share"))
+            div.fields {
+                (cx.field("share", "Share of users (%)").kind("number").initial(10).required())
+                (variant_field(cx, flag, "variant"))
+            }
+            (audience_fields(cx, "audience", "by"))
+            (buttons(html! { button.primary { "Review share" } }))
+        }
+    }
 }

@@ -166,11 +166,17 @@ pub async fn editor(
             div.columns.with-aside {
                 fieldset.stack disabled[!is_editable] { (fields) }
                 div.stack.beside {
-                    @if is_editable { div.actions.pending {
-                        (submit("review", "Review changes", ""))
-                        a.button.quiet data-discard href=(cx.url(&cx.path)) { "Discard" }
-                    } }
-                    @if review.0.is_empty() { (aside) } @else { (review) }
+                    @if is_editable {
+                        div.actions.pending {
+                            (submit("review", "Review changes", ""))
+                            a.button.quiet data-discard href=(cx.url(&cx.path)) { "Discard" }
+                        }
+                    }
+                    @if review.0.is_empty() {
+                        (aside)
+                    } @else {
+                        (review)
+                    }
                 }
             }
         },
@@ -193,7 +199,9 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
         if let Some(operation) = restoring(cx, current).await? {
             let more = html! {
                 (hidden("reviewed_etag", &current.etag))
-                p.banner.info { "The form shows the flag as it is today. Enter a time to return to this state after its scheduled changes." }
+                p.banner.info {
+                    "The form shows the flag as it is today. Enter a time to return to this state after its scheduled changes."
+                }
             };
 
             return Ok(change::panel(
@@ -216,8 +224,12 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
         @if opened_etag != current.etag {
             @if opened_etag.is_empty() {
                 (ui::banner(Tone::Warning, "This flag may have changed since your request", "The form shows your request as you made it. Saving replaces the lines marked -, so add the ones that you want to keep and review again."))
-            } @else { (edited_meanwhile("flag", &draft.conflicts)) }
-            @if let Some(review) = &preview.review { (ui::diff(&review.diff)) }
+            } @else {
+                (edited_meanwhile("flag", &draft.conflicts))
+            }
+            @if let Some(review) = &preview.review {
+                (ui::diff(&review.diff))
+            }
         }
     };
 

@@ -74,7 +74,10 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         .map(|metric| (key_of(&metric.name), cx.metric_name(key_of(&metric.name))));
     Ok(cx.post(html! {
         @if standing.is_empty() {
-            p { "No traces of requests arrive in " (cx.environment) ". Choose a metric to watch instead, or " a href=(cx.url("connect/events")) { "send telemetry" } "." }
+            p {
+                "No traces of requests arrive in " (cx.environment) ". Choose a metric to watch instead, or "
+                a href=(cx.url("connect/events")) { "send telemetry" } "."
+            }
         } @else {
             p { "It watches: " (watched.join(", ")) "." }
         }
@@ -89,7 +92,9 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         }
         (cx.checkbox("rollout_by_time", "on", "Advance by time alone, without the default guardrails", false))
         (change::reason(cx))
-        @if cx.action() == "rollout-start" { (ui::field_error(cx.unplaced_error("rollout_"))) }
+        @if cx.action() == "rollout-start" {
+            (ui::field_error(cx.unplaced_error("rollout_")))
+        }
         (release::buttons(submit("rollout-start", "Start rollout", "primary")))
     }))
 }
@@ -117,23 +122,44 @@ pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
         ),
         None => ("Advance".to_owned(), ""),
     };
-    html! { @if cx.may(Role::Edit) || cx.may(Role::Operate) { div.actions {
-        @if rollout.state() == State::Running { (button("rollout-pause", "Pause rollout")) }
-        @if rollout.state() == State::Paused || (rollout.state() == State::Running && is_stepped_back(rollout)) { (button("rollout-resume", "Resume rollout")) }
-        @if rollout.undone.is_some() && cx.may(Role::Operate) { (cx.confirm("resume", "Resume", "primary", html! {
-            p { "The rollout starts again from its first stage." }
-            (cx.field("reason", "Reason").required())
-        })) }
-        @if rollout.state() != State::RolledBack { (cx.confirm("rollout-advance", &advance, advance_style, html! {
-            (hidden("seen", &rollout.basis_points.to_string()))
-            p { "The next stage starts now" @if awaited.is_none() { ", whatever the evidence" } "." }
-            (change::reason(cx))
-        })) }
-        (cx.confirm("rollout-cancel", "Cancel rollout", "quiet", html! {
-            p { "The share of " (ui::chip(&rollout.variant)) " goes back to " (text::share(rollout.start_basis_points.min(rollout.basis_points))) "." }
-            (cx.field("reason", "Reason"))
-        }))
-    } } }
+    html! {
+        @if cx.may(Role::Edit) || cx.may(Role::Operate) {
+            div.actions {
+                @if rollout.state() == State::Running {
+                    (button("rollout-pause", "Pause rollout"))
+                }
+                @if rollout.state() == State::Paused || (rollout.state() == State::Running && is_stepped_back(rollout)) {
+                    (button("rollout-resume", "Resume rollout"))
+                }
+                @if rollout.undone.is_some() && cx.may(Role::Operate) {
+                    (cx.confirm("resume", "Resume", "primary", html! {
+                        p { "The rollout starts again from its first stage." }
+                        (cx.field("reason", "Reason").required())
+                    }))
+                }
+                @if rollout.state() != State::RolledBack {
+                    (cx.confirm("rollout-advance", &advance, advance_style, html! {
+                        (hidden("seen", &rollout.basis_points.to_string()))
+                        p {
+                            "The next stage starts now"
+                            @if awaited.is_none() {
+                                ", whatever the evidence"
+                            }
+                            "."
+                        }
+                        (change::reason(cx))
+                    }))
+                }
+                (cx.confirm("rollout-cancel", "Cancel rollout", "quiet", html! {
+                    p {
+                        "The share of " (ui::chip(&rollout.variant)) " goes back to "
+                        (text::share(rollout.start_basis_points.min(rollout.basis_points))) "."
+                    }
+                    (cx.field("reason", "Reason"))
+                }))
+            }
+        }
+    }
 }
 
 pub async fn of_flag(cx: &Context, key: &str) -> Result<v1::Rollout> {
@@ -152,21 +178,37 @@ pub fn stages(rollout: &v1::Rollout) -> Markup {
         .iter()
         .rposition(|stage| stage.basis_points <= rollout.basis_points)
         .filter(|_| !is_stopped);
-    html! { ol.stages aria-label="Stages" { @for (index, stage) in rollout.stages.iter().enumerate() {
-        li.passed[Some(index) < now] aria-current=[(Some(index) == now).then_some("step")] {
-            strong { (text::share(stage.basis_points)) }
-            small { @if Some(index) < now { "Passed" } @else { (featureops_text::span::span_text(stage.seconds.into())) } }
-            @if stage.needs_approval && Some(index) > now { small { "Needs approval" } }
+    html! {
+        ol.stages aria-label="Stages" {
+            @for (index, stage) in rollout.stages.iter().enumerate() {
+                li.passed[Some(index) < now] aria-current=[(Some(index) == now).then_some("step")] {
+                    strong { (text::share(stage.basis_points)) }
+                    small {
+                        @if Some(index) < now {
+                            "Passed"
+                        } @else {
+                            (featureops_text::span::span_text(stage.seconds.into()))
+                        }
+                    }
+                    @if stage.needs_approval && Some(index) > now {
+                        small { "Needs approval" }
+                    }
+                }
+            }
         }
-    } } }
+    }
 }
 
 /// What the rollout waits for, and until when.
 pub fn next_step(rollout: &v1::Rollout) -> Markup {
-    html! { @if let Some(status) = &rollout.status {
-        (ui::prose(&status.next_step)) "."
-        @if status.expected_time.is_some() { " This stage is expected to end on " (text::moment(status.expected_time)) "." }
-    } }
+    html! {
+        @if let Some(status) = &rollout.status {
+            (ui::prose(&status.next_step)) "."
+            @if status.expected_time.is_some() {
+                " This stage is expected to end on " (text::moment(status.expected_time)) "."
+            }
+        }
+    }
 }
 
 /// The stages, what they wait for, and the evidence so far.
@@ -214,10 +256,19 @@ pub fn progress(cx: &Context, rollout: &v1::Rollout) -> Markup {
     html! {
         (stages(rollout))
         p { (next_step(rollout)) }
-        @for warning in rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.warnings) { p { (warning) } }
-        @for guard in rollout.status.iter().flat_map(|status| &status.guard) { (guardrails::sample(guard)) }
+        @for warning in rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.warnings) {
+            p { (warning) }
+        }
+        @for guard in rollout.status.iter().flat_map(|status| &status.guard) {
+            (guardrails::sample(guard))
+        }
         (table(&["Guardrail", &control, &variant, "#Sample", "Evidence"], checks, ""))
-        @if gate.clone().count() > CHECKS_MAX { small { "Checks that still need data come first. " (text::plural((gate.count() - CHECKS_MAX) as u64, "more check")) " not shown." } }
+        @if gate.clone().count() > CHECKS_MAX {
+            small {
+                "Checks that still need data come first. "
+                (text::plural((gate.count() - CHECKS_MAX) as u64, "more check")) " not shown."
+            }
+        }
     }
 }
 
@@ -232,22 +283,33 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     } else {
         "Increases paused"
     };
-    Ok(html! { section.card {
-        div.heading {
-            div.title {
-                h2 {
-                    "Rollout of " (ui::chip(&rollout.variant))
-                    @if !rollout.conditions.is_empty() { " where " (words::conditions(&rollout.conditions)) }
+    Ok(html! {
+        section.card {
+            div.heading {
+                div.title {
+                    h2 {
+                        "Rollout of " (ui::chip(&rollout.variant))
+                        @if !rollout.conditions.is_empty() {
+                            " where " (words::conditions(&rollout.conditions))
+                        }
+                    }
+                    @if is_stepped_back(&rollout) && rollout.state() == State::Running {
+                        (ui::badge(Tone::Warning, breach_label))
+                    } @else if rollout.state() == State::Running && rollout.course.iter().any(|course| course.has_asked) {
+                        (ui::badge(Tone::Warning, "Waiting for a person"))
+                    } @else {
+                        (ui::state(rollout.state().as_str_name()))
+                    }
+                    @if !rollout.earlier_rules.is_empty() {
+                        small { "Earlier rules keep their users." }
+                    }
                 }
-                @if is_stepped_back(&rollout) && rollout.state() == State::Running { (ui::badge(Tone::Warning, breach_label)) }
-                @else if rollout.state() == State::Running && rollout.course.iter().any(|course| course.has_asked) { (ui::badge(Tone::Warning, "Waiting for a person")) }
-                @else { (ui::state(rollout.state().as_str_name())) }
-                @if !rollout.earlier_rules.is_empty() { small { "Earlier rules keep their users." } }
+                (buttons(cx, &rollout))
             }
-            (buttons(cx, &rollout))
+            (progress(cx, &rollout))
         }
-        (progress(cx, &rollout))
-    } (guardrails::trends(cx, rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.trends).take(CHARTS_MAX))) })
+        (guardrails::trends(cx, rollout.status.iter().flat_map(|status| &status.guard).flat_map(|guard| &guard.trends).take(CHARTS_MAX)))
+    })
 }
 
 async fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {
@@ -321,8 +383,14 @@ async fn start(cx: &Context, name: String) -> Result<Outcome> {
 
     let title = html! { "Roll out " (cx.key()) " in " (ui::environment(&cx.environment)) };
     Ok(Outcome::Show(cx.post(html! {
-        @for name in FIELDS { @if let Some(value) = cx.form.get(name) { (hidden(name, value)) } }
-        @if let Some(conditions) = audience { (hidden("rollout_audience", &featureops_text::rule::describe_clause(conditions))) }
+        @for name in FIELDS {
+            @if let Some(value) = cx.form.get(name) {
+                (hidden(name, value))
+            }
+        }
+        @if let Some(conditions) = audience {
+            (hidden("rollout_audience", &featureops_text::rule::describe_clause(conditions)))
+        }
         (change::confirmation(cx, &preview, title, "Start rollout", false, html! {}))
     })))
 }

@@ -20,17 +20,37 @@ pub fn audience(conditions: &[v1::Condition]) -> Markup {
             values,
             ..condition.clone()
         }]);
-        html! { strong { (shown) } @if condition.values.len() > VALUES_MAX { " and more values" } }
+        html! {
+            strong { (shown) }
+            @if condition.values.len() > VALUES_MAX {
+                " and more values"
+            }
+        }
     };
     html! {
-        @if conditions.is_empty() { strong { "Everyone" } }
-        @for (index, condition) in conditions.iter().enumerate() { @if index == 0 { "If " } @else { " and " } (phrase(condition)) }
+        @if conditions.is_empty() {
+            strong { "Everyone" }
+        }
+        @for (index, condition) in conditions.iter().enumerate() {
+            @if index == 0 {
+                "If "
+            } @else {
+                " and "
+            }
+            (phrase(condition))
+        }
     }
 }
 
 /// A variant, in the colour that it has throughout the flag's page.
 pub fn variant(flag: &v1::Flag, name: &str) -> Markup {
-    html! { @if name.is_empty() { (words::CODE_DEFAULT) } @else { (chart::swatch(colour(flag, name), &names::of_variant(flag, name))) } }
+    html! {
+        @if name.is_empty() {
+            (words::CODE_DEFAULT)
+        } @else {
+            (chart::swatch(colour(flag, name), &names::of_variant(flag, name)))
+        }
+    }
 }
 
 /// The variant that means off is grey.
@@ -55,16 +75,24 @@ pub fn split<'a>(flag: &v1::Flag, parts: impl Iterator<Item = (&'a str, u32)>) -
 }
 
 pub fn served(flag: &v1::Flag, rule: &v1::Rule, now_ms: i64) -> Markup {
-    html! { @match &rule.serve {
-        Some(Serve::Variant(name)) => (variant(flag, name)),
-        Some(Serve::Split(served_split)) => {
-            (split(flag, served_split.variants.iter().map(|part| (part.variant.as_str(), part.weight_basis_points))))
-            @if !served_split.attribute.is_empty() { small { "Split by " (served_split.attribute) } }
+    html! {
+        @match &rule.serve {
+            Some(Serve::Variant(name)) => (variant(flag, name)),
+            Some(Serve::Split(served_split)) => {
+                (split(flag, served_split.variants.iter().map(|part| (part.variant.as_str(), part.weight_basis_points))))
+                @if !served_split.attribute.is_empty() {
+                    small { "Split by " (served_split.attribute) }
+                }
+            }
+            Some(Serve::Ramp(ramp)) => {
+                (variant(flag, &ramp.variant)) " from " (text::share(ramp.start_basis_points)) " to "
+                (text::share(ramp.end_basis_points.unwrap_or(10_000)))
+                small {
+                    (text::moment(ramp.start_time)) " to " (text::moment(ramp.end_time)) ", now at "
+                    (text::share(ramp_basis_points(ramp, now_ms)))
+                }
+            }
+            None => {}
         }
-        Some(Serve::Ramp(ramp)) => {
-            (variant(flag, &ramp.variant)) " from " (text::share(ramp.start_basis_points)) " to " (text::share(ramp.end_basis_points.unwrap_or(10_000)))
-            small { (text::moment(ramp.start_time)) " to " (text::moment(ramp.end_time)) ", now at " (text::share(ramp_basis_points(ramp, now_ms))) }
-        }
-        None => {}
-    } }
+    }
 }

@@ -66,12 +66,17 @@ pub fn variant_fields(cx: &Context, mut variants: Vec<(String, String)>, hint: &
         variants.push(Default::default());
     }
     html! {
-        @for (name, value) in &variants { div.pair {
-            input name="variant" value=(name) aria-label="Variant name" placeholder="Name";
-            textarea name="value" rows=(value.lines().count().clamp(1, 12)) aria-label="Variant value" placeholder="Value" { (ui::area_text(value)) }
-        } }
+        @for (name, value) in &variants {
+            div.pair {
+                input name="variant" value=(name) aria-label="Variant name" placeholder="Name";
+                textarea name="value" rows=(value.lines().count().clamp(1, 12)) aria-label="Variant value" placeholder="Value" { (ui::area_text(value)) }
+            }
+        }
         (ui::field_error(cx.error_of("variants")))
-        div.actions { button.quiet name="action" value="add-variant" formnovalidate { "+ Add variant" } small { (hint) } }
+        div.actions {
+            button.quiet name="action" value="add-variant" formnovalidate { "+ Add variant" }
+            small { (hint) }
+        }
     }
 }
 
@@ -150,37 +155,61 @@ pub fn display_name_field(cx: &Context, initial: &str) -> Markup {
         .initial(initial)
         .example("New checkout")
         .hint("Optional. Pages show it instead of the key.");
-    html! { @if cx.has_display_names() { (field) } }
+    html! {
+        @if cx.has_display_names() {
+            (field)
+        }
+    }
 }
 
 /// The checkbox for `for_clients`.
 pub fn client_field(cx: &Context, is_set: bool) -> Markup {
-    html! { @if cx.caller.feature_level >= levels::STRICT_APPROVAL { (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set)) } }
+    html! {
+        @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
+            (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set))
+        }
+    }
 }
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
     let editor = review::editor(cx, flag, fields(cx, flag), review, html! {}).await?;
     let levels = flag.autonomy.unwrap_or_default();
-    Ok(html! { (editor) div.columns.with-aside { div.columns {
-        (crate::pages::teams::card_of(cx, flag).await?)
-        @if cx.may(Role::Edit) && cx.caller.environments.len() > 1 { (card("Other environments", cx.post(html! {
-            p.muted { "Each environment has its own display name, description, owner, tags and purpose." }
-            div.actions { (submit("labels", "Use the saved ones everywhere", "")) }
-        }))) }
-        (super::copy_and_rename::show(cx, flag))
-        (card("Autonomy", cx.post(html! { fieldset.stack disabled[!cx.may(Role::Operate)] {
-            (form::opened(cx, "growth", &levels.growth.to_string()))
-            (form::opened(cx, "protection", &levels.protection.to_string()))
-            (cx.field("growth", "Increasing traffic").initial(levels.growth).select(text::AUTONOMY))
-            (cx.field("protection", "Reducing traffic and rolling back").initial(levels.protection).hint(text::AUTONOMY_HINT).select(text::AUTONOMY))
-            (submit("autonomy", "Save autonomy", ""))
-        } })))
-        @if cx.may(Role::Edit) && !flag.archived { (card("Archive", html! {
-            p.muted { "Remove the flag from your code first. " a href=(cx.url_of("stale", cx.key())) { "Check whether it is still used." } }
-            div.actions { (super::archive::button(cx, flag, "danger").await?) }
-        })) }
-    } } })
+    Ok(html! {
+        (editor)
+        div.columns.with-aside {
+            div.columns {
+                (crate::pages::teams::card_of(cx, flag).await?)
+                @if cx.may(Role::Edit) && cx.caller.environments.len() > 1 {
+                    (card("Other environments", cx.post(html! {
+                        p.muted {
+                            "Each environment has its own display name, description, owner, tags and purpose."
+                        }
+                        div.actions { (submit("labels", "Use the saved ones everywhere", "")) }
+                    })))
+                }
+                (super::copy_and_rename::show(cx, flag))
+                (card("Autonomy", cx.post(html! {
+                    fieldset.stack disabled[!cx.may(Role::Operate)] {
+                        (form::opened(cx, "growth", &levels.growth.to_string()))
+                        (form::opened(cx, "protection", &levels.protection.to_string()))
+                        (cx.field("growth", "Increasing traffic").initial(levels.growth).select(text::AUTONOMY))
+                        (cx.field("protection", "Reducing traffic and rolling back").initial(levels.protection).hint(text::AUTONOMY_HINT).select(text::AUTONOMY))
+                        (submit("autonomy", "Save autonomy", ""))
+                    }
+                })))
+                @if cx.may(Role::Edit) && !flag.archived {
+                    (card("Archive", html! {
+                        p.muted {
+                            "Remove the flag from your code first. "
+                            a href=(cx.url_of("stale", cx.key())) { "Check whether it is still used." }
+                        }
+                        div.actions { (super::archive::button(cx, flag, "danger").await?) }
+                    }))
+                }
+            }
+        }
+    })
 }
 
 /// The flag's autonomy, with the levels that the form has changed.

@@ -44,17 +44,23 @@ pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag, status: &v1::Fla
         direction(status.kind())
     };
     let is_on = to == Some("off");
-    html! { @match to.filter(|_| cx.has_changes() && cx.may_request(environment) && cx.may_change(&flag.team)) {
-        Some(to) => a.switch.on[is_on] data-sheet href=(url(environment, key, to)) aria-label={ "Turn " (to) " " (key) " in " (environment) } {},
-        None => span.switch.on[is_on] {},
-    } }
+    html! {
+        @match to.filter(|_| cx.has_changes() && cx.may_request(environment) && cx.may_change(&flag.team)) {
+            Some(to) => a.switch.on[is_on] data-sheet href=(url(environment, key, to)) aria-label={ "Turn " (to) " " (key) " in " (environment) } {},
+            None => span.switch.on[is_on] {},
+        }
+    }
 }
 
 /// For the flag's own page.
 pub fn button(cx: &Context, flag: &v1::Flag) -> Markup {
     let to = direction(position(cx, flag))
         .filter(|_| cx.has_changes() && cx.may_request(&cx.environment));
-    html! { @if let Some(to) = to { a.button data-sheet href=(url(&cx.environment, cx.key(), to)) { "Turn " (to) } } }
+    html! {
+        @if let Some(to) = to {
+            a.button data-sheet href=(url(&cx.environment, cx.key(), to)) { "Turn " (to) }
+        }
+    }
 }
 
 /// The edit, and the label of the button that confirms it. `None` until a variant is chosen.
@@ -133,7 +139,13 @@ async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             |variant: &str| cx.url_with(&cx.path, &[&fields[..], &[("variant", variant)]].concat());
         return Ok(card(
             &format!("Which variant of {} should users get?", cx.key()),
-            html! { div.actions { @for variant in variants { a.button data-sheet href=(link(variant)) { (names::of_variant(flag, variant)) } } } },
+            html! {
+                div.actions {
+                    @for variant in variants {
+                        a.button data-sheet href=(link(variant)) { (names::of_variant(flag, variant)) }
+                    }
+                }
+            },
         ));
     };
 
@@ -149,7 +161,9 @@ async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let title =
         html! { (label) " " (names::of_flag(flag)) " in " (ui::environment(&cx.environment)) };
     Ok(cx.post(html! {
-        @for (name, value) in fields { (hidden(name, value)) }
+        @for (name, value) in fields {
+            (hidden(name, value))
+        }
         (change::confirmation(cx, &preview, title, label, true, html! { p.muted { (note) } }))
     }))
 }

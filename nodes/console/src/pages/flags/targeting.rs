@@ -74,12 +74,21 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 
     let fields = html! {
         (hidden("was_off", &flag.disabled.to_string()))
-        @if enabled { (hidden("enabled", "on")) } @else {
-            p.banner.neutral { span { "The flag is turned off, so everyone gets " (sentences::variant(flag, off)) ". What follows applies once it is turned on." } }
+        @if enabled {
+            (hidden("enabled", "on"))
+        } @else {
+            p.banner.neutral {
+                span {
+                    "The flag is turned off, so everyone gets " (sentences::variant(flag, off))
+                    ". What follows applies once it is turned on."
+                }
+            }
         }
         (known.suggestions())
         div.rules.idle[!enabled || flag.trip.is_some()] {
-            div.rule-line.caption { (sentences::line("", html! { "Who, first match wins" }, html! { "Gets" })) }
+            div.rule-line.caption {
+                (sentences::line("", html! { "Who, first match wins" }, html! { "Gets" }))
+            }
             (exceptions::fields(cx, flag).await?)
             @for (index, rule) in rules.iter().enumerate() {
                 (rule_line(cx, flag, rule, index, rule_fields(cx, flag, &known, &lints, rule, index, rules.len()), is_reached(&lints, index)))
@@ -90,10 +99,15 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             }
             (everyone_else(cx, flag, &rules))
         }
-        @if cx.may_request(&cx.environment) && !flag.archived { div.actions {
-            @if !has_logic { (submit("add-rule", "+ Add rule", "add")) (submit("add-rollout", "+ Add percentage", "add")) }
-            (exceptions::buttons(cx, flag))
-        } }
+        @if cx.may_request(&cx.environment) && !flag.archived {
+            div.actions {
+                @if !has_logic {
+                    (submit("add-rule", "+ Add rule", "add"))
+                    (submit("add-rollout", "+ Add percentage", "add"))
+                }
+                (exceptions::buttons(cx, flag))
+            }
+        }
     };
 
     review::editor(cx, flag, fields, review, about(cx, flag)).await
@@ -101,10 +115,21 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 
 /// A line that opens to show its fields. They are submitted also while it is closed.
 pub fn editable(cx: &Context, is_open: bool, line: Markup, fields: Markup) -> Markup {
-    html! { details.rule open[is_open] {
-        summary.rule-line { (line) span.edit { @if cx.may_request(&cx.environment) { "Edit" } @else { "Show" } } }
-        div.stack { (fields) }
-    } }
+    html! {
+        details.rule open[is_open] {
+            summary.rule-line {
+                (line)
+                span.edit {
+                    @if cx.may_request(&cx.environment) {
+                        "Edit"
+                    } @else {
+                        "Show"
+                    }
+                }
+            }
+            div.stack { (fields) }
+        }
+    }
 }
 
 fn is_about(finding: &lint::Finding, index: usize) -> bool {
@@ -141,9 +166,17 @@ fn rule_line(
             || cx.action().starts_with(&format!("{}:", prefix(index))));
 
     let who = html! {
-        @match &rule { Some(rule) if rule.conditions.is_empty() && index > 0 => strong { "Everyone else" }, Some(rule) => (sentences::audience(&rule.conditions)), None => span.muted { "Not finished" } }
-        @if !is_reached { " " (ui::badge(Tone::Warning, "Never matches")) }
-        @if !is_numbered(&form.name) { small { (form.name) } }
+        @match &rule {
+            Some(rule) if rule.conditions.is_empty() && index > 0 => strong { "Everyone else" },
+            Some(rule) => (sentences::audience(&rule.conditions)),
+            None => span.muted { "Not finished" }
+        }
+        @if !is_reached {
+            " " (ui::badge(Tone::Warning, "Never matches"))
+        }
+        @if !is_numbered(&form.name) {
+            small { (form.name) }
+        }
     };
 
     let gets = rule
@@ -154,7 +187,9 @@ fn rule_line(
         })
         .unwrap_or_default();
 
-    let line = html! { span.sentence data-check={ (prefix(index)) ".sentence" } { (sentences::line(index + 1, who, gets)) } };
+    let line = html! {
+        span.sentence data-check={ (prefix(index)) ".sentence" } { (sentences::line(index + 1, who, gets)) }
+    };
     editable(cx, is_open, line, fields)
 }
 
@@ -186,7 +221,9 @@ fn with_holdouts(cx: &Context, flag: &v1::Flag, rule: &v1::Rule) -> Option<Marku
     (!holdouts.is_empty() && shares.len() > 1).then(|| {
         html! {
             (sentences::split(flag, parts))
-            @for holdout in holdouts { small { (sentence(holdout)) } }
+            @for holdout in holdouts {
+                small { (sentence(holdout)) }
+            }
         }
     })
 }
@@ -214,11 +251,26 @@ fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
         .any(|running| !running.enrollment_closed);
     let who = html! {
         @if is_fallback {
-            span.muted { "Fallback, for a request that has no key to split by" @if !flag.prerequisites.is_empty() { " or fails a prerequisite" } }
+            span.muted {
+                "Fallback, for a request that has no key to split by"
+                @if !flag.prerequisites.is_empty() {
+                    " or fails a prerequisite"
+                }
+            }
         } @else {
-            strong { @if rules.is_empty() && flag.targeting.is_empty() { "Everyone" } @else { "Everyone else" } }
-            @if is_enrolling { small { "An experiment assigns these users" } }
-            @for qualifier in &serving.qualifiers { small { (sentence(qualifier)) } }
+            strong {
+                @if rules.is_empty() && flag.targeting.is_empty() {
+                    "Everyone"
+                } @else {
+                    "Everyone else"
+                }
+            }
+            @if is_enrolling {
+                small { "An experiment assigns these users" }
+            }
+            @for qualifier in &serving.qualifiers {
+                small { (sentence(qualifier)) }
+            }
         }
     };
 
@@ -380,38 +432,56 @@ fn rule_fields(
             .map(|variant| (variant.clone(), String::new())),
     );
 
-    html! { fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
-        div.rule-head {
-            span { "Name" }
-            @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-                (hidden(&name("id"), &rule.id))
-                input name=(name("name")) value=(if rule.name.is_empty() { &rule.id } else { &rule.name }) aria-label="Rule name";
-            } @else {
-                input name=(name("id")) value=(rule.id) aria-label="Rule name";
+    html! {
+        fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
+            div.rule-head {
+                span { "Name" }
+                @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
+                    (hidden(&name("id"), &rule.id))
+                    input name=(name("name")) value=(if rule.name.is_empty() { &rule.id } else { &rule.name }) aria-label="Rule name";
+                } @else {
+                    input name=(name("id")) value=(rule.id) aria-label="Rule name";
+                }
+                button.quiet name="action" value={ "raise:" (index) } disabled[index == 0] aria-label="Move up" { "↑" }
+                button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
+                (submit(&format!("remove-rule:{index}"), "Remove", "quiet"))
             }
-            button.quiet name="action" value={ "raise:" (index) } disabled[index == 0] aria-label="Move up" { "↑" }
-            button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
-            (submit(&format!("remove-rule:{index}"), "Remove", "quiet"))
-        }
-        div.lints data-check=(name("lints")) { @for finding in lints.iter().filter(|finding| is_about(finding, index)) { p.banner.warning { (text::sentence(&finding.message)) "." } } }
-        (conditions::fields(cx, known, &prefix(index), &rule.conditions, "This rule matches everyone."))
-        div.clause { span { "Serve" } select name=(name("serve")) aria-label="Serve" { (ui::options(choices, &rule.serve)) } }
-        div.stack.indented.shares data-when=(name("serve")) data-is="split" {
-            @for (variant, share) in shares {
-                (hidden(&name("variant"), &variant))
-                div.share {
-                    label { span { (names::of_variant(flag, &variant)) " (%)" } input name=(name("share")) value=(share) inputmode="decimal" placeholder="0"; }
-                    input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
+            div.lints data-check=(name("lints")) {
+                @for finding in lints.iter().filter(|finding| is_about(finding, index)) {
+                    p.banner.warning { (text::sentence(&finding.message)) "." }
                 }
             }
-            @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-                label.field { span { "Split by" } input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId"; }
+            (conditions::fields(cx, known, &prefix(index), &rule.conditions, "This rule matches everyone."))
+            div.clause {
+                span { "Serve" }
+                select name=(name("serve")) aria-label="Serve" { (ui::options(choices, &rule.serve)) }
             }
-            label.check { input type="checkbox" name=(name("sticky")) checked[rule.sticky]; "Move as few users as possible when the shares change" }
+            div.stack.indented.shares data-when=(name("serve")) data-is="split" {
+                @for (variant, share) in shares {
+                    (hidden(&name("variant"), &variant))
+                    div.share {
+                        label {
+                            span { (names::of_variant(flag, &variant)) " (%)" }
+                            input name=(name("share")) value=(share) inputmode="decimal" placeholder="0";
+                        }
+                        input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
+                    }
+                }
+                @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
+                    label.field {
+                        span { "Split by" }
+                        input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId";
+                    }
+                }
+                label.check {
+                    input type="checkbox" name=(name("sticky")) checked[rule.sticky];
+                    "Move as few users as possible when the shares change"
+                }
+            }
+            div.fields.indented data-when=(name("serve")) data-is="ramp" { (ramp_fields(flag, rule, &name)) }
+            div.indented { (ui::field_error(cx.error_of(&name("serve")))) }
         }
-        div.fields.indented data-when=(name("serve")) data-is="ramp" { (ramp_fields(flag, rule, &name)) }
-        div.indented { (ui::field_error(cx.error_of(&name("serve")))) }
-    } }
+    }
 }
 
 fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Markup {
@@ -423,34 +493,71 @@ fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) 
         "To (%)",
         "End",
     ];
-    html! { @for (at, ((field, label), value)) in RAMP_FIELDS.iter().zip(labels).zip(&rule.ramp).enumerate() { label.field {
-        span { (label) @if matches!(at, 3 | 5) { " " (ui::zone()) } }
-        @match at {
-            0 | 1 => select name=(name(field)) { (ui::options(variant_choices(flag, if at == 0 { "Choose…" } else { "The default variant" }), value)) },
-            2 | 4 => { input name=(name(field)) value=(value) inputmode="decimal" placeholder=(if at == 2 { "0" } else { "100" }); }
-            _ => { input name=(name(field)) value=(value) type="datetime-local" step="1"; }
+    html! {
+        @for (at, ((field, label), value)) in RAMP_FIELDS.iter().zip(labels).zip(&rule.ramp).enumerate() {
+            label.field {
+                span {
+                    (label)
+                    @if matches!(at, 3 | 5) {
+                        " " (ui::zone())
+                    }
+                }
+                @match at {
+                    0 | 1 => select name=(name(field)) {
+                        (ui::options(variant_choices(flag, if at == 0 { "Choose…" } else { "The default variant" }), value))
+                    },
+                    2 | 4 => {
+                        input name=(name(field)) value=(value) inputmode="decimal" placeholder=(if at == 2 { "0" } else { "100" });
+                    }
+                    _ => { input name=(name(field)) value=(value) type="datetime-local" step="1"; }
+                }
+            }
         }
-    } } }
+    }
 }
 
 fn about(cx: &Context, flag: &v1::Flag) -> Markup {
     card(
         "About",
-        html! { dl.facts {
-            @if flag.allocation.is_some() { (fact("Experiment", html! { a href=(cx.url_with("experiments", &[("q", cx.key())])) { "See its result" } })) }
-            (fact("Variants", html! { @for (name, value) in &flag.variants {
-                p.clipped { (sentences::variant(flag, name)) @if names::of_variant(flag, name) == *name { " " span.muted { (text::value_text(value).chars().take(100).collect::<String>()) } } }
-            } }))
-            (fact("Safe variant", ui::chip(flag.safe_variant())))
-            @if !flag.dependent_flags.is_empty() {
-                (fact("Required by", html! { @for key in &flag.dependent_flags { a href=(cx.url(&format!("flags/{key}"))) { (key) } " " } }))
+        html! {
+            dl.facts {
+                @if flag.allocation.is_some() {
+                    (fact("Experiment", html! {
+                        a href=(cx.url_with("experiments", &[("q", cx.key())])) { "See its result" }
+                    }))
+                }
+                (fact("Variants", html! {
+                    @for (name, value) in &flag.variants {
+                        p.clipped {
+                            (sentences::variant(flag, name))
+                            @if names::of_variant(flag, name) == *name {
+                                " "
+                                span.muted { (text::value_text(value).chars().take(100).collect::<String>()) }
+                            }
+                        }
+                    }
+                }))
+                (fact("Safe variant", ui::chip(flag.safe_variant())))
+                @if !flag.dependent_flags.is_empty() {
+                    (fact("Required by", html! {
+                        @for key in &flag.dependent_flags {
+                            a href=(cx.url(&format!("flags/{key}"))) { (key) } " "
+                        }
+                    }))
+                }
+                (fact("Owner", &flag.owner))
+                (fact("Tags", html! {
+                    @for tag in &flag.tags {
+                        span.tag { (tag) } " "
+                    }
+                }))
+                (fact("Purpose", text::label(flag.purpose().as_str_name())))
+                @if let Some(origin) = &flag.origin {
+                    (fact("Imported from", words::origin(origin)))
+                }
+                (fact("Version", flag.flag_version))
+                (fact("Updated", cx.time(flag.update_time)))
             }
-            (fact("Owner", &flag.owner))
-            (fact("Tags", html! { @for tag in &flag.tags { span.tag { (tag) } " " } }))
-            (fact("Purpose", text::label(flag.purpose().as_str_name())))
-            @if let Some(origin) = &flag.origin { (fact("Imported from", words::origin(origin))) }
-            (fact("Version", flag.flag_version))
-            (fact("Updated", cx.time(flag.update_time)))
-        } },
+        },
     )
 }

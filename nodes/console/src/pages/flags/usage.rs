@@ -41,16 +41,30 @@ pub async fn show(cx: &Context) -> Result<Markup> {
 
     let empty = ui::empty(
         "No evaluations in 30 days",
-        html! { a href=(cx.url_with("connect", &[("flag", cx.key())])) { "Connect an application" } " and evaluate the flag." },
+        html! {
+            a href=(cx.url_with("connect", &[("flag", cx.key())])) { "Connect an application" }
+            " and evaluate the flag."
+        },
     );
 
     Ok(html! {
-        @if usage.hidden_clients { p.banner.info { "Some clients evaluate in bulk or in process, so these counts are a lower bound." } }
-        @if usage.keyless_evaluations > 0 {
-            p.banner.warning { "Since yesterday, " (text::plural(usage.keyless_evaluations, "evaluation")) " had no usable targeting key and got the default variant." }
+        @if usage.hidden_clients {
+            p.banner.info {
+                "Some clients evaluate in bulk or in process, so these counts are a lower bound."
+            }
         }
-        @if usage.evaluations > 0 { (daily.card("Evaluations per day", "")) }
+        @if usage.keyless_evaluations > 0 {
+            p.banner.warning {
+                "Since yesterday, " (text::plural(usage.keyless_evaluations, "evaluation"))
+                " had no usable targeting key and got the default variant."
+            }
+        }
+        @if usage.evaluations > 0 {
+            (daily.card("Evaluations per day", ""))
+        }
         (card("Last 30 days", table(&["Variant", "Share", "#Evaluations"], rows, empty)))
-        @if usage.last_use_time.is_some() { p.muted { "Last evaluated " (cx.time(usage.last_use_time)) "." } }
+        @if usage.last_use_time.is_some() {
+            p.muted { "Last evaluated " (cx.time(usage.last_use_time)) "." }
+        }
     })
 }

@@ -33,7 +33,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let mut shown = Shown::new();
 
     let content = html! {
-        @if overview.flags == 0 || (!is_connected && overview.active_experiments == 0) { (first_steps(cx, overview.flags > 0)) }
+        @if overview.flags == 0 || (!is_connected && overview.active_experiments == 0) {
+            (first_steps(cx, overview.flags > 0))
+        }
         (card("Needs you", waiting(cx, &inbox, &mut shown).await?))
         (card("Running", running::show(cx, &inbox, &experiments, &shown).await?))
         (card("Gained and prevented", outcomes::show(cx, &experiments, &shown).await?))
@@ -155,9 +157,24 @@ async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<M
     }
 
     Ok(html! {
-        @if items.is_empty() { (ui::empty("All clear", "Approvals, incidents and rollbacks appear here.")) }
-        ul.feed { @for item in &items { (item) } }
-        @if inbox.total > 0 { div.actions { a.button href=(cx.url("inbox")) { "Open the inbox" @if inbox.total > ITEMS_MAX as u64 { " with all " (text::count(inbox.total)) } } } }
+        @if items.is_empty() {
+            (ui::empty("All clear", "Approvals, incidents and rollbacks appear here."))
+        }
+        ul.feed {
+            @for item in &items {
+                (item)
+            }
+        }
+        @if inbox.total > 0 {
+            div.actions {
+                a.button href=(cx.url("inbox")) {
+                    "Open the inbox"
+                    @if inbox.total > ITEMS_MAX as u64 {
+                        " with all " (text::count(inbox.total))
+                    }
+                }
+            }
+        }
     })
 }
 
@@ -168,11 +185,28 @@ fn item(url: &str, title: &str, detail: impl maud::Render, status: Markup) -> Ma
 fn first_steps(cx: &Context, has_flags: bool) -> Markup {
     card(
         "Get started",
-        html! { ol.steps {
-            li { a.key href=(cx.url("new/flags")) { "Create a flag" } @if has_flags { " " (ui::badge(Tone::Good, "Done")) } small { "Change it here without a deploy." } }
-            li { a.key href=(cx.url("connect")) { "Connect your application" } small { "Copy a token and a few lines of code for any OpenFeature SDK." } }
-            li { a.key href=(cx.url("metrics")) { "Define a metric" } small { "Send events such as purchases and errors." } }
-            li { a.key href=(cx.url("new/experiments")) { "Run an experiment" } small { "Find out which variant is better, and ship it." } }
-        } },
+        html! {
+            ol.steps {
+                li {
+                    a.key href=(cx.url("new/flags")) { "Create a flag" }
+                    @if has_flags {
+                        " " (ui::badge(Tone::Good, "Done"))
+                    }
+                    small { "Change it here without a deploy." }
+                }
+                li {
+                    a.key href=(cx.url("connect")) { "Connect your application" }
+                    small { "Copy a token and a few lines of code for any OpenFeature SDK." }
+                }
+                li {
+                    a.key href=(cx.url("metrics")) { "Define a metric" }
+                    small { "Send events such as purchases and errors." }
+                }
+                li {
+                    a.key href=(cx.url("new/experiments")) { "Run an experiment" }
+                    small { "Find out which variant is better, and ship it." }
+                }
+            }
+        },
     )
 }

@@ -64,8 +64,8 @@ pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -
             .all(|incident| is_recent(incident.create_time));
     let at_least = if has_older { "At least " } else { "" };
 
-    Ok(
-        html! { @if shipped == 0 && stopped.is_empty() && items.is_empty() {
+    Ok(html! {
+        @if shipped == 0 && stopped.is_empty() && items.is_empty() {
             (ui::empty("No results yet", "What shipped variants gained, and the harm that rollbacks stopped, appear here."))
         } @else {
             (ui::stats(&[
@@ -73,13 +73,18 @@ pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -
                 ("Harmful releases stopped", format!("{at_least}{}", text::count(stopped.len() as u64))),
                 ("Users protected", format!("{at_least}{}", text::about(protected as f64))),
             ]))
-            ul.feed { @for item in &items { (item) } }
+            ul.feed {
+                @for item in &items {
+                    (item)
+                }
+            }
             small {
                 "In the last " (DAYS) " days. The ranges are 95% intervals. "
-                a href=(cx.url("activity")) { "See all decisions" } " or " a href=(cx.url("memory")) { "all past results" } "."
+                a href=(cx.url("activity")) { "See all decisions" } " or "
+                a href=(cx.url("memory")) { "all past results" } "."
             }
-        } },
-    )
+        }
+    })
 }
 
 fn is_control_kept(experiment: &v1::Experiment) -> bool {
@@ -110,7 +115,11 @@ async fn of_incident(cx: &Context, incident: &v1::Incident) -> Result<Markup> {
         || featureops_guard::text::headline(incident),
         wording::finding,
     );
-    let protected = html! { @if incident.users_protected > 0 { "About " (text::about(incident.users_protected as f64)) " users protected" } };
+    let protected = html! {
+        @if incident.users_protected > 0 {
+            "About " (text::about(incident.users_protected as f64)) " users protected"
+        }
+    };
 
     Ok(item(
         &cx.url_of("incidents", &incident.name),
@@ -141,7 +150,10 @@ async fn of_experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Opti
             let limit = shipping::limit(cx, &experiment.name, &experiment.shipped_variant).await?;
             let detail = html! {
                 (changes) ". " (effects::gain(&cx.names, &measured))
-                @if let Some(point) = limit.filter(|point| point.open) { br; strong { (shipping::sentence(&point)) } }
+                @if let Some(point) = limit.filter(|point| point.open) {
+                    br;
+                    strong { (shipping::sentence(&point)) }
+                }
             };
             (format!("Shipped {} on {flag}", result.variant), detail)
         }

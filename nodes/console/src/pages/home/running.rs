@@ -54,11 +54,20 @@ pub async fn show(
         @if items.is_empty() {
             (ui::empty(
                 if shown.is_empty() { "Nothing is running" } else { "Nothing else is running" },
-                html! { "Open " a href=(cx.url("flags")) { "a flag" } " and press Release to start a rollout or an experiment." },
+                html! {
+                    "Open " a href=(cx.url("flags")) { "a flag" }
+                    " and press Release to start a rollout or an experiment."
+                },
             ))
         }
-        ul.feed { @for item in &items { (item) } }
-        @if more > 0 { small { "The lists of flags and experiments have " (text::count(more)) " more." } }
+        ul.feed {
+            @for item in &items {
+                (item)
+            }
+        }
+        @if more > 0 {
+            small { "The lists of flags and experiments have " (text::count(more)) " more." }
+        }
     })
 }
 
@@ -116,7 +125,13 @@ async fn schedule(cx: &Context, thing: &UnderWay) -> Result<Markup> {
     Ok(item(
         &cx.url(&format!("flags/{}", flag_of(thing))),
         &cx.flag_name(flag_of(thing)),
-        html! { (description) @if !description.is_empty() && !thing.cause.is_empty() { ". " } (cause(thing)) },
+        html! {
+            (description)
+            @if !description.is_empty() && !thing.cause.is_empty() {
+                ". "
+            }
+            (cause(thing))
+        },
         when,
     ))
 }
@@ -140,8 +155,11 @@ async fn rollout(cx: &Context, flag: &str) -> Result<Markup> {
         ..Default::default()
     };
     let rollout = cx.read_or_empty(request).await?;
-    let next =
-        html! { @if let Some(status) = &rollout.status { (ui::prose(&status.next_step)) "." } };
+    let next = html! {
+        @if let Some(status) = &rollout.status {
+            (ui::prose(&status.next_step)) "."
+        }
+    };
 
     let progress = if rollout.state() == v1::rollout::State::RolledBack {
         ui::state("rolled back")
@@ -173,10 +191,12 @@ async fn experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup>
             result.enrolled_users as f64 / planned as f64,
             &format!("of {}", text::plural(planned, "planned user")),
         ),
-        None => html! { @if let Some(allocation) = &experiment.allocation {
-            @let variants: Vec<String> = allocation.variants.iter().map(|variant| cx.variant_name(variant)).collect();
-            (chart::split(&variants, &allocation.weights_basis_points))
-        } },
+        None => html! {
+            @if let Some(allocation) = &experiment.allocation {
+                @let variants: Vec<String> = allocation.variants.iter().map(|variant| cx.variant_name(variant)).collect();
+                (chart::split(&variants, &allocation.weights_basis_points))
+            }
+        },
     };
 
     let detail = html! { (headline::title(&result)) ". " (users) " so far." };

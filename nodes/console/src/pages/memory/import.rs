@@ -20,17 +20,22 @@ struct Sheet {
 }
 
 pub fn show(cx: &Context) -> Page {
-    let form = cx.post(html! { fieldset.stack disabled[!cx.may(Role::Edit)] {
-        (cx.field("source", "Name of the import").example("tests-2025").hint("Importing under the same name again replaces the earlier import.").required())
-        (ui::file_picker("Upload a CSV file", "sheet"))
-        (cx.field("sheet", "Results").example(EXAMPLE).hint("Or paste the cells from a spreadsheet, with their headings.").required().area())
-        div.fields {
-            (cx.field("decimal", "Numbers look like").select([("", "Detect it"), (".", "1,234.5"), (",", "1.234,5")]))
-            (cx.field("first", "Dates look like").select([("", "Detect it"), ("day", "31/12/2026"), ("month", "12/31/2026")]))
+    let form = cx.post(html! {
+        fieldset.stack disabled[!cx.may(Role::Edit)] {
+            (cx.field("source", "Name of the import").example("tests-2025").hint("Importing under the same name again replaces the earlier import.").required())
+            (ui::file_picker("Upload a CSV file", "sheet"))
+            (cx.field("sheet", "Results").example(EXAMPLE).hint("Or paste the cells from a spreadsheet, with their headings.").required().area())
+            div.fields {
+                (cx.field("decimal", "Numbers look like").select([("", "Detect it"), (".", "1,234.5"), (",", "1.234,5")]))
+                (cx.field("first", "Dates look like").select([("", "Detect it"), ("day", "31/12/2026"), ("month", "12/31/2026")]))
+            }
+            (ui::folded("Which columns it needs", columns()))
+            div.actions {
+                (submit("check", "Review import", "primary"))
+                a.button href=(cx.url("memory")) { "Cancel" }
+            }
         }
-        (ui::folded("Which columns it needs", columns()))
-        div.actions { (submit("check", "Review import", "primary")) a.button href=(cx.url("memory")) { "Cancel" } }
-    } });
+    });
 
     Page::new(
         "Import past results",
@@ -42,13 +47,17 @@ pub fn show(cx: &Context) -> Page {
 
 fn columns() -> Markup {
     html! {
-        p { "Each row is one variant against control, on one metric. Its result needs one of these sets of headings:" }
+        p {
+            "Each row is one variant against control, on one metric. Its result needs one of these sets of headings:"
+        }
         ul.bullets {
             li { "Control visitors, Control conversions, Variant visitors and Variant conversions" }
             li { "Visitors and Conversions, with one row per variant and control first" }
             li { "Lift (%), with Confidence, with P value, or with CI lower and CI upper" }
         }
-        p { "It also reads Test name, Hypothesis, Metric, Variant, Date, Conclusion, Learnings and Lower is better, and names each column that it does not use." }
+        p {
+            "It also reads Test name, Hypothesis, Metric, Variant, Date, Conclusion, Learnings and Lower is better, and names each column that it does not use."
+        }
     }
 }
 
@@ -182,7 +191,11 @@ async fn rehearse(cx: &Context, mut request: v1::ImportMemoryRequest) -> Result<
 
 fn review(cx: &Context, sheet: &Sheet, found: &v1::MemoryOverlap) -> Markup {
     let rows = sheet.entries.iter().take(PREVIEWED_MAX).map(|entry| {
-        let lifts = html! { @for effect in entry.effects.iter().take(PREVIEWED_MAX) { p { (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) } } } };
+        let lifts = html! {
+            @for effect in entry.effects.iter().take(PREVIEWED_MAX) {
+                p { (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) } }
+            }
+        };
         row![ui::titled(&entry.id, &entry.description), lifts]
     });
     let experiments = text::plural(sheet.entries.len() as u64, "experiment");
@@ -193,18 +206,30 @@ fn review(cx: &Context, sheet: &Sheet, found: &v1::MemoryOverlap) -> Markup {
             @if !sheet.errors.is_empty() {
                 (ui::banner(Tone::Warning, &format!("{} cannot be read, and would be left out", text::plural(sheet.errors.len() as u64, "row")), ui::bullets(sheet.errors.iter().take(ERRORS_MAX))))
             }
-            @if !sheet.errors.is_empty() { p { "If a number or a date is ambiguous, say above how the sheet writes them, and review it again." } }
-            @if sheet.entries.is_empty() { (columns()) }
+            @if !sheet.errors.is_empty() {
+                p {
+                    "If a number or a date is ambiguous, say above how the sheet writes them, and review it again."
+                }
+            }
+            @if sheet.entries.is_empty() {
+                (columns())
+            }
             @if let Some(loss) = overlap::loss(found) {
                 (ui::banner(Tone::Warning, "Earlier results would be lost", format!("{loss} To keep both sheets, give this import another name.")))
             }
             (ui::bullets(overlap::notes(found).iter().chain(&sheet.notes)))
             (table(&["Experiment", "Measured change"], rows, ""))
-            @if sheet.entries.len() > PREVIEWED_MAX { small { "These are the first " (PREVIEWED_MAX) "." } }
-            @if !sheet.entries.is_empty() { (cx.post(html! {
-                @for name in ["source", "sheet", "decimal", "first"] { (hidden(name, cx.form.raw(name))) }
-                div.actions { (submit("import", &format!("Import {experiments}"), "primary")) }
-            })) }
+            @if sheet.entries.len() > PREVIEWED_MAX {
+                small { "These are the first " (PREVIEWED_MAX) "." }
+            }
+            @if !sheet.entries.is_empty() {
+                (cx.post(html! {
+                    @for name in ["source", "sheet", "decimal", "first"] {
+                        (hidden(name, cx.form.raw(name)))
+                    }
+                    div.actions { (submit("import", &format!("Import {experiments}"), "primary")) }
+                }))
+            }
         },
     )
 }

@@ -15,7 +15,11 @@ fn page(cx: &Context, content: Markup) -> Page {
     Page::new("Past results", content)
         .summary("What past experiments found.")
         .tabs(cx.tabs(&[("memory", "Experiments"), ("memory/patterns", "What works")]))
-        .actions(html! { @if cx.may(Role::Edit) { a.button href=(cx.url("memory/import")) { "Import results" } } })
+        .actions(html! {
+            @if cx.may(Role::Edit) {
+                a.button href=(cx.url("memory/import")) { "Import results" }
+            }
+        })
 }
 
 fn nothing_found() -> Markup {
@@ -74,37 +78,66 @@ pub async fn search(cx: &Context) -> Result<Page> {
     };
 
     let rows = entries.iter().map(|entry| {
-        let shown: Vec<_> = entry.effects.iter().filter(|effect| !effect.secondary || effect.metric == cx.form.raw("metric")).collect();
-        let name = html! { @if entry.source.is_empty() { (cx.link("experiments", &entry.id)) } @else { strong { (entry.id) } " " span.tag { (entry.source) } } };
+        let shown: Vec<_> = entry
+            .effects
+            .iter()
+            .filter(|effect| !effect.secondary || effect.metric == cx.form.raw("metric"))
+            .collect();
+        let name = html! {
+            @if entry.source.is_empty() {
+                (cx.link("experiments", &entry.id))
+            } @else {
+                strong { (entry.id) } " " span.tag { (entry.source) }
+            }
+        };
         let effects = html! {
-            @for effect in shown.iter().take(EFFECTS_MAX) { (result(cx, effect)) }
-            @if shown.is_empty() { span.muted { "Not measured" } }
-            @if shown.len() > EFFECTS_MAX { small { "and " (shown.len() - EFFECTS_MAX) " more" } }
+            @for effect in shown.iter().take(EFFECTS_MAX) {
+                (result(cx, effect))
+            }
+            @if shown.is_empty() {
+                span.muted { "Not measured" }
+            }
+            @if shown.len() > EFFECTS_MAX {
+                small { "and " (shown.len() - EFFECTS_MAX) " more" }
+            }
         };
         let about = html! {
             (ui::titled(name, &entry.description))
-            @if !entry.conclusion.is_empty() { p { (entry.conclusion) } }
-            @if !entry.learned.is_empty() { p { "Learned: " (entry.learned) } }
+            @if !entry.conclusion.is_empty() {
+                p { (entry.conclusion) }
+            }
+            @if !entry.learned.is_empty() {
+                p { "Learned: " (entry.learned) }
+            }
         };
-        row![about, effects, cx.variant_name(&entry.shipped_variant), cx.time(entry.end_time)]
+        row![
+            about,
+            effects,
+            cx.variant_name(&entry.shipped_variant),
+            cx.time(entry.end_time)
+        ]
     });
 
     Ok(page(
         cx,
         html! {
             (cx.search_with("Describe a change to find similar experiments", query::controls(cx)))
-            @if let Some(forecast) = &found.forecast { (ui::stats(&[
-                ("Expected improvement", text::lift(if forecast.basis == "text" { f64::NAN } else { forecast.improvement })),
-                ("Chance that it helps", text::probability(forecast.probability_better)),
-                ("Chance of a clear win", text::probability(forecast.probability_of_success)),
-                ("Based on", match forecast.basis.as_str() { "similar" => "Close matches", "text" => "The wording", _ => "All past results" }.to_owned()),
-                ("Experiments behind this", text::count(forecast.experiments.into())),
-            ])) }
+            @if let Some(forecast) = &found.forecast {
+                (ui::stats(&[
+                    ("Expected improvement", text::lift(if forecast.basis == "text" { f64::NAN } else { forecast.improvement })),
+                    ("Chance that it helps", text::probability(forecast.probability_better)),
+                    ("Chance of a clear win", text::probability(forecast.probability_of_success)),
+                    ("Based on", match forecast.basis.as_str() { "similar" => "Close matches", "text" => "The wording", _ => "All past results" }.to_owned()),
+                    ("Experiments behind this", text::count(forecast.experiments.into())),
+                ]))
+            }
             @if let Some(forecast) = found.forecast.as_ref().filter(|forecast| !forecast.evidence.is_empty()) {
                 p { "These close matches moved the forecast: " (forecast.evidence.join(", ")) "." }
             }
             (card("", table(&["Experiment", "Measured change", "Shipped", "Ended"], rows, empty)))
-            @if !is_idea { (query::footer(cx, &listed)) }
+            @if !is_idea {
+                (query::footer(cx, &listed))
+            }
             (ui::method_notes("About this search", &found.notes))
             (search_by_meaning(cx, &search_model))
         },
@@ -131,8 +164,13 @@ fn search_by_meaning(cx: &Context, model: &v1::SearchModel) -> Markup {
             p { (explanation) }
             @if let Some(button) = button {
                 @if cx.may(Role::Admin) {
-                    (cx.post(html! { (hidden("hub", &model.hub)) div.actions { (submit("search-by-meaning", button, "")) } }))
-                } @else { small { "An administrator can do that on this page." } }
+                    (cx.post(html! {
+                        (hidden("hub", &model.hub))
+                        div.actions { (submit("search-by-meaning", button, "")) }
+                    }))
+                } @else {
+                    small { "An administrator can do that on this page." }
+                }
             }
         },
     )
@@ -164,16 +202,24 @@ fn result(cx: &Context, effect: &v1::MemoryEffect) -> Markup {
 
     html! {
         p {
-            @if !effect.variant.is_empty() { (cx.variant_name(&effect.variant)) ": " } (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) }
+            @if !effect.variant.is_empty() {
+                (cx.variant_name(&effect.variant)) ": "
+            }
+            (cx.metric_name(&effect.metric)) " " strong { (text::lift(effect.lift)) }
             @if let Some(measured) = effect.measured {
-                " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") " (ui::reading(reading))
+                " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") "
+                (ui::reading(reading))
             }
         }
-        @if let Some(lift) = effect.planning_lift { small { "Plan for " (text::lift(lift)) } }
-        @if let Some(shrunken) = effect.shrunken.filter(|_| effect.measured.is_none()) { small {
-            "Likely true change, given your other results: " (text::lift(shrunken.estimate))
-            " (" (text::lift(shrunken.lower)) " to " (text::lift(shrunken.upper)) ")"
-        } }
+        @if let Some(lift) = effect.planning_lift {
+            small { "Plan for " (text::lift(lift)) }
+        }
+        @if let Some(shrunken) = effect.shrunken.filter(|_| effect.measured.is_none()) {
+            small {
+                "Likely true change, given your other results: " (text::lift(shrunken.estimate))
+                " (" (text::lift(shrunken.lower)) " to " (text::lift(shrunken.upper)) ")"
+            }
+        }
     }
 }
 
@@ -228,13 +274,19 @@ pub async fn patterns(cx: &Context) -> Result<Page> {
         html! {
             (card("By kind of change", html! {
                 (groups(cx, &stats.patterns))
-                @if !stats.patterns.is_empty() { small { "Wins and losses are the experiments' own results. For imported tests, they are the significant results. The mean of several variants says nothing about a single one." } }
+                @if !stats.patterns.is_empty() {
+                    small {
+                        "Wins and losses are the experiments' own results. For imported tests, they are the significant results. The mean of several variants says nothing about a single one."
+                    }
+                }
             }))
             @if !stats.graph.is_empty() {
                 (card("By change and metric", groups(cx, &stats.graph)))
                 (card("How past forecasts held up", table(&["Predicted win rate", "Observed", "#Forecasts"], bins, "There are too few experiments to tell.")))
             }
-            @if !stats.benchmarks.is_empty() { (card("Against benchmarks", table(&["Change", "#Yours", "#Benchmark", "Result"], benchmarks, ""))) }
+            @if !stats.benchmarks.is_empty() {
+                (card("Against benchmarks", table(&["Change", "#Yours", "#Benchmark", "Result"], benchmarks, "")))
+            }
             (ui::method_notes("About these figures", &stats.notes))
         },
     ))

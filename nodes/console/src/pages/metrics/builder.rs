@@ -166,9 +166,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (ui::suggestions("metrics", metrics.iter().map(|other| key_of(&other.name))))
         fieldset.stack disabled[!cx.may(Role::Edit)] {
             (card("", html! {
-                @if is_new { (cx.field("key", "Key").example("purchase").required()) }
+                @if is_new {
+                    (cx.field("key", "Key").example("purchase").required())
+                }
                 div.fields {
-                    @if cx.has_display_names() { (cx.field("display_name", "Display name").initial(&metric.display_name).example("Revenue per user").hint("Optional. Pages show it instead of the key.")) }
+                    @if cx.has_display_names() {
+                        (cx.field("display_name", "Display name").initial(&metric.display_name).example("Revenue per user").hint("Optional. Pages show it instead of the key."))
+                    }
                     (cx.field("unit", "Unit or currency").initial(&metric.unit).example("EUR").hint("Optional, such as EUR, $ or ms. A rate needs none."))
                 }
                 (cx.field("description", "Description").initial(&metric.description))
@@ -211,7 +215,11 @@ fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
     };
 
     conditions::rearrange(&mut filter, FILTER, cx.action());
-    let only = |types: &str, content: Markup| html! { div.stack data-when="type" data-is=(types) { (content) } };
+    let only = |types: &str, content: Markup| {
+        html! {
+            div.stack data-when="type" data-is=(types) { (content) }
+        }
+    };
     let cap_percentile = if metric.cap_quantile > 0.0 {
         ((metric.cap_quantile * 1e8).round() / 1e6).to_string()
     } else {
@@ -224,16 +232,30 @@ fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
             (cx.field("event", "Event").initial(&metric.event).list("events").example("The metric's key").hint("The name that your code sends."))
             (conditions::fields(cx, known, FILTER, &filter, "Every such event counts."))
         }))
-        (only("sum mean quantile", html! { (cx.field("value_property", "Property with the value").initial(&metric.value_property).list("attributes").example("The event's own value")) }))
-        (only("sum count", html! { (cx.field("cap", "Cap per user").kind("number").initial(metric.cap.map(|cap| cap.to_string()).unwrap_or_default()).hint("Keeps a few heavy users from hiding an effect.")) }))
-        (only("sum count ratio", html! { (cx.field("cap_quantile", "Cap at a percentile").kind("number").initial(cap_percentile).example("99").hint("Instead of a fixed cap. It needs the event history.")) }))
-        (only("quantile", html! { (cx.field("quantile", "Percentile").kind("number").initial((positive(metric.quantile, 0.95) * 1e6).round() / 1e4)) }))
-        (only("funnel", html! { (cx.field("steps", "Steps").initial(metric.steps.join("\n")).hint("Events or metrics, one per line, in order.").area()) }))
-        (only("retention", html! { (cx.field("window_start_seconds", "Counts from day").kind("number").initial(positive(metric.window_start_seconds as f64 / (DAY_SECONDS as f64), 1.0))) }))
-        (only("ratio", html! { div.fields {
-            (cx.field("numerator", "Numerator").initial(&metric.numerator).list("metrics"))
-            (cx.field("denominator", "Denominator").initial(&metric.denominator).list("metrics"))
-        } }))
+        (only("sum mean quantile", html! {
+            (cx.field("value_property", "Property with the value").initial(&metric.value_property).list("attributes").example("The event's own value"))
+        }))
+        (only("sum count", html! {
+            (cx.field("cap", "Cap per user").kind("number").initial(metric.cap.map(|cap| cap.to_string()).unwrap_or_default()).hint("Keeps a few heavy users from hiding an effect."))
+        }))
+        (only("sum count ratio", html! {
+            (cx.field("cap_quantile", "Cap at a percentile").kind("number").initial(cap_percentile).example("99").hint("Instead of a fixed cap. It needs the event history."))
+        }))
+        (only("quantile", html! {
+            (cx.field("quantile", "Percentile").kind("number").initial((positive(metric.quantile, 0.95) * 1e6).round() / 1e4))
+        }))
+        (only("funnel", html! {
+            (cx.field("steps", "Steps").initial(metric.steps.join("\n")).hint("Events or metrics, one per line, in order.").area())
+        }))
+        (only("retention", html! {
+            (cx.field("window_start_seconds", "Counts from day").kind("number").initial(positive(metric.window_start_seconds as f64 / (DAY_SECONDS as f64), 1.0)))
+        }))
+        (only("ratio", html! {
+            div.fields {
+                (cx.field("numerator", "Numerator").initial(&metric.numerator).list("metrics"))
+                (cx.field("denominator", "Denominator").initial(&metric.denominator).list("metrics"))
+            }
+        }))
     }
 }
 

@@ -21,10 +21,35 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .read(cx.current_page::<v1::ListMetricsRequest>(PAGE_SIZE))
         .await?;
     let rows = page.metrics.iter().map(|metric| {
-        let source = html! { (metric.event) @if !metric.filter.is_empty() { " where " (words::conditions(&metric.filter)) } (metric.steps.join(" → ")) @if !metric.numerator.is_empty() { (metric.numerator) " / " (metric.denominator) } };
+        let source = html! {
+            (metric.event)
+            @if !metric.filter.is_empty() {
+                " where " (words::conditions(&metric.filter))
+            }
+            (metric.steps.join(" → "))
+            @if !metric.numerator.is_empty() {
+                (metric.numerator) " / " (metric.denominator)
+            }
+        };
         row![
-            ui::titled(html! { (cx.link("metrics", &metric.name)) @if !metric.display_name.is_empty() { " " (ui::chip(key_of(&metric.name))) } }, &metric.description),
-            ui::titled(html! { (builder::type_of(metric).label) @if !metric.unit.is_empty() { ", in " (metric.unit) } }, source),
+            ui::titled(
+                html! {
+                    (cx.link("metrics", &metric.name))
+                    @if !metric.display_name.is_empty() {
+                        " " (ui::chip(key_of(&metric.name)))
+                    }
+                },
+                &metric.description
+            ),
+            ui::titled(
+                html! {
+                    (builder::type_of(metric).label)
+                    @if !metric.unit.is_empty() {
+                        ", in " (metric.unit)
+                    }
+                },
+                source
+            ),
             text::label(metric.direction().as_str_name()),
             window_label(metric)
         ]
@@ -35,7 +60,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
         html! { "Create one, then send its events with OpenFeature's " code { "track" } "." },
     );
 
-    let content = html! { (card("", table(&["Metric", "Type", "Goal", "Window"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    let content = html! {
+        (card("", table(&["Metric", "Type", "Goal", "Window"], rows, empty)))
+        (cx.pager(&page.next_page_token))
+    };
     Ok(Page::new("Metrics", content)
         .summary("What experiments optimize and guardrails protect.")
         .actions(html! { (create_button(cx, "metrics", "Create metric")) })
@@ -60,7 +88,11 @@ pub async fn choices(cx: &Context) -> Result<Markup> {
         .iter()
         .map(|metric| (key_of(&metric.name), with_direction(cx, metric)));
     Ok(html! {
-        @if metrics.is_empty() { p.banner.warning { span { "There are no metrics yet. " a href=(cx.url("new/metrics")) { "Create one first." } } } }
+        @if metrics.is_empty() {
+            p.banner.warning {
+                span { "There are no metrics yet. " a href=(cx.url("new/metrics")) { "Create one first." } }
+            }
+        }
         (cx.field("metric", "Primary metric").required().select([("", "Choose…".to_owned())].into_iter().chain(keys)))
         (guardrail_choices(cx, &metrics, &v1::Experiment::default()))
     })
@@ -110,7 +142,9 @@ pub fn guardrail_choices(cx: &Context, metrics: &[v1::Metric], draft: &v1::Exper
     html! {
         fieldset.choices {
             legend { "Guardrails: stop a variant if" }
-            @for key in keys.clone().chain(unlisted) { (cx.checkbox("guardrail", key, &label(key), guarded(key).is_some())) }
+            @for key in keys.clone().chain(unlisted) {
+                (cx.checkbox("guardrail", key, &label(key), guarded(key).is_some()))
+            }
         }
     }
 }

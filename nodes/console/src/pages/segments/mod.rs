@@ -26,14 +26,19 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .read(cx.current_page::<v1::ListSegmentsRequest>(PAGE_SIZE))
         .await?;
     let rows = page.segments.iter().map(|segment| {
-        let groups = ui::first(&segment.clauses, 3, |clause| html! { p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) } });
+        let groups = ui::first(&segment.clauses, 3, |clause| html! {
+            p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) }
+        });
         row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, named::count(segment), used_by(cx, segment, 3), cx.time(segment.update_time)]
     });
     let empty = ui::empty(
         "No segments yet",
         "A segment is a group of users that many flags can target, such as staff or beta testers.",
     );
-    let content = html! { (card("", table(&["Segment", "Conditions", "#Listed users", "Used by", "Updated"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    let content = html! {
+        (card("", table(&["Segment", "Conditions", "#Listed users", "Used by", "Updated"], rows, empty)))
+        (cx.pager(&page.next_page_token))
+    };
     Ok(Page::new("Segments", content)
         .summary("Groups of users, by their attributes or from a list.")
         .actions(create_button(cx, "segments", "Create segment"))
@@ -95,20 +100,27 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let about = card(
         "About",
-        html! { dl.facts {
-            (fact("Listed users", named::count(&segment)))
-            (fact("Used by", used_by(cx, &segment, 20)))
-            (fact("Updated", cx.time(segment.update_time)))
-        } },
+        html! {
+            dl.facts {
+                (fact("Listed users", named::count(&segment)))
+                (fact("Used by", used_by(cx, &segment, 20)))
+                (fact("Updated", cx.time(segment.update_time)))
+            }
+        },
     );
 
     let actions = html! {
-        (cx.confirm("test", "Test a user", "", html! { (cx.field("user", "User key")) (cx.field("attributes", "Attributes").example(r#"{"country": "DE"}"#).area()) }))
-        @if cx.may(Role::Edit) { (cx.confirm("delete", "Delete", "danger", html! {
-            (hidden("etag", &segment.etag))
-            p { "The segment and its list are deleted for good. That works only while no flag uses it." }
-            (change::reason(cx))
-        })) }
+        (cx.confirm("test", "Test a user", "", html! {
+            (cx.field("user", "User key"))
+            (cx.field("attributes", "Attributes").example(r#"{"country": "DE"}"#).area())
+        }))
+        @if cx.may(Role::Edit) {
+            (cx.confirm("delete", "Delete", "danger", html! {
+                (hidden("etag", &segment.etag))
+                p { "The segment and its list are deleted for good. That works only while no flag uses it." }
+                (change::reason(cx))
+            }))
+        }
     };
 
     Ok(Page::new(
@@ -142,32 +154,52 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
     groups.retain(|group| !group.is_empty());
     groups.extend((cx.action() == "add-group").then(|| vec![ConditionForm::default()]));
     cx.editor("review", html! {
-        @if cx.is_editing() { (hidden("base", cx.form.raw("base"))) } @else { (ui::hidden_message("base", segment)) }
+        @if cx.is_editing() {
+            (hidden("base", cx.form.raw("base")))
+        } @else {
+            (ui::hidden_message("base", segment))
+        }
         fieldset.stack disabled[!cx.may(Role::Edit)] {
             (card("", html! {
-                @if is_new { (cx.field("key", "Key").example("beta-testers").required()) }
+                @if is_new {
+                    (cx.field("key", "Key").example("beta-testers").required())
+                }
                 (cx.field("description", "Description").initial(&segment.description))
             }))
             (named::fields(cx, segment))
             (known.suggestions())
-            @for (index, group) in groups.iter().enumerate() { fieldset.card.rule aria-label={ "Group " (index + 1) } {
-                (hidden("group", ""))
-                h2 { @if index == 0 { "Users who match" } @else { "Or who match" } }
-                (conditions::fields(cx, known, &prefix(index), group, ""))
-            } }
+            @for (index, group) in groups.iter().enumerate() {
+                fieldset.card.rule aria-label={ "Group " (index + 1) } {
+                    (hidden("group", ""))
+                    h2 {
+                        @if index == 0 {
+                            "Users who match"
+                        } @else {
+                            "Or who match"
+                        }
+                    }
+                    (conditions::fields(cx, known, &prefix(index), group, ""))
+                }
+            }
             (submit("add-group", "+ Add a group of conditions", "add"))
             (card("Long list", html! {
-                p.muted { "For more users, or keys that must stay private. This list is stored as hashes, so it cannot be shown, and providers must ask a node about it." }
+                p.muted {
+                    "For more users, or keys that must stay private. This list is stored as hashes, so it cannot be shown, and providers must ask a node about it."
+                }
                 (ui::file_picker("Upload a CSV or text file", "add"))
                 (cx.field("add", "Users to add").example("One key per line").area())
                 (cx.field("column", "Column with the keys").example("Automatic").hint("For a table: the column's heading or number."))
-                @if !is_new { (cx.field("remove", "Users to remove").example("One key per line").area()) }
+                @if !is_new {
+                    (cx.field("remove", "Users to remove").example("One key per line").area())
+                }
             }))
         }
-        @if cx.may(Role::Edit) { div.actions {
-            (submit("review", "Review changes", if review.0.is_empty() { "primary" } else { "" }))
-            a.button.quiet data-discard href=(cx.url(if is_new { "segments" } else { &cx.path })) { "Discard" }
-        } }
+        @if cx.may(Role::Edit) {
+            div.actions {
+                (submit("review", "Review changes", if review.0.is_empty() { "primary" } else { "" }))
+                a.button.quiet data-discard href=(cx.url(if is_new { "segments" } else { &cx.path })) { "Discard" }
+            }
+        }
         (review)
     })
 }
@@ -299,7 +331,9 @@ async fn review(cx: &Context, stored: &v1::Segment) -> Result<Markup> {
     let preview = Change::new(cx, operations)?.preview(cx).await?;
     let more = html! {
         (hidden("reviewed_etag", &stored.etag))
-        @if cx.form.message::<v1::Segment>("base")?.etag != stored.etag { (edited_meanwhile("segment", &conflicts)) }
+        @if cx.form.message::<v1::Segment>("base")?.etag != stored.etag {
+            (edited_meanwhile("segment", &conflicts))
+        }
         (ui::bullets(&notes))
     };
 

@@ -65,7 +65,10 @@ pub fn fields(cx: &Context, segment: &v1::Segment) -> Markup {
     card(
         "Named users",
         html! {
-            p.muted { "Up to " (KEYS_MAX) " keys that your application sends as " code { (ATTRIBUTE) } ". Everyone who can view flags can read them." }
+            p.muted {
+                "Up to " (KEYS_MAX) " keys that your application sends as " code { (ATTRIBUTE) }
+                ". Everyone who can view flags can read them."
+            }
             (cx.field(FIELD, "User keys").initial(&keys).hint("One key per line, or separated by commas.").area())
         },
     )
