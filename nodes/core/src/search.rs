@@ -25,16 +25,17 @@ pub fn flag_keys<'a>(
 
 /// A filter selects the flags that lists show with its label.
 fn passes(state: &State, record: &FlagRecord, filter: Filter) -> bool {
-    let wanted = match filter {
+    let wanted: &[Kind] = match filter {
         Filter::Unspecified => return !record.archived,
         Filter::Archived => return record.archived,
         Filter::Disabled => {
             return !record.archived && record.definition.iter().any(|flag| flag.disabled);
         }
-        Filter::InExperiment => Kind::InExperiment,
-        Filter::RollingOut => Kind::RollingOut,
-        Filter::Tripped => Kind::RolledBack,
-        Filter::Off => Kind::Off,
+        Filter::InExperiment => &[Kind::InExperiment],
+        Filter::RollingOut => &[Kind::RollingOut],
+        Filter::Tripped => &[Kind::RolledBack],
+        Filter::Off => &[Kind::Off],
+        Filter::PartlyReleased => &[Kind::Share, Kind::Targeted],
     };
     let Some(flag) = state.flag(&record.environment, &record.flag) else {
         return false;
@@ -43,7 +44,7 @@ fn passes(state: &State, record: &FlagRecord, filter: Filter) -> bool {
     let now_ms = state.log_time_ms();
     // A flag that serves a value such as 30 is labelled with that, and is off only if someone turned it off.
     let serves_value = || !flag.disabled && title::served(&flag, now_ms).is_some();
-    Serving::of(&flag, now_ms).status().kind() == wanted && !serves_value()
+    wanted.contains(&Serving::of(&flag, now_ms).status().kind()) && !serves_value()
 }
 
 fn has_words(record: &FlagRecord, words: &[&str]) -> bool {
