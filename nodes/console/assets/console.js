@@ -192,6 +192,21 @@
     all("#review", frame)[0]?.focus();
   }
 
+  /** Copies the text before a Copy button. @param {Element} button */
+  async function copy(button) {
+    const [text, label] = [button.previousElementSibling, button.firstElementChild];
+    if (!text || !label) return;
+    try {
+      await navigator.clipboard.writeText(text.textContent ?? "");
+      label.textContent = "Copied";
+    } catch {
+      // Pages on plain HTTP have no clipboard object, but may copy a selection.
+      getSelection()?.selectAllChildren(text);
+      label.textContent = document.execCommand("copy") ? "Copied" : "Selected";
+    }
+    setTimeout(() => (label.textContent = "Copy"), NOTICE_MS);
+  }
+
   let searches = 0;
   /** Offers the flags, experiments and pages that match the text in the box at the top. @param {HTMLInputElement} box */
   async function suggestJumps(box) {
@@ -479,6 +494,8 @@
       fill(area, area.value.trim() ? `${area.value.trimEnd().replace(/,$/, "")}, ${suggestion}` : suggestion);
       area.focus();
     }
+    const copyButton = target.closest("[data-copy]");
+    if (copyButton) copy(copyButton);
     if (target.closest("[data-discard]")) edited.clear();
     if (!target.closest(".switcher")) all(".switcher")[0]?.removeAttribute("open");
   });

@@ -352,8 +352,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     create(cx, &roles, token).await
 }
 
-/// Names the token by the field `name`, and shows its secret.
-pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Outcome> {
+/// Creates a token that is named by the field `name`. The response has its secret.
+pub async fn issue(
+    cx: &Context,
+    roles: &[Role],
+    token: v1::Token,
+) -> Result<v1::CreateTokenResponse> {
     let id = cx
         .form
         .text("name")
@@ -380,20 +384,27 @@ pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Ou
         ..Default::default()
     };
 
-    let v1::CreateTokenResponse {
-        secret, warnings, ..
-    } = cx.write(request).await?;
-    if secret.is_empty() {
+    let created = cx.write(request).await?;
+    if created.secret.is_empty() {
         return Err(Status::already_exists(
             "This token was already created. If you did not copy it, revoke it and create another.",
         ));
     }
 
+    Ok(created)
+}
+
+/// As [`issue`], and shows the secret.
+pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Outcome> {
+    let v1::CreateTokenResponse {
+        secret, warnings, ..
+    } = issue(cx, roles, token).await?;
+
     Ok(Outcome::Show(ui::banner(
         Tone::Good,
         "Copy this token now. It will not be shown again.",
         html! {
-            pre.secret { (secret) }
+            (ui::secret("token", &secret))
             @for warning in &warnings {
                 p { "Warning: " (warning) "." }
             }

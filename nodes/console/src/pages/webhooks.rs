@@ -202,6 +202,6 @@ async fn create(cx: &Context) -> Result<Outcome> {
     Ok(Outcome::Show(ui::banner(
         Tone::Good,
         "Copy the signing secret now. It will not be shown again.",
-        html! { pre.secret { (secret) } },
+        ui::secret("secret", &secret),
     )))
 }

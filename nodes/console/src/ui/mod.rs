@@ -1,12 +1,14 @@
 //! The components that pages are made of. All text is escaped by maud.
 
 pub mod chart;
+mod copy;
 mod fields;
 pub mod layout;
 mod navigation;
 pub mod problem;
 pub mod text;
 
+pub use copy::{copyable, secret};
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_text::internal::cut::{Cut, more_text};
 use featureops_text::internal::result::reading_title;
