@@ -26,6 +26,7 @@ use featureops_state::store::CLUSTER;
 use crate::host::Host;
 use crate::relay::Relay;
 use crate::services::clocks::Clocks;
+use crate::services::counted_batches::CountedBatches;
 
 const REDIS: &str = "redis";
 /// A running connector writes its checkpoint more often than this.
@@ -71,6 +72,7 @@ pub struct Connectors {
     relay: Option<Arc<Relay>>,
     /// Of the providers and relays that report here.
     pub(crate) clocks: Clocks,
+    pub(crate) counted_batches: CountedBatches,
 }
 
 impl Connectors {
@@ -103,6 +105,7 @@ impl Connectors {
             destination,
             relay: None,
             clocks: Clocks::default(),
+            counted_batches: CountedBatches::default(),
         })
     }
 
@@ -116,6 +119,7 @@ impl Connectors {
             destination: None,
             relay: Some(relay),
             clocks: Clocks::default(),
+            counted_batches: CountedBatches::default(),
         }
     }
 

@@ -348,6 +348,12 @@ impl Tracking {
         }
 
         // Last, so that the retry of a failed batch does not count its usage again.
+        if !self.0.connectors.counted_batches.insert(environment, &batch_id) {
+            return Ok(ReportActivityResponse {
+                duplicate: true,
+                ..response
+            });
+        }
         for (local, is_in_process) in evaluations.iter().zip(in_process) {
             let context = view.context(local.context.as_ref().unwrap_or(&empty));
             if let Some(flag) = view.flag(&local.flag).filter(|_| local.no_exposure) {
