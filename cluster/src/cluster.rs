@@ -583,6 +583,10 @@ impl<F: Fold> Cluster<F> {
         })
     }
 
+    pub(crate) fn starts(&self) -> u64 {
+        self.proposer.peers().identity().life.number
+    }
+
     /// This node's current health.
     #[must_use]
     pub fn health(&self) -> Health {

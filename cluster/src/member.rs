@@ -483,6 +483,16 @@ impl<F: Fold> Member<F> {
         }
     }
 
+    /// How often its data folder has been opened. 0: the folder is not open, or does not count.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn starts(&self) -> u64 {
+        match &*self.0.standing.read() {
+            Standing::Open(cluster) => cluster.starts(),
+            Standing::Waiting { .. } => 0,
+        }
+    }
+
     /// Shuts down gracefully, as [`Cluster::shutdown`].
     pub async fn shutdown(&self) {
         self.0.closing.send_replace(true);

@@ -96,6 +96,22 @@ class Applications(unittest.TestCase):
         self.node.start()
         wait_for("the node's crash", lambda: self.gaps("tester") == [("LOST", "1")])
 
+    def test_a_relays_whole_run_during_an_outage_is_named_instead_of_never(self) -> None:
+        self.start()
+        relay = start_relay(self.cluster, "--name", "osaka")
+        wait_for("the relay", lambda: self.cluster.read("cluster status").get("relays") and not self.gaps("shop"))
+        relay.stop()
+        self.node.stop()
+
+        relay.start()
+        self.evaluate(relay, "unheard", self.shop)
+        relay.stop()
+
+        self.node.start()
+        relay.start()
+        wait_for("the unheard run", lambda: self.gaps("shop") == [("LOST", "osaka")])
+        self.assertRegex(self.cluster.run("token get shop"), "last used +unknown")
+
     def test_each_protocol_is_listed_with_its_environment_for_those_who_may_view_it(self) -> None:
         self.start()
         cluster, node = self.cluster, self.node

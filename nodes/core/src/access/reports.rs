@@ -95,7 +95,7 @@ async fn report<F: Future<Output = bool>>(core: &Core, send: impl FnOnce(UsesRep
         uptime_ms: core.clock.monotonic_ms().saturating_sub(start.monotonic_ms),
         stopped: is_last,
         tokens: tokens.clone(),
-        relay_id: String::new(),
+        ..UsesReport::default()
     };
     if !send(report).await {
         return false;
@@ -163,7 +163,10 @@ async fn send_from_node(core: &Core, report: UsesReport) -> bool {
     let received = ReceivedUses {
         node: core.replica.health().node,
         environment: String::new(),
-        report: Some(report),
+        report: Some(UsesReport {
+            starts: core.replica.member().starts(),
+            ..report
+        }),
     };
     can_record(core) && record(core, &received).await.is_ok()
 }

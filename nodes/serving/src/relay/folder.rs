@@ -1,4 +1,4 @@
-//! A relay's data folder: its id, its latest rules, and one file for each part of its queue.
+//! A relay's data folder: its id, the count of its starts, its latest rules, and one file for each part of its queue.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -9,6 +9,7 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 const ID: &str = "relay.id";
+const STARTS: &str = "relay.starts";
 const LOCK: &str = "relay.lock";
 pub(super) const RULES: &str = "rules";
 pub(super) const USER_SETS: &str = "user-sets";
@@ -20,6 +21,7 @@ const CHECKSUM_TAG: u8 = 15 << 3 | 1;
 pub struct Folder {
     root: PathBuf,
     id: String,
+    starts: u64,
     _lock: File,
 }
 
@@ -70,16 +72,28 @@ impl Folder {
             .ok()
             .filter(|id| featureops_proto::check_id(id).is_ok());
         let id = known.clone().unwrap_or_else(|| format!("{random:016x}"));
+        let earlier_starts = fs::read_to_string(root.join(STARTS)).ok();
+        let earlier_starts = earlier_starts.and_then(|count| count.parse::<u64>().ok());
         let folder = Self {
             root: root.to_owned(),
             id,
+            starts: earlier_starts.map_or(1, |count| count.saturating_add(1)),
             _lock: lock,
         };
 
         if known.is_none() {
             folder.write(ID, folder.id.as_bytes()).map_err(failed)?;
         }
+        // A full disk must not keep a relay from serving its rules.
+        if let Err(error) = folder.write(STARTS, folder.starts.to_string().as_bytes()) {
+            tracing::warn!(%error, "cannot count this start, so the cluster may not notice if it misses token uses");
+        }
         Ok(folder)
+    }
+
+    /// How often the folder has been opened, including this time.
+    pub(super) fn starts(&self) -> u64 {
+        self.starts
     }
 
     #[must_use]

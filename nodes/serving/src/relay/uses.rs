@@ -17,6 +17,7 @@ async fn send(relay: &Relay, report: UsesReport) -> bool {
         parent: relay.parent(),
         uses: Some(UsesReport {
             relay_id: relay.folder.id().to_owned(),
+            starts: relay.folder.starts(),
             ..report
         }),
         ..Default::default()

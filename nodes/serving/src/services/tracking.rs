@@ -348,7 +348,12 @@ impl Tracking {
         }
 
         // Last, so that the retry of a failed batch does not count its usage again.
-        if !self.0.connectors.counted_batches.insert(environment, &batch_id) {
+        if !self
+            .0
+            .connectors
+            .counted_batches
+            .insert(environment, &batch_id)
+        {
             return Ok(ReportActivityResponse {
                 duplicate: true,
                 ..response

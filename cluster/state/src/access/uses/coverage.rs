@@ -1,7 +1,8 @@
 //! Whose uses the record lacks.
 //!
 //! For every node and relay, each moment is either reported or within a gap. A process reports at least every half
-//! minute and once more when it stops, so a missing report shows a gap.
+//! minute and once more when it stops, so a missing report shows a gap. A whole run without a report shows as a
+//! skipped number in the count of its starts.
 
 use featureops_proto::log::{ReceivedUses, UseGaps, UseReporter};
 use featureops_proto::v1::missing_uses::Cause;
@@ -17,6 +18,8 @@ use crate::store::{CLUSTER, Resource, WhenFull};
 pub const LATE_MS: i64 = 60_000;
 /// Past gaps that keep their node or relay. An older one moves the start of the record instead.
 const MAX_GAPS: usize = 100;
+/// Relays that have left, and whose count of starts is kept for their return.
+const MAX_LEFT_RELAYS: usize = 500;
 const GAPS: &str = "all";
 
 impl Resource for UseReporter {
@@ -65,6 +68,10 @@ fn gap_after(reporter: &UseReporter, environment: &str, cause: Cause) -> Missing
         start_time: timestamp_if_set(reporter.until_ms),
         ..MissingUses::default()
     }
+}
+
+fn has_skipped_a_start(earlier: &UseReporter, later: &UseReporter) -> bool {
+    earlier.starts > 0 && later.starts.saturating_sub(earlier.starts) > 1
 }
 
 fn not_recorded(end_ms: i64) -> MissingUses {
@@ -166,6 +173,7 @@ impl State {
             boot: report.boot,
             until_ms: at.now_ms,
             stopped: report.stopped,
+            starts: report.starts,
         };
         if received.node == 0 {
             let id = key(&received.environment, &report.relay_id);
@@ -230,11 +238,13 @@ impl State {
         }
     }
 
-    /// Stores a reporter, and a gap if the process before it sent no last report.
+    /// Stores a reporter, and a gap if the process before it sent no last report, or no report at all.
     fn replace_reporter(&mut self, id: &Key, reporter: &UseReporter, at: Moment) {
         match self.stored::<UseReporter>(&id.0, &id.1) {
             Some(earlier) if earlier.value.boot != reporter.boot => {
-                self.end_reporter(&earlier.value, &id.0, at);
+                if !earlier.value.stopped || has_skipped_a_start(&earlier.value, reporter) {
+                    self.note_lost_uses(&earlier.value, &id.0, at);
+                }
             }
             // Without a record, it counts as one that does not report.
             None if self.stored_count::<UseReporter>() >= UseReporter::MAX_RECORDS => return,
@@ -255,18 +265,22 @@ impl State {
             .filter(|id| !nodes.contains(id) && !self.lists_relay(id))
             .collect();
 
-        for id in &removed {
+        let mut left_relays = 0;
+        for id in removed.iter().rev() {
             if let Some(reporter) = self.stored::<UseReporter>(&id.0, &id.1) {
-                self.end_reporter(&reporter.value, &id.0, at);
+                if !reporter.value.stopped {
+                    self.note_lost_uses(&reporter.value, &id.0, at);
+                } else if reporter.value.node == 0 && left_relays < MAX_LEFT_RELAYS {
+                    left_relays += 1;
+                    continue;
+                }
             }
             self.store.table_mut(UseReporter::COLLECTION).remove(id);
         }
     }
 
-    fn end_reporter(&mut self, reporter: &UseReporter, environment: &str, at: Moment) {
-        if reporter.stopped {
-            return;
-        }
+    /// Stores a gap from the reporter's last report until now.
+    fn note_lost_uses(&mut self, reporter: &UseReporter, environment: &str, at: Moment) {
         let stored = self.stored::<UseGaps>(CLUSTER, GAPS);
         let mut past = stored.map(|stored| stored.value).unwrap_or_default();
         past.gaps.push(MissingUses {

@@ -100,6 +100,31 @@ fn only_an_end_without_a_last_report_leaves_a_gap() {
 }
 
 #[test]
+fn a_run_without_any_report_leaves_a_gap_also_after_a_relay_has_left() {
+    for node in [0, 2] {
+        let last_report_of = |start: u64| {
+            let mut received = report(node, start, true);
+            received.environment = "production".into();
+            let report = received.report.as_mut().unwrap();
+            report.relay_id = "a".into();
+            report.starts = start;
+            received
+        };
+
+        let mut state = recording_state();
+        state.merge_report(last_report_of(1), at(0));
+        state.merge_report(last_report_of(2), at(1));
+        if node == 0 {
+            state.merge_report(report(1, 1, true), at(100));
+        }
+        assert_eq!(gaps(&state, &[]), []);
+
+        state.merge_report(last_report_of(4), at(110));
+        assert_eq!(gaps(&state, &[]), [(Cause::Lost, node, Some(110))]);
+    }
+}
+
+#[test]
 fn a_removed_node_or_an_older_relay_that_left_stays_a_gap() {
     let mut state = recording_state();
     state.write_derived("production", "a", &RelayStatus::default(), at(0));

@@ -32,6 +32,7 @@ fn the_record_of_uses_reads_and_writes_its_golden_bytes() {
             stopped: true,
             tokens: vec![uses.clone()],
             relay_id: text("r"),
+            starts: 8,
         }),
     };
     golden.keeps("received", &received);
@@ -49,6 +50,7 @@ fn the_record_of_uses_reads_and_writes_its_golden_bytes() {
         boot: 3,
         until_ms: 6,
         stopped: true,
+        starts: 8,
     };
     golden.keeps("reporter", &reporter);
 
