@@ -139,6 +139,7 @@ pub async fn search(
         used_embeddings: found.used_embeddings,
         results,
         wins,
+        hints: Vec::new(),
         notes: found
             .history_note
             .into_iter()
