@@ -43,6 +43,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = *levels::SUMMARIES
 #[expect(clippy::too_many_lines, reason = "a table of all commands")]
 fn needed(kind: &C) -> u32 {
     match kind {
+        C::ChangeCampaign(change) if !change.ideas.is_empty() => levels::ADDED_IDEAS,
         C::UpdateExperiment(update) if update.only_excluded_segments => levels::EXCLUDED_SEGMENTS,
         C::CreateExperiment(log::CreateExperiment {
             experiment: Some(experiment),

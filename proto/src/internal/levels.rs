@@ -171,6 +171,8 @@ table! {
     CONSEQUENCES = 10, below: "it is stored without that";
     /// An experiment stores the variants that a person or a guardrail has excluded, and no policy brings them back.
     EXCLUSIONS = 10, below: "a policy may give such a variant traffic again";
+    /// A campaign takes more ideas after its start, and keeps them on the flag.
+    ADDED_IDEAS = 10, below: "they are refused, and an old idea leaves the flag like a generated variant";
     /// An experiment leaves segments out of its result.
     EXCLUDED_SEGMENTS = 10, below: "they are refused";
     /// Lost telemetry and events hold the flags whose guardrails would have read them.

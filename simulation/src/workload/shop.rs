@@ -303,7 +303,7 @@ impl Shop {
         let request = v1::CreateCampaignRequest {
             campaign: Some(campaign),
             request_id: self.request_id(),
-            validate_only: false,
+            ..Default::default()
         };
 
         call!(self, CampaignServiceClient, create_campaign, request).map(drop)

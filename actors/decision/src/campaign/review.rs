@@ -303,7 +303,7 @@ pub(super) fn round(
     };
 
     if has_winner && !optimizer.auto_promote {
-        Step::Wait("the winner's promotion needs 'featureops decision approve'".to_owned())
+        Step::Wait("the winner waits for a person's approval to ship".to_owned())
     } else if is_overdue {
         end()
     } else if let Some(blocked) = assessment

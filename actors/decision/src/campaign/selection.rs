@@ -232,6 +232,13 @@ impl Plan {
         self.retired.retain(&is_valid);
     }
 
+    /// Whether only generated variants could fill the round.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        self.runoffs.is_empty() && self.preferred.is_empty() && self.retired.is_empty()
+    }
+
     /// How many variants to generate.
     #[must_use]
     pub fn vacancies(&self) -> usize {

@@ -141,6 +141,7 @@ fn sufficient_roles(command: &C, resource: &str, feature_level: u32) -> &'static
         {
             &[]
         }
+        C::ChangeCampaign(change) if !change.ideas.is_empty() => &[Role::Edit],
         C::ChangeCampaign(change) => match &change.change {
             Some(CampaignStep::Create(_)) => &[Role::Edit],
             Some(CampaignStep::Pause(_) | CampaignStep::Resume(_) | CampaignStep::Stop(_)) => {

@@ -12,7 +12,7 @@ use featureops_proto::log::{ChangeCampaign, DeleteRecord, Refusal};
 use featureops_proto::v1::campaign::State as Status;
 use featureops_proto::v1::campaign_round::Outcome as RoundOutcome;
 use featureops_proto::v1::principal::Kind;
-use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Campaign};
+use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Campaign, CampaignVariant, Flag};
 use prost::Message as _;
 
 use super::campaign_round::experiment_of;
@@ -30,6 +30,7 @@ use crate::state::{Key, key};
 use crate::store::{Resource as _, parse_record_name};
 
 const MAX_REASON_CHARACTERS: usize = 1_000;
+const MAX_IDEAS: usize = 100;
 
 /// The given settings with their defaults, and no output fields.
 fn settings(given: &Campaign) -> Campaign {
@@ -78,7 +79,7 @@ fn check_settings(id: &str, given: &Campaign, campaign: &Campaign) -> Result<(),
         (
             "number of ideas",
             given.ideas.len() as i64,
-            i64::from(given.no_generation)..=100,
+            i64::from(given.no_generation)..=MAX_IDEAS as i64,
         ),
         (
             "variants_per_round",
@@ -116,6 +117,65 @@ fn check_settings(id: &str, given: &Campaign, campaign: &Campaign) -> Result<(),
         );
     }
 
+    Ok(())
+}
+
+/// Appends a person's variants to the campaign's ideas. One without a value takes it from the flag.
+fn push_ideas(
+    campaign: &mut Campaign,
+    flag: &Flag,
+    given: &[CampaignVariant],
+) -> Result<(), Refusal> {
+    for mut idea in given.iter().cloned() {
+        idea.value = idea
+            .value
+            .or_else(|| flag.variants.get(&idea.variant).cloned());
+        check_variant(campaign, flag, &idea)?;
+        if campaign
+            .ideas
+            .iter()
+            .any(|other| other.variant == idea.variant || other.value == idea.value)
+        {
+            return invalid("ideas", &idea.variant, "repeats a name or a value");
+        }
+
+        campaign.ideas.push(idea);
+    }
+    Ok(())
+}
+
+/// Adds ideas after the start.
+fn add_ideas(
+    campaign: &mut Campaign,
+    flag: &Flag,
+    given: &[CampaignVariant],
+) -> Result<(), Refusal> {
+    if given.len() > MAX_IDEAS {
+        return invalid("ideas", given.len(), format!("is more than {MAX_IDEAS}"));
+    }
+    let mut mixed = campaign
+        .rounds
+        .iter()
+        .filter_map(|round| round.results.as_ref())
+        .flat_map(|results| &results.mixed);
+    if let Some(name) = mixed.find(|name| given.iter().any(|idea| idea.variant == **name)) {
+        return invalid("ideas", name, "harmed another metric in an earlier round");
+    }
+
+    // An idea whose variant a person has edited since can never be tested, and must not keep the new value out.
+    let mut ideas = std::mem::take(&mut campaign.ideas);
+    ideas.retain(|idea| check_variant(campaign, flag, idea).is_ok());
+    campaign.ideas = ideas;
+    push_ideas(campaign, flag, given)?;
+
+    let bytes: usize = campaign.ideas.iter().map(|idea| idea.encoded_len()).sum();
+    if campaign.ideas.len() > MAX_IDEAS || bytes > Campaign::MAX_BYTES {
+        let message = format!(
+            "at most {MAX_IDEAS} variants, of {} KiB in all, can wait for their round",
+            Campaign::MAX_BYTES >> 10
+        );
+        return limit_reached("ideas", campaign.ideas.len().to_string(), message);
+    }
     Ok(())
 }
 
@@ -169,6 +229,14 @@ impl State {
         let (environment, id) = parse_record_name::<Campaign>(&command.name)?;
         let stored = self.stored::<Campaign>(environment, id);
         let id = key(environment, id);
+        if !command.ideas.is_empty() && !matches!(command.change, Some(Step::Resume(_))) {
+            return invalid(
+                "ideas",
+                command.ideas.len(),
+                "can only be added by resuming",
+            );
+        }
+
         let (campaign, detail) = match (&command.change, stored) {
             (None, _) => return invalid("change", "", "is missing"),
             (Some(Step::Create(given)), None) => {
@@ -194,7 +262,14 @@ impl State {
                 }
                 check_etag(&command.etag, &stored.etag)?;
                 let mut campaign = stored.value;
-                let detail = self.take_campaign_step(ctx, &id, &mut campaign, step, effects)?;
+                let detail = self.take_campaign_step(
+                    ctx,
+                    &id,
+                    &mut campaign,
+                    step,
+                    &command.ideas,
+                    effects,
+                )?;
                 (campaign, detail)
             }
         };
@@ -222,6 +297,7 @@ impl State {
         id: &Key,
         campaign: &mut Campaign,
         step: &Step,
+        ideas: &[CampaignVariant],
         effects: &mut Vec<Effect>,
     ) -> Result<String, Refusal> {
         let environment = id.0.as_str();
@@ -250,7 +326,11 @@ impl State {
             }
             Step::Resume(_) => {
                 campaign.paused_itself = false;
-                self.resume_campaign(ctx, environment, campaign, effects)
+                if ideas.is_empty() {
+                    self.resume_campaign(ctx, environment, campaign, effects)
+                } else {
+                    self.resume_with_ideas(ctx, environment, campaign, ideas, effects)
+                }
             }
             Step::Stop(_) => {
                 ctx.require_human("stopping a campaign")?;
@@ -302,21 +382,7 @@ impl State {
         let flag = self.optimizable_flag(&id.0, &campaign)?;
         campaign.baseline = flag.default_variant().to_owned();
         campaign.champion = flag.default_variant().to_owned();
-        for mut idea in given.ideas.iter().cloned() {
-            idea.value = idea
-                .value
-                .or_else(|| flag.variants.get(&idea.variant).cloned());
-            check_variant(&campaign, flag, &idea)?;
-            if campaign
-                .ideas
-                .iter()
-                .any(|other| other.variant == idea.variant || other.value == idea.value)
-            {
-                return invalid("ideas", &idea.variant, "repeats a name or a value");
-            }
-
-            campaign.ideas.push(idea);
-        }
+        push_ideas(&mut campaign, flag, &given.ideas)?;
 
         self.shape(id, &experiment_of(&campaign))?;
         let mut others = self.stored_in::<Campaign>(&id.0, "");
@@ -360,11 +426,7 @@ impl State {
 
     /// The flag, if a campaign may start or resume on it. Raising its autonomy must not affect an unrelated
     /// experiment.
-    fn optimizable_flag(
-        &self,
-        environment: &str,
-        campaign: &Campaign,
-    ) -> Result<&featureops_proto::v1::Flag, Refusal> {
+    fn optimizable_flag(&self, environment: &str, campaign: &Campaign) -> Result<&Flag, Refusal> {
         let record = self.flag_record(environment, &campaign.flag);
         let Some((record, flag)) = record.zip(self.campaign_flag(environment, campaign)) else {
             return not_found("flag", &campaign.flag, "no such flag in this environment");
@@ -389,6 +451,28 @@ impl State {
         } else {
             Ok(flag)
         }
+    }
+
+    /// Adds ideas, and resumes the campaign if it is paused.
+    fn resume_with_ideas(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        campaign: &mut Campaign,
+        ideas: &[CampaignVariant],
+        effects: &mut Vec<Effect>,
+    ) -> Result<String, Refusal> {
+        ctx.require_human("adding variants to a campaign")?;
+        let flag = self.optimizable_flag(environment, campaign)?;
+        add_ideas(campaign, flag, ideas)?;
+
+        let names: Vec<&str> = ideas.iter().map(|idea| idea.variant.as_str()).collect();
+        let added = format!("added {}", names.join(", "));
+        if campaign.state() == Status::Active {
+            return Ok(added);
+        }
+        let resumed = self.resume_campaign(ctx, environment, campaign, effects)?;
+        Ok(format!("{added}; {resumed}"))
     }
 
     fn resume_campaign(

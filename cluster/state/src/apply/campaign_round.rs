@@ -1,5 +1,6 @@
 //! A campaign's rounds. Each is an ordinary experiment whose design follows from the campaign, never from the actor.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::{CreateExperiment, Refusal};
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::campaign::State as Status;
@@ -25,7 +26,7 @@ use crate::state::{Key, key};
 
 const MAX_ROUNDS: usize = 100;
 const MAX_BLOCKED: usize = 400;
-/// Beyond this many variants, the oldest that the campaign added are removed from the flag.
+/// Beyond this many variants, the oldest that the campaign generated are removed from the flag.
 const KEPT_VARIANTS: usize = 32;
 /// What evaluation can compile.
 const MAX_FLAG_VARIANTS: usize = 64;
@@ -99,6 +100,10 @@ fn is_referenced(flag: &Flag, variant: &str) -> bool {
             .iter()
             .filter_map(|rule| rule.serve.as_ref())
             .any(serves)
+}
+
+fn is_overfull(flag: &Flag) -> bool {
+    flag.variants.len() > MAX_FLAG_VARIANTS || flag.encoded_len() > MAX_FLAG_BYTES
 }
 
 fn names(round: &CampaignRound) -> String {
@@ -360,6 +365,10 @@ impl State {
         campaign
             .added_variants
             .retain(|name| flag.variants.contains_key(name));
+        campaign
+            .added_ideas
+            .retain(|name| flag.variants.contains_key(name));
+        let keeps_ideas = self.feature_level() >= levels::ADDED_IDEAS;
         for variant in &round.variants {
             if flag
                 .variants
@@ -370,6 +379,13 @@ impl State {
                 .is_none()
             {
                 campaign.added_variants.push(variant.variant.clone());
+                let is_idea = campaign
+                    .ideas
+                    .iter()
+                    .any(|idea| idea.value == variant.value);
+                if keeps_ideas && is_idea {
+                    campaign.added_ideas.push(variant.variant.clone());
+                }
             }
         }
 
@@ -401,16 +417,25 @@ impl State {
             .flat_map(|record| &record.held_variants);
 
         needed.extend(held.map(|held| &held.variant));
+        let is_unused =
+            |flag: &Flag, name: &String| !needed.contains(&name) && !is_referenced(flag, name);
         for name in &campaign.added_variants {
             if flag.variants.len() > KEPT_VARIANTS
-                && !needed.contains(&name)
-                && !is_referenced(&flag, name)
+                && !campaign.added_ideas.contains(name)
+                && is_unused(&flag, name)
             {
                 flag.variants.remove(name);
             }
         }
 
-        if flag.variants.len() > MAX_FLAG_VARIANTS || flag.encoded_len() > MAX_FLAG_BYTES {
+        // A campaign takes more ideas than a flag can hold.
+        for name in &campaign.added_ideas {
+            if is_overfull(&flag) && is_unused(&flag, name) {
+                flag.variants.remove(name);
+            }
+        }
+
+        if is_overfull(&flag) {
             return limit_reached("flag", &id.1, "has no room for more variants; remove some");
         }
         self.check_named(id, &flag)?;

@@ -25,6 +25,7 @@ fn change(change: Change, etag: &str) -> Command {
         name,
         etag: etag.to_owned(),
         change: Some(change),
+        ideas: Vec::new(),
     })
 }
 

@@ -22,7 +22,7 @@ use featureops_state::campaigns::check_variant;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
-use super::{command, situation};
+use super::{NOTHING_TO_TEST, command, situation};
 use crate::Automation;
 use crate::results::refresh_for_decision;
 use crate::tasks::placement::owns_flag;
@@ -231,9 +231,6 @@ impl Runner {
 
     async fn propose(&self, campaign: &Campaign, mut plan: Plan) -> Result<(), Status> {
         let now_ms = self.automation.clock.monotonic_ms();
-        if now_ms < self.pace.lock().next_search_ms {
-            return Ok(());
-        }
         let flag = self
             .automation
             .replica
@@ -241,10 +238,14 @@ impl Runner {
             .ok_or_else(|| featureops_core::refusal::not_found("flag", &campaign.flag))?;
 
         plan.retain(|variant| check_variant(campaign, &flag, variant).is_ok());
-        let (generated, notes) = if campaign.no_generation || plan.vacancies() == 0 {
-            Default::default()
+        if plan.is_empty() && now_ms < self.pace.lock().next_search_ms {
+            return Ok(());
+        }
+
+        let generated = if campaign.no_generation || plan.vacancies() == 0 {
+            Vec::new()
         } else {
-            generate_with_notes(
+            generate(
                 &self.automation,
                 &self.environment,
                 campaign,
@@ -257,14 +258,8 @@ impl Runner {
         let Some(round) = plan.complete(generated) else {
             // After a round, earlier variants become due again by themselves.
             if campaign.rounds.is_empty() {
-                let reason = format!(
-                    "it has no variant to test. Create it again with --idea, or set llm.model and resume it. {:.300}",
-                    notes.join(" ")
-                );
-
-                return self
-                    .submit(campaign, Change::Pause(reason.trim_end().to_owned()))
-                    .await;
+                let pause = Change::Pause(NOTHING_TO_TEST.to_owned());
+                return self.submit(campaign, pause).await;
             }
 
             let duration_ms = campaign.min_duration_seconds.unsigned_abs() * 1_000;

@@ -10,9 +10,12 @@ use featureops_proto::v1::decision::Status::Proposed;
 use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::{Campaign, CampaignRound, DecisionDigest, DecisionInputs};
 use featureops_state::State;
-use featureops_state::campaigns::open_round;
+use featureops_state::campaigns::{check_variant, open_round};
 
 use crate::insights::{attention, under_way};
+
+/// Why a campaign pauses before its first round.
+const NOTHING_TO_TEST: &str = "it has no variant to test. Add variants of your own";
 
 #[must_use]
 pub fn command(name: &str, etag: &str, change: Change) -> entry::Command {
@@ -20,6 +23,7 @@ pub fn command(name: &str, etag: &str, change: Change) -> entry::Command {
         name: name.to_owned(),
         etag: etag.to_owned(),
         change: Some(change),
+        ideas: Vec::new(),
     })
 }
 
@@ -60,8 +64,25 @@ pub fn situation(state: &State, environment: &str, id: &str) -> Option<Situation
 #[must_use]
 pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> {
     let situation = situation(state, environment, id)?;
-    let status = match campaign::next(&situation) {
+    let mut step = campaign::next(&situation);
+    let stored = &situation.campaign;
+    let needs_variants = if let Step::Propose(plan) = &mut step {
+        if let Some(flag) = state.flag(environment, &stored.flag) {
+            plan.retain(|variant| check_variant(stored, &flag, variant).is_ok());
+        }
+        plan.is_empty()
+    } else {
+        stored.state() == Status::Paused
+            && stored.rounds.is_empty()
+            && stored.ideas.is_empty()
+            && stored.proposal.is_none()
+    };
+
+    let status = match step {
         Step::Wait(status) | Step::Pause(status) => status,
+        Step::Propose(_) if needs_variants && stored.no_generation => {
+            "it has no variant left to test. Add more of your own".to_owned()
+        }
         Step::Propose(plan) => {
             format!(
                 "looking for variants that it has not tested recently, because {}",
@@ -74,6 +95,7 @@ pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> 
 
     let mut campaign = Campaign {
         status,
+        needs_variants,
         ..situation.campaign
     };
 

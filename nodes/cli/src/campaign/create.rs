@@ -32,6 +32,9 @@ pub struct CreateArgs {
     /// Test only the ideas.
     #[arg(long, requires = "idea")]
     no_generation: bool,
+    /// Refuse a campaign that has nothing to test. Otherwise it starts with a warning, and pauses.
+    #[arg(long)]
+    require_variants: bool,
     /// Show generated text to users without approval.
     #[arg(long)]
     no_approval: bool,
@@ -67,7 +70,7 @@ pub struct CreateArgs {
     constraints: Constraints,
 }
 
-fn idea(text: &str) -> v1::CampaignVariant {
+pub fn idea(text: &str) -> v1::CampaignVariant {
     let (variant, value) = text
         .split_once('=')
         .map_or((text, None), |(name, value)| (name, Some(value)));
@@ -165,6 +168,7 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
     confirm_prices(session, &campaign, write.dry_run).await?;
     let request = v1::CreateCampaignRequest {
         campaign: Some(campaign),
+        require_variants: args.require_variants,
         ..Default::default()
     };
 

@@ -46,8 +46,14 @@ pub enum CampaignCommand {
     },
     /// Pause a campaign. A running round keeps its weights and guardrails.
     Pause(Target),
-    /// Continue a paused campaign at the same step.
-    Resume(Target),
+    /// Continue a paused campaign at the same step, or give a campaign more variants to test.
+    Resume {
+        #[command(flatten)]
+        target: Target,
+        /// Another variant to test: an existing one, or a new one with a JSON or text value. Repeatable.
+        #[arg(long, value_name = "NAME[=VALUE]")]
+        idea: Vec<String>,
+    },
     /// End a campaign and its running round. The variants that it has shipped stay.
     Stop(Target),
 }
@@ -83,11 +89,16 @@ pub async fn run(session: &Session, command: CampaignCommand) -> Result<(), Fail
         CampaignCommand::Approve { target, reject } => {
             (review(session, &target, reject).await?, target)
         }
-        CampaignCommand::Pause(target) => (change(session, &target, Change::Pause).await?, target),
-        CampaignCommand::Resume(target) => {
-            (change(session, &target, Change::Resume).await?, target)
+        CampaignCommand::Pause(target) => {
+            (change(session, &target, Change::Pause, &[]).await?, target)
         }
-        CampaignCommand::Stop(target) => (change(session, &target, Change::Stop).await?, target),
+        CampaignCommand::Resume { target, idea } => (
+            change(session, &target, Change::Resume, &idea).await?,
+            target,
+        ),
+        CampaignCommand::Stop(target) => {
+            (change(session, &target, Change::Stop, &[]).await?, target)
+        }
     };
 
     session.show_write(&campaign, &target.write, show::summary)
@@ -97,6 +108,7 @@ async fn change(
     session: &Session,
     target: &Target,
     change: Change,
+    ideas: &[String],
 ) -> Result<v1::Campaign, Failure> {
     let id = target.write.id()?;
     let request = v1::ChangeCampaignRequest {
@@ -104,6 +116,7 @@ async fn change(
         request_id: id.clone(),
         validate_only: target.write.dry_run,
         etag: String::new(),
+        ideas: ideas.iter().map(|text| create::idea(text)).collect(),
     };
 
     if let Some(recording) = session.client.recording() {

@@ -79,6 +79,12 @@ pub fn summary(page: &mut Page, campaign: &v1::Campaign) {
         .map(|blocked| blocked.variant.as_str())
         .collect();
 
+    let untested: Vec<&str> = campaign
+        .ideas
+        .iter()
+        .map(|idea| idea.variant.as_str())
+        .collect();
+
     page.facts([
         ("flag", campaign.flag.clone()),
         ("metric", campaign.primary_metric.clone()),
@@ -98,7 +104,15 @@ pub fn summary(page: &mut Page, campaign: &v1::Campaign) {
         ),
         ("holdout", holdout(campaign)),
         ("blocked", blocked.join(", ")),
+        ("untested", untested.join(", ")),
     ]);
+
+    if campaign.needs_variants && campaign.candidates.is_empty() {
+        let id = key_of(&campaign.name);
+        let hint =
+            format!("To add a variant, run 'featureops campaign resume {id} --idea NAME[=VALUE]'.");
+        page.line(Tone::Plain, hint);
+    }
 
     if !(campaign.candidates.is_empty() && campaign.candidate_notes.is_empty()) {
         page.heading("First candidates");

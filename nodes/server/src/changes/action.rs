@@ -8,8 +8,8 @@ use featureops_proto::log::entry::Command;
 use featureops_proto::v1::GuardSettings;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
-    AutonomyLevel, Campaign, ExperimentConclusion, ExperimentGuard, GuardRule, OnHarm, Rollout,
-    Schedule, ValueType, schedule,
+    AutonomyLevel, Campaign, CampaignVariant, ExperimentConclusion, ExperimentGuard, Flag,
+    GuardRule, OnHarm, Rollout, Schedule, ValueType, schedule,
 };
 use featureops_state::State;
 use featureops_state::store::Resource as _;
@@ -147,20 +147,21 @@ fn flag_action(environment: &str, state: &State, command: &Command) -> Option<St
     })
 }
 
+/// A person's variant with the value that users would get.
+fn idea_text(flag: &Flag, idea: &CampaignVariant) -> String {
+    let value = idea
+        .value
+        .as_ref()
+        .or_else(|| flag.variants.get(&idea.variant));
+    let value = value.map(featureops_text::format::value_text);
+    format!("{} {}", idea.variant, value.unwrap_or_default())
+}
+
 fn campaign_action(environment: &str, state: &State, change: &ChangeCampaign) -> String {
     match &change.change {
         Some(CampaignStep::Create(campaign)) => {
-            let ideas = campaign.ideas.iter().map(|idea| {
-                format!(
-                    "{} {}",
-                    idea.variant,
-                    idea.value
-                        .as_ref()
-                        .map(featureops_text::format::value_text)
-                        .unwrap_or_default()
-                )
-            });
-
+            let flag = state.flag(environment, &campaign.flag).unwrap_or_default();
+            let ideas = campaign.ideas.iter().map(|idea| idea_text(&flag, idea));
             let generated =
                 (!campaign.no_generation).then(|| generated_variants(environment, state, campaign));
 
@@ -183,7 +184,17 @@ fn campaign_action(environment: &str, state: &State, change: &ChangeCampaign) ->
             };
 
             let goal = goal(environment, state, &campaign.primary_metric);
-            format!("resume the campaign {}{autonomy}{goal}", key(&change.name))
+            let id = key(&change.name);
+            if change.ideas.is_empty() {
+                return format!("resume the campaign {id}{autonomy}{goal}");
+            }
+
+            let flag = state.flag(environment, &campaign.flag).unwrap_or_default();
+            let ideas = change.ideas.iter().map(|idea| idea_text(&flag, idea));
+            format!(
+                "go on with the campaign {id}{autonomy}{goal}, which also tests and ships: {}",
+                Vec::from_iter(ideas).join("; ")
+            )
         }
         Some(CampaignStep::Stop(_)) => {
             format!(

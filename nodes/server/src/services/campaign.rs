@@ -4,17 +4,20 @@ use std::sync::Arc;
 
 use featureops_api::rpc::campaign_service_server::CampaignService;
 use featureops_automation::campaigns::actor::generate_with_notes;
-use featureops_automation::campaigns::{command, describe, digest};
+use featureops_automation::campaigns::{describe, digest};
 use featureops_core::access::grant::{check, granted};
 use featureops_core::request::Reply;
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, capture, refusal, request, store};
+use featureops_proto::ErrorCode;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::value::number_of;
+use featureops_proto::log::ChangeCampaign;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
+use featureops_proto::log::entry::Command;
 use featureops_proto::v1::{
     AutonomyLevel, Campaign, CampaignVariant, ChangeCampaignRequest, CreateCampaignRequest,
-    DecisionDigest, GetCampaignRequest, GetDecisionDigestRequest, ListCampaignsRequest,
+    DecisionDigest, Flag, GetCampaignRequest, GetDecisionDigestRequest, ListCampaignsRequest,
     ListCampaignsResponse, Metric, ReviewCampaignRequest, ValueType, metric,
 };
 use featureops_serving::host::Host;
@@ -96,6 +99,18 @@ fn unwatched_revenue(state: &State, environment: &str, campaign: &Campaign) -> O
     ))
 }
 
+/// For a campaign without ideas, for whose flag nothing can be generated.
+fn nothing_to_test(flag: &Flag) -> String {
+    let next_step = if flag.variants.len() > 1 {
+        "Choose some of the flag's own variants, or add new ones."
+    } else {
+        "Add variants of your own."
+    };
+    format!(
+        "The campaign has nothing to test: without a language model, featureops cannot write variants for this flag. {next_step}"
+    )
+}
+
 impl Campaigns {
     async fn change(
         &self,
@@ -113,7 +128,12 @@ impl Campaigns {
             )?;
         }
 
-        let command = command(&request.name, &request.etag, change);
+        let command = Command::ChangeCampaign(ChangeCampaign {
+            name: request.name.clone(),
+            etag: request.etag.clone(),
+            change: Some(change),
+            ideas: request.ideas.clone(),
+        });
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         Box::pin(
             self.0
@@ -133,6 +153,7 @@ impl CampaignService for Campaigns {
                 campaign,
                 request_id,
                 validate_only,
+                require_variants,
             },
         ) = sent(request);
 
@@ -168,10 +189,15 @@ impl CampaignService for Campaigns {
                 generate_with_notes(&self.0, environment, &started, vacancies, true).await?;
             candidates.extend(generated);
             if self.0.llm.has_chat() {
-                candidate_notes.push(
-                    "The language model may propose others; 'featureops campaign status' shows them."
-                        .to_owned(),
-                );
+                candidate_notes
+                    .push("The language model may propose others for the first round.".to_owned());
+            } else if candidates.is_empty() {
+                let problem = nothing_to_test(&flag);
+                if require_variants {
+                    return Err(refusal::coded(ErrorCode::InvalidArgument, problem));
+                }
+                capture::warn(Some(problem));
+                candidate_notes = notes;
             } else if candidates.len() < size {
                 candidate_notes = notes;
             }
@@ -181,7 +207,7 @@ impl CampaignService for Campaigns {
             name: campaign.name.clone(),
             request_id,
             validate_only,
-            etag: String::new(),
+            ..ChangeCampaignRequest::default()
         };
 
         candidates.truncate(size);
@@ -284,6 +310,7 @@ impl CampaignService for Campaigns {
             request_id,
             validate_only,
             etag,
+            ideas: Vec::new(),
         };
 
         self.change(

@@ -85,6 +85,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
             name: text("environments/production/campaigns/c"),
             etag: text("r7"),
             change: Some(change),
+            ideas: Vec::new(),
         };
 
         golden.keeps(
