@@ -14,6 +14,7 @@
   const POLL_MS = 10_000;
   const REFRESH_GAP_MS = 400;
   const NOTICE_MS = 6_000;
+  const WAITING_POLL_MS = 2_000;
   const CHECK_DELAY_MS = 250;
   const JUMP_DELAY_MS = 120;
   const FILE_BYTES_MAX = 5 << 20;
@@ -33,6 +34,8 @@
   const plots = new Map();
   /** The server's markup of each child of `main`, to tell which ones changed. @type {WeakMap<Element, string>} */
   const sources = new WeakMap();
+  /** The markup that each `data-load` element got last. @type {WeakMap<Element, string>} */
+  const parts = new WeakMap();
   /** Forms with input that the user has not saved. @type {Set<Element>} */
   const edited = new Set();
 
@@ -131,7 +134,7 @@
     for (const element of all("[data-when]")) {
       const field = element.closest("form")?.elements.namedItem(element.dataset.when ?? "");
       const values = element.dataset.is?.split(" ") ?? [element.dataset.equals];
-      if (field instanceof HTMLSelectElement) element.hidden = !values.includes(field.value);
+      if (field instanceof HTMLSelectElement || field instanceof RadioNodeList) element.hidden = !values.includes(field.value);
     }
   }
 
@@ -168,13 +171,18 @@
     return !response || response.redirected || response.status >= 500 || response.status === 403 ? undefined : response.text();
   }
 
-  /** Fills an element with the part that its `data-load` names. @param {HTMLElement} element */
+  /** Fills an element with the part that its `data-load` names, and again while that has a `data-waiting`. @param {HTMLElement} element */
   async function loadPart(element) {
+    const isUnwatched = document.hidden && element.querySelector("[data-waiting]");
     element.dataset.loaded = "";
-    const html = await load(element.dataset.load ?? "");
-    if (html === undefined) return;
-    element.innerHTML = html;
-    enhance();
+    const html = isUnwatched ? undefined : await load(element.dataset.load ?? "");
+    // Screen readers would announce an unchanged status again.
+    if (html !== undefined && html !== parts.get(element)) {
+      parts.set(element, html);
+      element.innerHTML = html;
+      enhance();
+    }
+    if (element.querySelector("[data-waiting]")) setTimeout(() => loadPart(element), WAITING_POLL_MS);
   }
 
   /** Shows the review at an address in a dialog. Its form then returns to this page. @param {string} address */

@@ -68,6 +68,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["changes"] => changes::list(cx).boxed(),
         ["changes", _] => changes::show(cx).boxed(),
         ["connect"] => connect::show(cx).boxed(),
+        ["connect", "applications"] => connect::applications::list(cx).boxed(),
         ["connect", "events"] => connect::events::show(cx).boxed(),
         ["environments"] => environments::list(cx).boxed(),
         ["environments", "copy"] => environments::show_copy(cx).boxed(),
@@ -134,6 +135,7 @@ pub fn shows_metrics(cx: &Context) -> bool {
 /// The parts of pages that the script fetches by themselves.
 pub fn part(cx: &Context) -> BoxFuture<'_, Result<Markup>> {
     match cx.path.split('/').skip(1).collect::<Vec<_>>().as_slice() {
+        ["connection"] => connect::applications::connection(cx).boxed(),
         ["jump"] => jump::suggestions(cx).boxed(),
         ["waiting"] => inbox::count(cx).boxed(),
         ["lift", key] => experiments::over_time::lift(cx, key).boxed(),

@@ -1,146 +1,273 @@
-//! Connecting an application: a token, code to copy, and whether its first evaluation has arrived.
+//! Connecting an application: its language, a token, code to copy, and whether it has called.
+//!
+//! The answer that shows a new token has the steps of every language, and the script only hides the others.
+//! So no request is needed, and the token is not lost, until the application has connected.
 
+pub mod applications;
 pub mod events;
 mod snippets;
 
 use featureops_proto::internal::levels;
+use snippets::{LANGUAGES, Language, Values};
+use v1::list_flag_matches_request::Order;
 
 use super::tokens;
 use crate::pages::prelude::*;
 
-const FLAGS_PER_PAGE: i32 = 500;
+/// For code that has no flag or no token to take a name from.
+const EXAMPLE_FLAG: &str = "my-flag";
+const EXAMPLE_APPLICATION: &str = "my-app";
+const EXAMPLE_TOKEN: &str = "YOUR_TOKEN";
 
-/// The usage of the first flags, up to one that an application has used, or else of all.
-pub async fn usage(cx: &Context) -> Result<v1::ListFlagUsageResponse> {
-    let read =
-        |token| cx.read_or_empty(cx.page_at::<v1::ListFlagUsageRequest>(FLAGS_PER_PAGE, token));
-    let mut usage = read(String::new()).await?;
-    while !usage.next_page_token.is_empty() && used_flag(&usage).is_none() {
-        let page = read(usage.next_page_token.clone()).await?;
-        usage.flags.extend(page.flags);
-        usage.next_page_token = page.next_page_token;
+/// The flag that the code reads.
+struct Subject {
+    key: String,
+    /// `None` if the environment lacks it.
+    flag: Option<v1::Flag>,
+}
+
+/// A token that this request has created.
+struct Issued {
+    id: String,
+    secret: String,
+    warnings: Vec<String>,
+    is_for_browsers: bool,
+}
+
+async fn most_used(cx: &Context, summaries: bool) -> Result<v1::ListFlagMatchesResponse> {
+    let request = v1::ListFlagMatchesRequest {
+        parent: cx.parent(),
+        order: Order::MostUsed.into(),
+        page_size: 1,
+        summaries,
+        ..Default::default()
+    };
+    cx.read_or_empty(request).await
+}
+
+/// Whether an application has read this environment's flags lately.
+pub async fn is_connected(cx: &Context) -> Result<bool> {
+    let request = cx.first_page::<v1::ListApplicationsRequest>(1);
+    if !cx.read_or_empty(request).await?.applications.is_empty() {
+        return Ok(true);
     }
-    Ok(usage)
+
+    // Older nodes and relays count evaluations, but report no applications.
+    let summaries = most_used(cx, true).await?.summaries;
+    let mut usages = summaries.into_iter().filter_map(|summary| summary.usage);
+    Ok(usages.any(|usage| usage.last_use_time.is_some() || usage.hidden_clients))
 }
 
-fn used_flag(usage: &v1::ListFlagUsageResponse) -> Option<&v1::FlagUsage> {
-    let is_used = |flag: &&v1::FlagUsage| flag.last_use_time.is_some() || flag.hidden_clients;
-    usage.flags.iter().find(is_used)
+/// The flag that the address names, or else the most used one.
+async fn subject(cx: &Context) -> Result<Subject> {
+    let key = cx.form.text("flag");
+    if !key.is_empty() {
+        let name = cx.name("flags", &key);
+        let flag = cx.optional(v1::GetFlagRequest { name }).await?;
+        return Ok(Subject { key, flag });
+    }
+
+    let flag = most_used(cx, false).await?.flags.pop();
+    let key = flag.as_ref().map_or(EXAMPLE_FLAG, |flag| key_of(&flag.name));
+    Ok(Subject {
+        key: key.to_owned(),
+        flag,
+    })
 }
 
-pub fn is_connected(usage: &v1::ListFlagUsageResponse) -> bool {
-    !usage.unknown_keys.is_empty() || used_flag(usage).is_some()
+fn chosen_language(cx: &Context) -> &'static Language {
+    let [first, ..] = &LANGUAGES;
+    let is_chosen = |language: &&Language| language.name == cx.form.raw("language");
+    LANGUAGES.iter().find(is_chosen).unwrap_or(first)
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let usage = usage(cx).await?;
-    let key = cx
-        .form
-        .get("flag")
-        .or_else(|| Some(key_of(&used_flag(&usage).or(usage.flags.first())?.flag)))
-        .unwrap_or("my-flag");
-
-    let flag = cx
-        .optional(v1::GetFlagRequest {
-            name: cx.name("flags", key),
-        })
-        .await?;
-
-    let flag_usage = cx
-        .read_or_empty(v1::GetFlagUsageRequest {
-            name: cx.name("flags", key),
-            days: 0,
-        })
-        .await?;
-
-    let language = snippets::LANGUAGES
-        .iter()
-        .find(|known| known.name == cx.form.raw("language"))
-        .unwrap_or(&snippets::LANGUAGES[0]);
-
-    let content = html! {
-        (card("1. Create a token", token_step(cx)))
-        (card("2. Add the code", html! {
-            nav.tabs aria-label="Languages" {
-                @for other in &snippets::LANGUAGES {
-                    a href=(cx.url_with("connect", &[("flag", key), ("language", other.name)])) aria-current=[(other.name == language.name).then_some("page")] { (other.name) }
-                }
-            }
-            p.muted { (ui::prose(language.setup)) }
-            (ui::command(&language.code(cx, key, flag.as_ref())))
-            @if language.name == "Browser" && cx.caller.feature_level >= levels::STRICT_APPROVAL && flag.as_ref().is_some_and(|flag| !flag.for_clients) {
-                p.banner.warning {
-                    "A browser token cannot see this flag yet. "
-                    a href=(cx.url(&format!("flags/{key}/settings"))) { "Let browsers and apps see it" } "."
-                }
-            }
-        }))
-        (card("3. Run it", html! {
-            @if flag_usage.last_use_time.is_some() {
-                (ui::banner(Tone::Good, "First evaluation received", html! {
-                    (cx.link("flags", key)) " was last evaluated " (cx.time(flag_usage.last_use_time)) "."
-                }))
-            } @else if flag_usage.hidden_clients {
-                (ui::banner(Tone::Good, "A client has fetched the flags", "It evaluates them by itself, so single evaluations may not show here."))
-            } @else {
-                (ui::banner(Tone::Neutral, "Waiting for the first evaluation", html! {
-                    "Of " (ui::chip(key)) ". It can take a minute to show here."
-                }))
-            }
-            (ui::first(&usage.unknown_keys, 3, |unknown| html! {
-                p.muted {
-                    "Clients also ask for " (ui::chip(&unknown.key)) ", which is no flag in " (cx.environment) "."
-                }
-            }))
-            @if flag.is_none() {
-                p { a href=(cx.url("new/flags")) { "Create a flag" } " for the code to read." }
-            }
-        }))
+    // Only `act` has the secret, so it shows the steps itself.
+    let has_acted = cx.posted && cx.problem.get().is_none();
+    let content = if has_acted {
+        html! {}
+    } else {
+        let subject = subject(cx).await?;
+        let status = applications::status(cx, "", &subject.key).await?;
+        steps(cx, &subject, None, status)
     };
 
+    let actions = html! {
+        a.button href=(cx.url("connect/applications")) { "Connected apps" }
+        a.button href=(cx.url("connect/events")) { "See incoming data" }
+    };
     Ok(Page::new("Connect an app", content)
         .summary(format!(
             "Read flags of {} and send events from your application.",
             cx.environment
         ))
-        .actions(html! { a.button href=(cx.url("connect/events")) { "See incoming data" } })
-        .live())
-}
-
-fn token_step(cx: &Context) -> Markup {
-    html! {
-        @if cx.caller.id.is_empty() {
-            p.muted {
-                "Authentication is off, so no token is needed yet. "
-                a href=(cx.url("settings/people")) { "Add a person" } " to turn it on."
-            }
-        } @else if cx.may(Role::Admin) {
-            p.muted { "It works only in " (cx.environment) ", and cannot change anything." }
-            div.actions {
-                (cx.confirm("create", "Create token", "primary", html! {
-                    (cx.field("name", "Application").example("shop").required())
-                    (cx.field("kind", "It runs").select([("server", "On a server: keep the token secret"), ("browser", "In a browser or an app: it sees only flags for browsers and apps")]))
-                }))
-            }
-        } @else {
-            p.muted { "Ask an admin to create one on this page." }
-        }
-    }
+        .actions(actions))
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
-    let roles: &[Role] = if cx.form.raw("kind") == "browser" {
+    let is_for_browsers = chosen_language(cx).is_for_browsers();
+    let roles: &[Role] = if is_for_browsers {
         &[Role::Browser]
     } else {
         &[Role::Evaluate, Role::Track]
     };
-    tokens::create(
-        cx,
-        roles,
-        v1::Token {
-            environments: vec![cx.environment.clone()],
-            ..Default::default()
-        },
-    )
-    .await
+    let token = v1::Token {
+        environments: vec![cx.environment.clone()],
+        ..Default::default()
+    };
+
+    // Nothing may fail after the write, because the secret would be lost.
+    let subject = subject(cx).await?;
+    let created = tokens::issue(cx, roles, token).await?;
+    let issued = Issued {
+        id: key_of(&created.token.unwrap_or_default().name).to_owned(),
+        secret: created.secret,
+        warnings: created.warnings,
+        is_for_browsers,
+    };
+    let status = applications::waiting(&issued.id);
+    Ok(Outcome::Show(steps(cx, &subject, Some(&issued), status)))
+}
+
+fn steps(cx: &Context, subject: &Subject, issued: Option<&Issued>, status: Markup) -> Markup {
+    let token_id = issued.map_or("", |issued| issued.id.as_str());
+    let status_url = cx.url_with(
+        "parts/connection",
+        &[("token", token_id), ("flag", &subject.key)],
+    );
+    let token = issued.map_or_else(|| token_form(cx), |issued| new_token(cx, issued));
+    let code = html! {
+        @if subject.flag.is_none() {
+            p.banner.info {
+                "The code reads the flag " (ui::chip(&subject.key)) ", which does not exist yet. "
+                (aside(cx, "new/flags", "Create a flag")) "."
+            }
+        }
+        @for language in &LANGUAGES {
+            div.stack data-when="language" data-equals=(language.name) {
+                (language_steps(cx, language, subject, issued))
+            }
+        }
+    };
+    let connection = html! { div.stack role="status" data-load=(status_url) { (status) } };
+
+    cx.post(html! {
+        (hidden("flag", cx.form.raw("flag")))
+        (card("1. Choose your language", languages(cx)))
+        (card("2. Create a token", token))
+        (card("3. Add the code and run it", code))
+        (card("4. See it connect", connection))
+    })
+}
+
+/// A link that opens another tab, because a new token cannot be shown again in this one.
+fn aside(cx: &Context, path: &str, label: &str) -> Markup {
+    html! { a href=(cx.url(path)) target="_blank" { (label) } }
+}
+
+fn languages(cx: &Context) -> Markup {
+    let chosen = chosen_language(cx).name;
+    html! {
+        fieldset.chips aria-label="Language" {
+            @for language in &LANGUAGES {
+                label {
+                    input type="radio" name="language" value=(language.name) checked[language.name == chosen];
+                    (language.name)
+                }
+            }
+        }
+    }
+}
+
+fn token_form(cx: &Context) -> Markup {
+    let hint = format!(
+        "The token works only in {}, and cannot change anything.",
+        cx.environment
+    );
+    let name = cx.field("name", "Application name").example("shop");
+    html! {
+        @if cx.caller.id.is_empty() {
+            p.muted {
+                "Authentication is off, so the code needs no token yet. It needs one once you "
+                a href=(cx.url("settings/people")) { "create the first admin" } "."
+            }
+        } @else if cx.may(Role::Admin) {
+            div.narrow { (name.hint(&hint).required()) }
+            div.actions { (submit("create", "Create token", "primary")) }
+        } @else {
+            p.muted {
+                "Ask an admin to create one on this page, and put it in place of "
+                code { (EXAMPLE_TOKEN) } " below."
+            }
+        }
+    }
+}
+
+fn new_token(cx: &Context, issued: &Issued) -> Markup {
+    html! {
+        p {
+            "This is the token of " strong { (issued.id) } " in " (cx.environment)
+            ". The steps below already use it. "
+            strong { "Copy it before you leave this page: it will not be shown again." }
+        }
+        (ui::secret("token", &issued.secret))
+        @for warning in &issued.warnings {
+            p.banner.warning { (text::sentence(warning)) "." }
+        }
+    }
+}
+
+fn language_steps(
+    cx: &Context,
+    language: &Language,
+    subject: &Subject,
+    issued: Option<&Issued>,
+) -> Markup {
+    if issued.is_some_and(|issued| issued.is_for_browsers != language.is_for_browsers()) {
+        return needs_another_token(cx, language, subject);
+    }
+
+    let example_token = (!cx.caller.id.is_empty()).then_some(EXAMPLE_TOKEN);
+    let values = Values {
+        url: &cx.origin,
+        environment: &cx.environment,
+        application: issued.map_or(EXAMPLE_APPLICATION, |issued| issued.id.as_str()),
+        token: issued.map(|issued| issued.secret.as_str()).or(example_token),
+        key: &subject.key,
+        flag: subject.flag.as_ref(),
+    };
+    let is_hidden_from_browsers = language.is_for_browsers()
+        && cx.caller.feature_level >= levels::STRICT_APPROVAL
+        && values.flag.is_some_and(|flag| !flag.for_clients);
+    let settings = format!("flags/{}/settings", subject.key);
+
+    html! {
+        @if is_hidden_from_browsers {
+            p.banner.warning {
+                "A browser token cannot see this flag yet. "
+                (aside(cx, &settings, "Let browsers and apps see it")) "."
+            }
+        }
+        @for step in language.steps(&values) {
+            p { (ui::prose(&step.instruction)) }
+            (ui::copyable(step.noun, &step.text))
+        }
+        p.muted { (language.note) }
+    }
+}
+
+/// A server's token must never go into a page, and a page's token sees too little for a server.
+fn needs_another_token(cx: &Context, language: &Language, subject: &Subject) -> Markup {
+    let reason = if language.is_for_browsers() {
+        "The token above is for a server. It must stay secret, so a web page needs its own. "
+    } else {
+        "The token above is for a web page. It sees only some flags, so a server needs its own. "
+    };
+    let url = cx.url_with(
+        "connect",
+        &[("language", language.name), ("flag", &subject.key)],
+    );
+    html! {
+        p.banner.warning { (reason) a href=(url) target="_blank" { "Create one in a new tab" } "." }
+    }
 }
