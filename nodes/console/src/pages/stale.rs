@@ -7,7 +7,7 @@ const ASSESSED_PER_PAGE: i32 = 100;
 /// The filter that shows the saved report, which covers all flags at once.
 const WEEKLY: i32 = 1;
 
-fn category(flag: &v1::StaleAssessment) -> Markup {
+pub fn category(flag: &v1::StaleAssessment) -> Markup {
     let is_in_code = flag.code.as_ref().is_some_and(|code| code.count > 0);
     match flag.category() {
         v1::stale_assessment::Category::SafeToRemove if is_in_code => {

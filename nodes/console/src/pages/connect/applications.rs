@@ -164,7 +164,9 @@ pub async fn status(cx: &Context, token: &str, key: &str) -> Result<Markup> {
 
 fn connected_banner(cx: &Context, application: &v1::Application) -> Markup {
     let title = format!("{} is connected", name(application));
-    let detail = html! { "It uses " (sdk(application)) ", and was last seen " (cx.time(application.last_seen_time)) "." };
+    let detail = html! {
+        "It uses " (sdk(application)) ", and was last seen " (cx.time(application.last_seen_time)) "."
+    };
     ui::banner(Tone::Good, &title, detail)
 }
 
@@ -180,16 +182,22 @@ async fn reads(cx: &Context, key: &str) -> Result<Markup> {
     let unknown = |unknown: &v1::UnknownKey| {
         html! {
             p.muted {
-                "Applications also ask for " (ui::chip(&unknown.key)) ", which is no flag in " (cx.environment) "."
+                "Applications also ask for " (ui::chip(&unknown.key)) ", which is no flag in "
+                (cx.environment) "."
             }
         }
     };
 
     Ok(html! {
         @if usage.last_use_time.is_some() {
-            p { "First evaluation received. " (ui::chip(key)) " was last evaluated " (cx.time(usage.last_use_time)) "." }
+            p {
+                "First evaluation received. " (ui::chip(key)) " was last evaluated "
+                (cx.time(usage.last_use_time)) "."
+            }
         } @else if usage.hidden_clients {
-            p.muted data-waiting { "An application has fetched all flags. It evaluates them by itself, so single evaluations may not show here." }
+            p.muted data-waiting {
+                "An application has fetched all flags. It evaluates them by itself, so single evaluations may not show here."
+            }
         } @else {
             p.muted data-waiting { "Waiting for the first evaluation of " (ui::chip(key)) "." }
         }

@@ -68,7 +68,9 @@ async fn subject(cx: &Context) -> Result<Subject> {
     }
 
     let flag = most_used(cx, false).await?.flags.pop();
-    let key = flag.as_ref().map_or(EXAMPLE_FLAG, |flag| key_of(&flag.name));
+    let key = flag
+        .as_ref()
+        .map_or(EXAMPLE_FLAG, |flag| key_of(&flag.name));
     Ok(Subject {
         key: key.to_owned(),
         flag,
@@ -232,7 +234,9 @@ fn language_steps(
         url: &cx.origin,
         environment: &cx.environment,
         application: issued.map_or(EXAMPLE_APPLICATION, |issued| issued.id.as_str()),
-        token: issued.map(|issued| issued.secret.as_str()).or(example_token),
+        token: issued
+            .map(|issued| issued.secret.as_str())
+            .or(example_token),
         key: &subject.key,
         flag: subject.flag.as_ref(),
     };

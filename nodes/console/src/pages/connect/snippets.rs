@@ -49,8 +49,10 @@ const JAVASCRIPT: [(&str, &str); 4] = [
     ("getNumberValue", "0"),
     ("getObjectValue", "{}"),
 ];
-const FROM_CHECKOUT: &str = "Install the SDK in your project, with the path of your featureops checkout:";
-const NPM_INSTALL: &str = r#"npm install "$(npm pack --silent ../featureops/nodes/sdk/typescript)""#;
+const FROM_CHECKOUT: &str =
+    "Install the SDK in your project, with the path of your featureops checkout:";
+const NPM_INSTALL: &str =
+    r#"npm install "$(npm pack --silent ../featureops/nodes/sdk/typescript)""#;
 const TRACKS: &str = "It prints the flag's value for one user, and sends an event for that user.";
 const DOES_NOT_TRACK: &str = "It prints the flag's value for one user. This provider sends no events, so send those as shown under HTTP.";
 
@@ -58,7 +60,10 @@ pub static LANGUAGES: [Language; 6] = [
     Language {
         name: "Node.js",
         install: Some((FROM_CHECKOUT, NPM_INSTALL)),
-        program: Some(Program { file: "app.mjs", command: "$TOKEN node app.mjs" }),
+        program: Some(Program {
+            file: "app.mjs",
+            command: "$TOKEN node app.mjs",
+        }),
         template: r#"import { OpenFeature } from "@openfeature/server-sdk";
 import { FeatureOpsProvider } from "featureops/node";
 
@@ -81,7 +86,10 @@ await OpenFeature.close();"#,
     Language {
         name: "Python",
         install: Some((FROM_CHECKOUT, "pip install ../featureops/nodes/sdk/python")),
-        program: Some(Program { file: "app.py", command: "$TOKEN python app.py" }),
+        program: Some(Program {
+            file: "app.py",
+            command: "$TOKEN python app.py",
+        }),
         template: r#"import os
 
 from featureops import FeatureOpsProvider
@@ -137,7 +145,10 @@ client.track("purchase");"#,
             "Add OpenFeature's SDK and its OFREP provider to your module:",
             "go get github.com/open-feature/go-sdk/openfeature github.com/open-feature/go-sdk-contrib/providers/ofrep",
         )),
-        program: Some(Program { file: "main.go", command: "$TOKEN go run main.go" }),
+        program: Some(Program {
+            file: "main.go",
+            command: "$TOKEN go run main.go",
+        }),
         template: r#"package main
 
 import (
@@ -190,7 +201,10 @@ func main() {
   <version>0.0.2</version>
 </dependency>",
         )),
-        program: Some(Program { file: "App.java", command: "mvn -q dependency:copy-dependencies\n$TOKEN java -cp 'target/dependency/*' App.java" }),
+        program: Some(Program {
+            file: "App.java",
+            command: "mvn -q dependency:copy-dependencies\n$TOKEN java -cp 'target/dependency/*' App.java",
+        }),
         template: r#"import com.google.common.collect.*;
 import dev.openfeature.contrib.providers.ofrep.*;
 import dev.openfeature.sdk.*;
@@ -225,7 +239,10 @@ public class App {
     Language {
         name: "HTTP",
         install: None,
-        program: Some(Program { file: "app.sh", command: "$TOKEN sh app.sh" }),
+        program: Some(Program {
+            file: "app.sh",
+            command: "$TOKEN sh app.sh",
+        }),
         template: r#"url=$URL flag=$FLAG
 auth="Authorization: Bearer $FEATUREOPS_TOKEN" agent="curl "$AGENT
 
@@ -251,7 +268,8 @@ fn has_fractions(flag: &v1::Flag) -> bool {
 
 /// The key comes from a link, and the code may be pasted into a shell.
 fn quoted(text: &str) -> String {
-    let is_unsafe = |character: char| !character.is_ascii_alphanumeric() && !"._-:/=[]".contains(character);
+    let is_unsafe =
+        |character: char| !character.is_ascii_alphanumeric() && !"._-:/=[]".contains(character);
     Value::from(text.replace(is_unsafe, "")).to_string()
 }
 
@@ -266,7 +284,9 @@ impl Language {
             noun,
             text: text.to_owned(),
         };
-        let install = self.install.map(|(instruction, text)| step(instruction, "installation", text));
+        let install = self
+            .install
+            .map(|(instruction, text)| step(instruction, "installation", text));
         let mut steps = Vec::from_iter(install);
         let code = self.code(values);
 
@@ -280,7 +300,9 @@ impl Language {
             return steps;
         };
 
-        let variable = values.token.map(|token| format!("FEATUREOPS_TOKEN={token} "));
+        let variable = values
+            .token
+            .map(|token| format!("FEATUREOPS_TOKEN={token} "));
         let run = command.replace("$TOKEN ", &variable.unwrap_or_default());
         steps.push(step(&format!("Save this as `{file}`:"), "code", &code));
         steps.push(step("Run it:", "command", &run));
@@ -303,13 +325,21 @@ impl Language {
             ("$URL", quoted(values.url)),
             ("$FLAG", quoted(values.key)),
             ("$ENVIRONMENT", quoted(values.environment)),
-            ("$SELECTOR", quoted(&format!("source={}", values.environment))),
+            (
+                "$SELECTOR",
+                quoted(&format!("source={}", values.environment)),
+            ),
             ("$APPLICATION", quoted(values.application)),
             ("$AGENT", quoted(&format!("app/{}", values.application))),
-            ("$SECRET", values.token.map_or_else(|| "undefined".to_owned(), quoted)),
+            (
+                "$SECRET",
+                values.token.map_or_else(|| "undefined".to_owned(), quoted),
+            ),
         ];
         replacements
             .into_iter()
-            .fold(self.template.to_owned(), |code, (name, text)| code.replace(name, &text))
+            .fold(self.template.to_owned(), |code, (name, text)| {
+                code.replace(name, &text)
+            })
     }
 }

@@ -1,6 +1,10 @@
-//! The home page answers three questions: what needs a person, what is running, and what was gained or prevented.
+//! The home page: what needs a person, what is under way, what has happened, and what can go. A card without items is left out.
 
+mod clean_up;
+mod first_day;
 mod outcomes;
+mod partly_released;
+mod recent;
 mod running;
 
 use std::collections::BTreeSet;
@@ -9,7 +13,7 @@ use v1::inbox::Item;
 use v1::inbox::item::Kind;
 
 use super::experiments::{headline, shipping};
-use super::{connect, create_button, inbox};
+use super::{create_button, inbox};
 use crate::pages::prelude::*;
 
 /// Of each kind.
@@ -24,7 +28,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
             parent: cx.parent(),
         })
         .await?;
-    let is_connected = connect::is_connected(&connect::usage(cx).await?);
     let experiments = cx
         .read_all(v1::ListExperimentsRequest::default())
         .await?
@@ -32,25 +35,58 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let inbox = cx.read(v1::GetInboxRequest {}).await?;
     let mut shown = Shown::new();
 
+    let needs_you = waiting(cx, &inbox, &mut shown).await?;
+    let is_all_clear = needs_you.is_none();
+    let cards = [
+        ("Get started", first_day::show(cx, &overview).await?),
+        ("Needs you", needs_you),
+        (
+            "Running",
+            running::show(cx, &inbox, &experiments, &shown).await?,
+        ),
+        ("Partly released", partly_released::show(cx).await?),
+        (
+            "Gained and prevented",
+            outcomes::show(cx, &experiments, &shown).await?,
+        ),
+        ("Recent changes", recent::show(cx).await?),
+        (
+            "Flags to clean up",
+            clean_up::show(cx, overview.flags).await?,
+        ),
+    ];
+    let mut cards: Vec<Markup> = cards
+        .into_iter()
+        .filter_map(|(title, content)| Some(card(title, content?)))
+        .collect();
+    if cards.is_empty() {
+        let next_step = html! { a href=(cx.url("flags")) { "See the flags" } };
+        cards.push(card("", ui::empty("All clear", next_step)));
+    }
+
     let content = html! {
-        @if overview.flags == 0 || (!is_connected && overview.active_experiments == 0) {
-            (first_steps(cx, overview.flags > 0))
+        @for card in &cards {
+            (card)
         }
-        (card("Needs you", waiting(cx, &inbox, &mut shown).await?))
-        (card("Running", running::show(cx, &inbox, &experiments, &shown).await?))
-        (card("Gained and prevented", outcomes::show(cx, &experiments, &shown).await?))
     };
-
-    let counts = format!(
-        "{} and {}",
-        text::plural(overview.flags, "flag"),
-        text::plural(overview.active_experiments, "active experiment")
-    );
-
     Ok(Page::new("Home", content)
-        .summary(format!("{counts} in {}.", cx.environment))
+        .summary(summary(cx, &overview, is_all_clear))
         .actions(create_button(cx, "flags", "Create flag"))
         .live())
+}
+
+fn summary(cx: &Context, overview: &v1::Overview, is_all_clear: bool) -> String {
+    let mut counts = text::plural(overview.flags, "flag");
+    if overview.active_experiments > 0 {
+        counts += " and ";
+        counts += &text::plural(overview.active_experiments, "active experiment");
+    }
+    let all_clear = if is_all_clear {
+        " Nothing needs you."
+    } else {
+        ""
+    };
+    format!("{counts} in {}.{all_clear}", cx.environment)
 }
 
 /// An item of the inbox. An experiment shows the figures on which a person must decide.
@@ -115,30 +151,10 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
     Ok(inbox::entry(cx, waiting))
 }
 
-async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<Markup> {
+async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<Option<Markup>> {
     let mut items = Vec::new();
     for waiting in inbox.items.iter().take(ITEMS_MAX) {
         items.push(waiting_item(cx, waiting, shown).await?);
-    }
-
-    let stale = cx
-        .read_or_empty(v1::GetWeeklyStaleReportRequest {
-            parent: cx.parent(),
-        })
-        .await?;
-
-    // The saved report's count may be days old, so only the page of stale flags gives one.
-    if stale
-        .totals
-        .get("SAFE_TO_REMOVE")
-        .is_some_and(|count| *count > 0)
-    {
-        items.push(item(
-            &cx.url("stale"),
-            "Flags can be removed",
-            "This week's report found flags that have done their job.",
-            ui::badge(Tone::Info, "Cleanup"),
-        ));
     }
 
     for check in cx
@@ -156,15 +172,7 @@ async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<M
         ));
     }
 
-    Ok(html! {
-        @if items.is_empty() {
-            (ui::empty("All clear", "Approvals, incidents and rollbacks appear here."))
-        }
-        ul.feed {
-            @for item in &items {
-                (item)
-            }
-        }
+    let more = html! {
         @if inbox.total > 0 {
             div.actions {
                 a.button href=(cx.url("inbox")) {
@@ -175,38 +183,23 @@ async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<M
                 }
             }
         }
-    })
+    };
+    Ok(feed(&items, more))
 }
 
 fn item(url: &str, title: &str, detail: impl maud::Render, status: Markup) -> Markup {
     html! { li { div { a.key href=(url) { (title) } small { (detail) } } div { (status) } } }
 }
 
-fn first_steps(cx: &Context, has_flags: bool) -> Markup {
-    card(
-        "Get started",
-        html! {
-            ol.steps {
-                li {
-                    a.key href=(cx.url("new/flags")) { "Create a flag" }
-                    @if has_flags {
-                        " " (ui::badge(Tone::Good, "Done"))
-                    }
-                    small { "Change it here without a deploy." }
-                }
-                li {
-                    a.key href=(cx.url("connect")) { "Connect your application" }
-                    small { "Copy a token and a few lines of code for any OpenFeature SDK." }
-                }
-                li {
-                    a.key href=(cx.url("metrics")) { "Define a metric" }
-                    small { "Send events such as purchases and errors." }
-                }
-                li {
-                    a.key href=(cx.url("new/experiments")) { "Run an experiment" }
-                    small { "Find out which variant is better, and ship it." }
-                }
+/// A card's items, and below them what it leaves out. `None` without items.
+fn feed(items: &[Markup], more: Markup) -> Option<Markup> {
+    let content = html! {
+        ul.feed {
+            @for item in items {
+                (item)
             }
-        },
-    )
+        }
+        (more)
+    };
+    (!items.is_empty()).then_some(content)
 }

@@ -12,7 +12,11 @@ const DAYS: i64 = 90;
 const READ_EXPERIMENTS_MAX: usize = 2 * ITEMS_MAX;
 const INCIDENTS_MAX: i32 = 100;
 
-pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -> Result<Markup> {
+pub async fn show(
+    cx: &Context,
+    experiments: &[v1::Experiment],
+    shown: &Shown,
+) -> Result<Option<Markup>> {
     let is_recent = |time: Option<prost_types::Timestamp>| {
         time.is_some_and(|time| time.seconds > cx.now_ms / 1_000 - DAYS * 86_400)
     };
@@ -64,27 +68,27 @@ pub async fn show(cx: &Context, experiments: &[v1::Experiment], shown: &Shown) -
             .all(|incident| is_recent(incident.create_time));
     let at_least = if has_older { "At least " } else { "" };
 
-    Ok(html! {
-        @if shipped == 0 && stopped.is_empty() && items.is_empty() {
-            (ui::empty("No results yet", "What shipped variants gained, and the harm that rollbacks stopped, appear here."))
-        } @else {
-            (ui::stats(&[
-                ("Variants shipped", text::count(shipped as u64)),
-                ("Harmful releases stopped", format!("{at_least}{}", text::count(stopped.len() as u64))),
-                ("Users protected", format!("{at_least}{}", text::about(protected as f64))),
-            ]))
-            ul.feed {
-                @for item in &items {
-                    (item)
-                }
-            }
-            small {
-                "In the last " (DAYS) " days. The ranges are 95% intervals. "
-                a href=(cx.url("activity")) { "See all decisions" } " or "
-                a href=(cx.url("memory")) { "all past results" } "."
+    if shipped == 0 && stopped.is_empty() && items.is_empty() {
+        return Ok(None);
+    }
+
+    Ok(Some(html! {
+        (ui::stats(&[
+            ("Variants shipped", text::count(shipped as u64)),
+            ("Harmful releases stopped", format!("{at_least}{}", text::count(stopped.len() as u64))),
+            ("Users protected", format!("{at_least}{}", text::about(protected as f64))),
+        ]))
+        ul.feed {
+            @for item in &items {
+                (item)
             }
         }
-    })
+        small {
+            "In the last " (DAYS) " days. The ranges are 95% intervals. "
+            a href=(cx.url("activity")) { "See all decisions" } " or "
+            a href=(cx.url("memory")) { "all past results" } "."
+        }
+    }))
 }
 
 fn is_control_kept(experiment: &v1::Experiment) -> bool {

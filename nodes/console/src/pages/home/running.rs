@@ -5,7 +5,7 @@ use v1::UnderWay;
 use v1::experiment_result::Reading;
 use v1::under_way::{Kind, Progress};
 
-use super::{ITEMS_MAX, Shown, item};
+use super::{ITEMS_MAX, Shown, feed, item};
 use crate::pages::experiments::{effects, headline, shipping};
 use crate::pages::prelude::*;
 
@@ -31,7 +31,7 @@ pub async fn show(
     inbox: &v1::Inbox,
     experiments: &[v1::Experiment],
     shown: &Shown,
-) -> Result<Markup> {
+) -> Result<Option<Markup>> {
     // Kill switches and requests are always in the inbox, to which the first card links.
     let parent = format!("{}/", cx.parent());
     let things: Vec<&UnderWay> = inbox
@@ -50,25 +50,12 @@ pub async fn show(
 
     let left_out = inbox.under_way_left_out.get(&cx.environment);
     let more = (things.len() - items.len()) as u64 + left_out.copied().unwrap_or(0);
-    Ok(html! {
-        @if items.is_empty() {
-            (ui::empty(
-                if shown.is_empty() { "Nothing is running" } else { "Nothing else is running" },
-                html! {
-                    "Open " a href=(cx.url("flags")) { "a flag" }
-                    " and press Release to start a rollout or an experiment."
-                },
-            ))
-        }
-        ul.feed {
-            @for item in &items {
-                (item)
-            }
-        }
+    let more = html! {
         @if more > 0 {
             small { "The lists of flags and experiments have " (text::count(more)) " more." }
         }
-    })
+    };
+    Ok(feed(&items, more))
 }
 
 async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -> Result<Markup> {
