@@ -181,6 +181,8 @@ table! {
     TELEMETRY_AT_SCALE = 10, below: "the leader decodes all spans, the setting is refused, and guarded flags share 2,000 routes";
     /// A change request can create the layer for its experiment, and so can a team's member.
     REQUESTED_LAYERS = 10, below: "a layer is created by itself, by someone who may edit what all teams share";
+    /// A change request can promote flags with their overrides, or turned off.
+    REQUESTED_COPIES = 10, below: "such a promotion is made by itself";
     /// What the leader has learned of a metric's type is replicated.
     METRIC_TYPES = 10, below: "a new leader learns it again";
     /// Reverting a decision leaves later decisions applied, and unrelated edits do not prevent it.

@@ -9,12 +9,12 @@ use featureops_proto::log::Refusal;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Rollout, Rule};
 
-use super::rollouts::{at_share, taken_back};
+use super::rollouts::{active, at_share, taken_back};
 use super::shares;
 use crate::State;
 use crate::flags::MAX_RULES;
 use crate::flags::earlier_splits::{covers, same_audience};
-use crate::state::Key;
+use crate::state::{Key, key};
 
 /// The fields besides the rules that a start can change, and that the rollout therefore stores.
 const SWITCH_FIELDS: [&str; 2] = ["disabled", "disabled_serves_safe"];
@@ -201,6 +201,24 @@ impl State {
             .iter()
             .all(|variant| variant.is_empty() || flag.variants.contains_key(variant))
             && self.check_segments_of_flag(environment, &alone).is_ok()
+    }
+
+    /// A flag's definition without the rules that its running rollout and experiment have written.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn definition_at_rest(&self, environment: &str, flag: &str) -> Option<Flag> {
+        let record = self.flag_record(environment, flag)?;
+        let mut definition = record.definition.clone()?;
+        if let Some(rollout) = active(record) {
+            match self.without_rollout(&key(environment, flag), &definition, rollout) {
+                Ok(cancelled) => definition = cancelled,
+                Err(_) => definition.rules.retain(|rule| rule.id != rollout.rule),
+            }
+        }
+
+        let audience = crate::apply::audience::rule_id(record.experiment);
+        definition.rules.retain(|rule| rule.id != audience);
+        Some(definition)
     }
 
     /// The definition after a cancellation, with its final bucket maps.

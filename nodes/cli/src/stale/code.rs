@@ -14,6 +14,7 @@ use featureops_terminal::render::{parse_object, read_text};
 use featureops_terminal::session::{Session, print, progress};
 use featureops_terminal::settings::Output;
 use featureops_text::format::plural;
+use featureops_text::internal::cut::{Cut, more_text};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
@@ -292,10 +293,16 @@ fn add_listed_keys(session: &Session, args: &ScanArgs, keys: &mut Keys) -> Resul
     keys.archived.retain(|key| !live.contains(key));
 
     let disputed = archived_on_server.iter().filter(|key| live.contains(key));
-    for key in disputed.take(MAX_LISTED).filter(|_| args.strict) {
+    let (disputed, left_out) = Cut::new(disputed.filter(|_| args.strict), MAX_LISTED).into_parts();
+    for key in disputed {
         progress(&format!(
             "warning: {key} is archived on the server, but --flags defines it, so its reads pass; \
              remove it from the file, or restore it with 'flag revert'"
+        ));
+    }
+    if let Some(more) = more_text(left_out) {
+        progress(&format!(
+            "warning: {more} that are archived on the server, but that --flags defines"
         ));
     }
     Ok(())

@@ -125,6 +125,7 @@ async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
             parent: session.parent(),
             page_size: 500,
             page_token: all.next_page_token,
+            ..Default::default()
         };
 
         let page = session.read(request).await?;

@@ -110,6 +110,7 @@ async fn stale_flags(caller: &Caller) -> Result<BTreeSet<String>, Status> {
             parent: caller.parent(),
             page_size: 1_000,
             page_token,
+            ..Default::default()
         };
 
         let report = StaleFlags(Arc::clone(&caller.host))

@@ -60,6 +60,17 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
         return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
     }
 
+    if let Operation::PromoteFlags(promote) = operation
+        && (promote.with_overrides || promote.start_off)
+        && feature_level < levels::REQUESTED_COPIES
+    {
+        let message = format!(
+            "a change request can copy flags with their overrides, or turned off, from feature level {}",
+            levels::REQUESTED_COPIES
+        );
+        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+    }
+
     let is_new = matches!(
         operation,
         Operation::ResumeCampaign(_)

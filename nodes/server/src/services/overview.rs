@@ -56,6 +56,7 @@ impl OverviewService for Overviews {
             teams: self.0.replica.read(|state| state.teams_of(&me)),
             limited_to_teams: featureops_proto::internal::roles::is_limited(&token)
                 && !roles.contains(&Admin),
+            limited_to_environments: grant.is_some_and(|grant| grant.environments().is_some()),
             all_teams_roles: token.all_teams_roles,
             id: grant.map(|grant| grant.id().to_owned()).unwrap_or_default(),
             roles: roles.iter().map(|role| i32::from(*role)).collect(),

@@ -7,6 +7,8 @@
 //!
 //! Everything is read from one copy of State, so that dependent flags are consistent with each other.
 
+mod start;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::definition::without_log;
@@ -14,7 +16,9 @@ use featureops_core::sent::Sent;
 use featureops_core::{Write, refusal};
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
-use featureops_proto::v1::{Flag, FlagDifference, PromoteFlagsRequest, PromoteFlagsResponse};
+use featureops_proto::v1::{
+    Environment, Flag, FlagDifference, NotCopied, PromoteFlagsRequest, PromoteFlagsResponse,
+};
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
@@ -35,6 +39,10 @@ struct Promotion {
     segments: Vec<log::PromotedSegment>,
     /// Those that have other users in the target, and stay as they are.
     differing_segments: Vec<String>,
+    /// The target's settings, if it gains shared rules.
+    environment: Option<Environment>,
+    remaining: usize,
+    not_copied: Vec<NotCopied>,
 }
 
 /// One attempt to promote, against the target's current state.
@@ -71,13 +79,19 @@ pub async fn promote(
         return Err(refusal::invalid("prune", "true", hint));
     }
 
-    let replica = host.replica.clone();
-    let named = request.flags.clone();
+    let has_choices = request.prune
+        || request.replace_segments
+        || request.with_overrides
+        || !request.flags.is_empty();
+    if request.start_off && has_choices {
+        let hint = "copies every missing flag: leave out `flags`, `prune`, `with_overrides` and `replace_segments`";
+        return Err(refusal::invalid("start_off", "true", hint));
+    }
 
-    let replaces = request.replace_segments;
-    let keeps_labels = request.keep_labels;
+    let replica = host.replica.clone();
+    let wanted = request.clone();
     let planned = host
-        .beside(move || plan(&replica.copy(), &from, &to, &named, replaces, keeps_labels))
+        .beside(move || plan(&replica.copy(), &from, &to, &wanted))
         .await?;
     let Promotion {
         flags,
@@ -85,7 +99,15 @@ pub async fn promote(
         against,
         segments,
         differing_segments,
+        environment,
+        remaining,
+        not_copied,
     } = planned?;
+
+    // A change request has a review in place of this response.
+    featureops_core::capture::warn((remaining > 0).then(|| {
+        format!("{remaining} more flags do not fit into one change. Copy them in another.")
+    }));
 
     let copied_segments = segments
         .iter()
@@ -98,6 +120,7 @@ pub async fn promote(
         prune: request.prune,
         promoted_from: request.from.clone(),
         segments,
+        environment,
         ..log::ImportFlags::default()
     };
 
@@ -122,6 +145,8 @@ pub async fn promote(
         Some(PromoteFlagsResponse {
             copied_segments,
             differing_segments,
+            remaining_count: remaining as u32,
+            not_copied,
             ..told(done, differences)
         })
     };
@@ -147,23 +172,33 @@ fn plan(
     state: &State,
     from: &str,
     to: &str,
-    named: &[String],
-    replaces: bool,
-    keeps_labels: bool,
+    request: &PromoteFlagsRequest,
 ) -> Result<Promotion, Status> {
-    let environment = state.environment(to);
-    let against = CompiledAgainst {
-        definitions: Some(state.definitions(to)),
-        ..compiled_against(&environment)
-    };
-
-    let held = held(state, from, named)?;
-    let coming: BTreeSet<&str> = held.keys().map(String::as_str).collect();
+    let mut environment = state.environment(to);
     let mut promotion = Promotion {
-        against,
+        against: CompiledAgainst {
+            definitions: Some(state.definitions(to)),
+            ..compiled_against(&environment)
+        },
         ..Promotion::default()
     };
 
+    let held = if request.start_off {
+        let shared_rules = environment.evaluators.len();
+        environment = start::with_shared_rules(environment, state.environment(from));
+        promotion.environment = (environment.evaluators.len() > shared_rules)
+            .then(|| featureops_core::definition::environment(environment.clone()));
+
+        let batch = start::batch(state, from, to, &environment);
+        promotion.remaining = batch.remaining;
+        promotion.not_copied = batch.not_copied;
+        batch.flags
+    } else {
+        held(state, from, &request.flags)?
+    };
+
+    let coming: BTreeSet<&str> = held.keys().map(String::as_str).collect();
+    let replaces = request.replace_segments;
     for segment in state.segments_in_order(from, held.values()) {
         if state.is_same_segment(&segment, [from, to]) {
             continue;
@@ -180,10 +215,13 @@ fn plan(
         }
     }
 
-    for (id, flag) in &held {
+    for (id, source) in &held {
         let present = state.flag(to, id);
-        let mut flag = moved(flag, to, id, present.as_ref());
-        if let Some(present) = present.as_ref().filter(|_| keeps_labels) {
+        let mut flag = moved(source, to, id, present.as_ref());
+        if request.with_overrides {
+            flag.forced.extend(source.forced.clone());
+        }
+        if let Some(present) = present.as_ref().filter(|_| request.keep_labels) {
             let labels = FIELDS
                 .iter()
                 .filter(|(_, kind)| *kind == Kind::Label)
@@ -209,16 +247,7 @@ fn plan(
             }
         }
 
-        // An import keeps invalid rules as flagd would, but a promoted flag must work in the target.
-        let fault = match featureops_evaluation::check(&flag, &environment) {
-            Err(error) => Some((error.path, error.value, error.message)),
-            Ok(()) => featureops_evaluation::warnings(&flag, &environment)
-                .into_iter()
-                .next()
-                .map(|(path, message)| (path, String::new(), message)),
-        };
-
-        if let Some((path, value, message)) = fault {
+        if let Some((path, value, message)) = fault(&flag, &environment) {
             let hint = format!(
                 "does not compile in {} ({message}); create its shared rules there, or change the flag \
                  first",
@@ -233,7 +262,8 @@ fn plan(
         }
 
         let live = present.as_ref().filter(|flag| !flag.archived);
-        let fields = differing(live.unwrap_or(&Flag::default()), &flag);
+        let mut fields = differing(live.unwrap_or(&Flag::default()), &flag);
+        fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
             promotion.differences.push(FlagDifference {
@@ -247,6 +277,18 @@ fn plan(
     }
 
     Ok(promotion)
+}
+
+/// The path, value and message of the first part that does not compile. An import keeps invalid rules as flagd would, but a
+/// promoted flag must work in the target.
+fn fault(flag: &Flag, environment: &Environment) -> Option<(String, String, String)> {
+    match featureops_evaluation::check(flag, environment) {
+        Err(error) => Some((error.path, error.value, error.message)),
+        Ok(()) => featureops_evaluation::warnings(flag, environment)
+            .into_iter()
+            .next()
+            .map(|(path, message)| (path, String::new(), message)),
+    }
 }
 
 /// The flags that are named, or all that are not archived, by id.
@@ -300,8 +342,6 @@ fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
 /// Names of the fields by which two definitions differ.
 fn differing(one: &Flag, other: &Flag) -> Vec<String> {
     let mut fields = featureops_proto::internal::flag::differing(one, other);
-    // Overrides are not promoted.
-    fields.retain(|field| field != "forced");
     fields.extend((one.imported != other.imported).then(|| "imported".to_owned()));
     fields
 }

@@ -64,8 +64,12 @@ impl StaleFlagService for StaleFlags {
                 &["stale", environment],
             )?;
 
+            let is_owned = |flag: &Flag| {
+                request.owner.is_empty() || flag.owner.eq_ignore_ascii_case(&request.owner)
+            };
             let visible = flags(replica, environment, &page.after)
-                .filter(|flag| !flag.archived && key_of(flag).starts_with(&prefix));
+                .filter(|flag| !flag.archived && key_of(flag).starts_with(&prefix))
+                .filter(is_owned);
             let (flags, next_page_token) = page.cut(visible, |flag| key_of(flag).to_owned());
             Ok(StaleReport {
                 next_page_token,
