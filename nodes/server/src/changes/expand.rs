@@ -67,6 +67,7 @@ pub fn expand(
 ) -> Result<Vec<Expanded>, Status> {
     let mut all = Vec::<Expanded>::new();
     let mut by_flag = BTreeMap::<&str, Edited>::new();
+    let mut ends = Vec::new();
     for step in &change.operations {
         let operation = required(step.request.as_ref(), "change.operations.request")?;
         let Operation::EditFlag(request) = operation else {
@@ -76,6 +77,12 @@ pub fn expand(
 
         super::authorize(caller, operation, &[])?;
         let key = request::name(&request.name, Collection::Flags, "change.operations.name")?.id;
+        if let (None, Some(time)) = (&request.edit, request.end_time) {
+            let end = end_of_write(state, change, &caller.environment, key, time)?;
+            ends.push(rehearsed_end(caller, state, end));
+            continue;
+        }
+
         let edited = by_flag.entry(key).or_insert_with(|| {
             all.push(operation.clone().into());
             let before = state.flag(&caller.environment, key);
@@ -165,19 +172,7 @@ pub fn expand(
                 ..undoing(before, &flag, &paths)
             };
 
-            let name = caller.name("schedules", &rehearsed_end_id(state, key));
-            let request = CreateScheduleRequest {
-                schedule: Some(Schedule {
-                    name,
-                    ..end.clone()
-                }),
-                ..Default::default()
-            };
-
-            all.push(Expanded {
-                end: Some(end),
-                ..Operation::CreateSchedule(request).into()
-            });
+            ends.push(rehearsed_end(caller, state, end));
         }
 
         if let Some(write) = all.get_mut(edited.index) {
@@ -186,7 +181,69 @@ pub fn expand(
         }
     }
 
+    all.extend(ends);
     Ok(all)
+}
+
+/// An end, with the operation that checks it on a copy of the state.
+fn rehearsed_end(caller: &Caller, state: &State, end: Schedule) -> Expanded {
+    let name = caller.name("schedules", &rehearsed_end_id(state, &end.flag));
+    let request = CreateScheduleRequest {
+        schedule: Some(Schedule {
+            name,
+            ..end.clone()
+        }),
+        ..Default::default()
+    };
+
+    Expanded {
+        end: Some(end),
+        ..Operation::CreateSchedule(request).into()
+    }
+}
+
+/// The schedule that takes back what a change's `SetFlag` writes to this flag.
+fn end_of_write(
+    state: &State,
+    change: &ChangeRequest,
+    environment: &str,
+    key: &str,
+    time: Timestamp,
+) -> Result<Schedule, Status> {
+    let is_of_flag = |name: &str| key_of(name) == key;
+    let operations = change.operations.iter().flat_map(|step| &step.request);
+    let mut writes = Vec::new();
+    let mut edit_count = 0;
+    for operation in operations {
+        match operation {
+            Operation::SetFlag(set) if set.flag.iter().any(|flag| is_of_flag(&flag.name)) => {
+                writes.push(set);
+            }
+            Operation::EditFlag(edit) if is_of_flag(&edit.name) => edit_count += 1,
+            _ => {}
+        }
+    }
+
+    let ([set], 1, Some(before)) = (writes.as_slice(), edit_count, state.flag(environment, key))
+    else {
+        return Err(refusal::invalid(
+            "change.operations.edit",
+            "",
+            "is required, unless the request writes this existing flag with one SetFlag and has no other edit of it",
+        ));
+    };
+
+    let before = definition::flag(before);
+    let written = super::merges::edit_of(set, &before);
+    let after = definition::changed(before.clone(), &written)?;
+    let paths = rebase::changed_fields(&before, &after);
+    let before = checked_end(state, change, time, (!paths.is_empty()).then_some(before))?;
+
+    Ok(Schedule {
+        time: Some(time),
+        description: format!("Take back the change {}", key_of(&change.name)),
+        ..undoing(before, &after, &paths)
+    })
 }
 
 /// Cancels the schedules that would end an audience's lasting switch-off, and the launches that would reach nobody.
