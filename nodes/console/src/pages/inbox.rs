@@ -5,6 +5,7 @@ use v1::inbox::item::Kind;
 use v1::under_way::Progress;
 
 use super::experiments::{effects, shipping};
+use super::flags::kill_switch;
 use super::{changes, decisions, flags, guardrails, incidents};
 use crate::pages::prelude::*;
 
@@ -43,7 +44,7 @@ fn badge(item: &Item) -> Markup {
         Kind::Campaign if !awaits_review(item) => (Tone::Warning, "Waits"),
         Kind::Schedule | Kind::Release | Kind::Freeze => (Tone::Warning, "Waits"),
         Kind::Incident | Kind::Unspecified => (Tone::Bad, "Incident"),
-        Kind::RolledBack => (Tone::Bad, "Rolled back"),
+        Kind::RolledBack => (Tone::Bad, ui::KILL_SWITCH_OR_ROLLBACK),
         Kind::Rollout => (Tone::Warning, "Rollout waits"),
         Kind::Experiment => (Tone::Warning, "Needs a decision"),
         Kind::Change => (Tone::Warning, "Awaiting approval"),
@@ -56,13 +57,22 @@ fn badge(item: &Item) -> Markup {
     ui::badge(tone, label)
 }
 
+/// Only the flag says whether the kill switch or a rollback has stopped it.
+async fn exact_badge(cx: &Context, item: &Item, environment: &str) -> Result<Markup> {
+    if item.kind() == Kind::RolledBack {
+        kill_switch::badge_of(cx, environment, key_of(&item.name)).await
+    } else {
+        Ok(badge(item))
+    }
+}
+
 pub fn status(cx: &Context, item: &Item) -> Markup {
     ui::titled(badge(item), cx.time(item.time))
 }
 
 /// An item as an entry of a feed.
-pub fn entry(cx: &Context, item: &Item) -> Markup {
-    html! {
+pub async fn entry(cx: &Context, item: &Item) -> Result<Markup> {
+    Ok(html! {
         @if let Some((environment, path)) = place(item) {
             li {
                 div {
@@ -72,10 +82,10 @@ pub fn entry(cx: &Context, item: &Item) -> Markup {
                     }
                     small { (ui::prose(&item.detail)) }
                 }
-                div { (status(cx, item)) }
+                div { (ui::titled(exact_badge(cx, item, environment).await?, cx.time(item.time))) }
             }
         }
-    }
+    })
 }
 
 /// The number beside the menu's entry.
@@ -116,7 +126,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (card("Also waiting", html! {
                 ul.feed {
                     @for item in brief {
-                        (entry(cx, item))
+                        (entry(cx, item).await?)
                     }
                 }
             }))
@@ -160,7 +170,7 @@ async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
             div.heading {
                 div.title {
                     h2 { a.key href=(item_context.url(&path)) { (item.summary) } }
-                    (badge(item))
+                    (exact_badge(cx, item, environment).await?)
                     (ui::environment(environment))
                     small { (cx.time(item.time)) }
                 }
@@ -182,7 +192,7 @@ async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Markup> {
         return Ok(html! {});
     };
     let of_flag = cx.embed(&cx.environment, &format!("flags/{key}")).await?;
-    Ok(flags::resume_button(&of_flag, &flag, ""))
+    Ok(kill_switch::undo_button(&of_flag, &flag, ""))
 }
 
 /// What to decide on, and the buttons that do so. `cx` is that of the item's page.
@@ -256,8 +266,8 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
                 return Ok(None);
             };
             (
-                flags::trip_reason(cx, trip).await?,
-                flags::resume_button(cx, &flag, "primary"),
+                kill_switch::reason(cx, trip).await?,
+                kill_switch::undo_button(cx, &flag, "primary"),
             )
         }
         Kind::Rollout => {

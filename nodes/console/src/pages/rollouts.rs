@@ -2,9 +2,21 @@
 
 use featureops_text::internal::review::{rollout_outcome, rollouts_cut_note};
 
+use crate::pages::flags::kill_switch;
+use crate::pages::flags::rollout::state_badge;
 use crate::pages::prelude::*;
 
 const UNDER_WAY: i32 = 1;
+
+fn outcome(rollout: &v1::Rollout) -> Markup {
+    let is_by_kill_switch = rollout.last_rollback.iter().any(kill_switch::is_used);
+    let label = match rollout_outcome(rollout) {
+        Some(outcome) if is_by_kill_switch => outcome.replace("rolled back", "kill switch used"),
+        Some(outcome) => outcome.to_owned(),
+        None => return state_badge(rollout),
+    };
+    ui::badge(Tone::Bad, &text::sentence(&label))
+}
 
 pub async fn list(cx: &Context) -> Result<Page> {
     let request = v1::ListRolloutsRequest {
@@ -16,16 +28,12 @@ pub async fn list(cx: &Context) -> Result<Page> {
     cx.read_flag_names(flags.collect()).await?;
 
     let rows = page.rollouts.iter().map(|rollout| {
-        let outcome = match rollout_outcome(rollout) {
-            Some(outcome) => ui::badge(Tone::Bad, &text::sentence(outcome)),
-            None => ui::state(rollout.state().as_str_name()),
-        };
         let rollback = rollout.last_rollback.as_ref();
         row![
             cx.link("flags", key_of(&rollout.name)),
             rollout.release,
             html! {
-                (outcome)
+                (outcome(rollout))
                 @if let Some(rollback) = rollback {
                     " "
                     small { (rollback.reason) }

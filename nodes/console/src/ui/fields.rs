@@ -301,6 +301,12 @@ impl Context {
             )
         );
 
+        let confirm_style = if style.contains("danger") {
+            "danger"
+        } else {
+            "primary"
+        };
+
         html! {
             button type="button" class=(style) popovertarget=(id) { (label) }
             dialog id=(id) popover closedby="any" aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] {
@@ -314,7 +320,7 @@ impl Context {
                     (content)
                     div.actions.end {
                         button type="button" popovertarget=(id) popovertargetaction="hide" { "Cancel" }
-                        (submit(action, label, if style == "danger" { style } else { "primary" }))
+                        (submit(action, label, confirm_style))
                     }
                 }))
             }

@@ -63,7 +63,6 @@ impl Page {
 }
 
 pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup) -> Markup {
-    let section = navigation::current(&cx.path).0.path();
     let events = (page.live && !cx.posted).then(|| cx.url("events"));
     document(
         &format!("{} · {}", page.title, cx.environment),
@@ -73,20 +72,7 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
             div.frame {
                 header.top {
                     button.quiet.menu popovertarget="navigation" aria-label="Menu" { (icon("M3 5h14M3 10h14M3 15h14")) }
-                    details.switcher {
-                        summary.production[cx.environment == featureops_proto::internal::PRODUCTION] {
-                            span.hidden { "Environment: " }
-                            (cx.environment)
-                        }
-                        div {
-                            // Flags and segments have the same key everywhere.
-                            @let path = if matches!(cx.segment(0), "flags" | "segments") { &cx.path } else { section };
-                            @for id in &cx.caller.environments {
-                                a href={ "/console/" (path) "?env=" (id) } { (id) }
-                            }
-                            a.muted href=(cx.url("environments")) { "Compare or create…" }
-                        }
-                    }
+                    (switcher(cx))
                     form.ask method="post" action=(cx.url("ask")) data-jump=(cx.url("parts/jump")) {
                         (hidden("csrf", &cx.csrf))
                         (hidden("action", "ask"))
@@ -97,6 +83,7 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                     button #live .quiet hidden title="Pause or resume live updates" {}
                 }
                 main #main tabindex="-1" data-events=[events] data-revision=(cx.caller.revision) {
+                    (navigation::within_section(cx))
                     div.heading {
                         div { div.title { h1 { (page.title) } (page.status) } p.muted { (page.summary) } }
                         div.actions { (page.actions) }
@@ -121,11 +108,29 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
     )
 }
 
+fn switcher(cx: &Context) -> Markup {
+    let path = navigation::counterpart(cx);
+    html! {
+        details.switcher {
+            summary.production[cx.environment == featureops_proto::internal::PRODUCTION] {
+                span.hidden { "Environment: " }
+                (cx.environment)
+            }
+            div {
+                @for id in &cx.caller.environments {
+                    a href={ "/console/" (path) "?env=" (id) } { (id) }
+                }
+                a.muted href=(cx.url("environments")) { "Manage environments" }
+            }
+        }
+    }
+}
+
 fn sidebar(cx: &Context) -> Markup {
     html! {
         nav #navigation popover aria-label="Main" {
             a.brand href=(cx.url("")) { (logo()) "featureops" }
-            (navigation::links(cx))
+            (navigation::sections(cx))
             select #theme aria-label="Theme" hidden {
                 (options([("", "Automatic theme"), ("light", "Light theme"), ("dark", "Dark theme")], ""))
             }

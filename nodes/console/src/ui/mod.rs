@@ -26,6 +26,9 @@ use crate::context::Context;
 /// Rows on one page of a list.
 pub const PAGE_SIZE: i32 = 50;
 
+/// For a filter or a state that covers both ways in which a flag is stopped.
+pub const KILL_SWITCH_OR_ROLLBACK: &str = "Kill switch or rollback";
+
 /// Renders each cell of a table row.
 macro_rules! row {
     ($($cell:expr),* $(,)?) => { vec![$(maud::html! { ($cell) }),*] };
@@ -78,7 +81,7 @@ pub fn state(name: &str) -> Markup {
         "Stepped down" => "Traffic reduced",
         "Stepped back" => "Earlier share restored",
         "Arm removed" => "Variant removed",
-        "Tripped" => "Rolled back",
+        "Tripped" => KILL_SWITCH_OR_ROLLBACK,
         other => other,
     };
     badge(tone, plain)
@@ -237,6 +240,7 @@ pub fn fact(label: &str, value: impl Render) -> Markup {
 
 /// A sentence from the API, with its `quoted` parts set as code.
 pub fn prose(text: &str) -> Markup {
+    let text = text::naming_kill_switch(text);
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }
@@ -299,9 +303,10 @@ pub fn diff(text: &str) -> Markup {
     html! {
         pre.diff {
             @for line in text.lines() {
-                @match line.chars().next() {
-                    Some('+') => ins { (line) },
-                    Some('-') => del { (line) },
+                @match line.split_at_checked(1) {
+                    Some(("+", rest)) => ins { b { "+" } (rest) },
+                    Some(("-", rest)) => del { b { "-" } (rest) },
+                    Some((" ", rest)) => span { b { " " } (rest) },
                     _ => span { (line) },
                 }
             }

@@ -141,7 +141,7 @@ pub fn finished(sentence: &str) -> String {
         return String::new();
     }
 
-    let sentence = capitalized(sentence);
+    let sentence = capitalized(&text::naming_kill_switch(sentence));
     if sentence.ends_with(['.', '?']) {
         sentence
     } else {
@@ -174,7 +174,7 @@ mod tests {
             (
                 "name: the flag is tripped; resume it first",
                 "key",
-                "The flag is tripped; resume it first.",
+                "The flag is stopped by the kill switch or a rollback; resume it first.",
             ),
             ("Try again: later", "", "Try again: later."),
         ] {

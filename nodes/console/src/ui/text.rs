@@ -212,6 +212,18 @@ pub fn rounded(text: &str) -> String {
     text.split(' ').map(shorten).collect::<Vec<_>>().join(" ")
 }
 
+/// The API's sentences call a flag tripped or killed, whether the kill switch or a rollback has stopped it.
+pub fn naming_kill_switch(sentence: &str) -> String {
+    let mut sentence = sentence.replace(" tripped flag", " stopped flag");
+    for verb in [" is ", " is not ", " was "] {
+        for word in ["tripped", "killed"] {
+            let plain = format!("{verb}stopped by the kill switch or a rollback");
+            sentence = sentence.replace(&format!("{verb}{word}"), &plain);
+        }
+    }
+    sentence
+}
+
 /// A token's name, with the `@` of an address restored.
 pub fn person(id: &str) -> String {
     let address = id.strip_prefix("sso:").unwrap_or(id);

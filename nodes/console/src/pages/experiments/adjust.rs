@@ -42,7 +42,7 @@ pub fn exclusion_dialog(
                     (hidden("etag", &experiment.etag))
                     (excluded_segments(cx, experiment, segments))
                     p {
-                        "These users keep their variants, but do not count in the result. Harm to them still trips a guardrail. The result will say that this was chosen after the start."
+                        "These users keep their variants, but do not count in the result. Harm to them still sets off a guardrail. The result will say that this was chosen after the start."
                     }
                 }))
             }

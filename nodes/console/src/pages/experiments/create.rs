@@ -72,7 +72,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
 /// For the flag's Release dialog.
 pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    let more = cx.url_with(PATH, &[("flag", key_of(&flag.name)), ("more", "1")]);
     let start = html! {
         @if run::obstacle(flag).is_none() {
             (submit("start", "Start experiment", "primary"))
@@ -83,8 +82,7 @@ pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         html! {
             (hidden("key", &free_key(cx, flag).await?))
             (basic_fields(cx, flag).await?)
-            p { a href=(more) { "Advanced: other metrics, audience and traffic" } }
-            (flags::release::buttons(start))
+            (flags::release::experiment_buttons(start))
         },
     ))
 }

@@ -15,7 +15,7 @@ const FILTERS: [(State, &str); 6] = [
     (State::Running, "Running"),
     (State::Draft, "Drafts"),
     (State::Paused, "Paused"),
-    (State::Tripped, "Rolled back"),
+    (State::Tripped, ui::KILL_SWITCH_OR_ROLLBACK),
     (State::Stopped, "Ended"),
 ];
 
@@ -59,7 +59,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 &experiment.hypothesis
             ),
             ui::titled(
-                super::status(experiment),
+                super::exact_status(cx, experiment).await?,
                 cx.variant_name(&experiment.shipped_variant)
             ),
             finding,

@@ -116,7 +116,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
 
     let page = Page::new(cx.key(), content)
-        .status(status(&experiment))
+        .status(exact_status(cx, &experiment).await?)
         .summary(summary)
         .tabs(html! {
             @if has_started {
@@ -233,11 +233,19 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     }
 }
 
+/// Only the flag says whether the kill switch or a rollback has stopped its experiment.
+async fn exact_status(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+    if experiment.state() == State::Tripped {
+        super::flags::kill_switch::badge_of(cx, &cx.environment, key_of(&experiment.flag)).await
+    } else {
+        Ok(status(experiment))
+    }
+}
+
 pub fn status(experiment: &v1::Experiment) -> Markup {
     ui::state(match experiment.state() {
         _ if !experiment.shipped_variant.is_empty() => "shipped",
         State::Stopped => "ended",
-        State::Tripped => "rolled back",
         state => state.as_str_name(),
     })
 }

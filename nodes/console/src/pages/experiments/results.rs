@@ -133,7 +133,7 @@ fn outcome(
                 strong { "Shipped " (cx.variant_name(shipped)) "." } " " (flag("See the flag"))
             },
             (State::Tripped, _) => p {
-                strong { "Rolled back to the safe variant." } " " (flag("See why, and resume the flag"))
+                strong { "Everyone gets the safe variant." } " " (flag("See why, and resume the flag"))
             },
             _ if is_warned("flag_obstacle") => p { (flag("Edit the flag")) },
             _ => {},

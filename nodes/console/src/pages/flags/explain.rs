@@ -83,6 +83,9 @@ fn cause(flag: &v1::Flag, steps: &[v1::ExplainStep], evaluation: &v1::EvaluateRe
         _ if !evaluation.error_message.is_empty() => {
             ui::problem::finished(&evaluation.error_message)
         }
+        _ if flag.trip.iter().any(super::kill_switch::is_used) => {
+            "The kill switch is on, so everyone gets the safe variant.".to_owned()
+        }
         _ if flag.trip.is_some() => {
             "The flag is rolled back, so everyone gets its safe variant.".to_owned()
         }

@@ -16,12 +16,6 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     };
 
     let versions = cx.read_all(request).await?.versions;
-    let before = |index: usize| {
-        versions
-            .iter()
-            .skip(index + 1)
-            .find_map(|older| older.definition.as_ref())
-    };
 
     let request = v1::ListChangesRequest {
         flag: cx.key().to_owned(),
@@ -57,33 +51,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         html! {
             ol.timeline {
                 @for (index, version) in versions.iter().enumerate() {
-                    li {
-                        div.heading {
-                            div {
-                                strong { "Version " (version.flag_version) } " "
-                                (ui::state(if version.schedule.is_empty() { &version.change } else { "scheduled" }))
-                                small {
-                                    (text::author(version.principal.as_ref())) ", " (cx.time(version.time))
-                                    @if version.approver.is_some() {
-                                        " · approved by " (text::author(version.approver.as_ref()))
-                                    }
-                                    @if !version.description.is_empty() {
-                                        " · " (ui::linked(&version.description))
-                                    }
-                                    @if !version.decision.is_empty() {
-                                        " · "
-                                        a href=(cx.url_of("decisions", &version.decision)) {
-                                            "Decision " (key_of(&version.decision))
-                                        }
-                                    }
-                                }
-                            }
-                            (restore(cx, flag, version))
-                        }
-                        @if let Some(definition) = &version.definition {
-                            (ui::diff(&diff(before(index), definition)))
-                        }
-                    }
+                    (entry(cx, flag, version, versions.get(index + 1..).unwrap_or_default()))
                 }
             }
         },
@@ -110,6 +78,99 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             p.muted { (note) }
         }
     })
+}
+
+/// `older` are the versions before this one, newest first.
+fn entry(
+    cx: &Context,
+    flag: &v1::Flag,
+    version: &v1::FlagVersionRecord,
+    older: &[v1::FlagVersionRecord],
+) -> Markup {
+    let before = older.iter().find_map(|older| older.definition.as_ref());
+
+    // Below feature level 10, only the flag has the kill switch's reason, and only while it is on.
+    let trip = flag
+        .trip
+        .as_ref()
+        .filter(|trip| version.change == ChangeKind::Trip && trip.time == version.time);
+    let reason = match trip {
+        Some(trip) if version.description.is_empty() => &trip.reason,
+        _ => &version.description,
+    };
+
+    html! {
+        li {
+            div.heading {
+                div {
+                    strong { (event(version, older)) }
+                    " " span.tag { "Version " (version.flag_version) }
+                    small {
+                        (text::author(version.principal.as_ref())) ", " (cx.time(version.time))
+                        @if version.approver.is_some() {
+                            " · approved by " (text::author(version.approver.as_ref()))
+                        }
+                        @if !version.decision.is_empty() {
+                            " · "
+                            a href=(cx.url_of("decisions", &version.decision)) {
+                                "Decision " (key_of(&version.decision))
+                            }
+                        }
+                    }
+                }
+                (restore(cx, flag, version))
+            }
+            @if !reason.is_empty() {
+                p { span.muted { "Reason: " } (ui::linked(reason)) }
+            }
+            @if let Some(definition) = &version.definition {
+                (ui::diff(&diff(before, definition)))
+            }
+        }
+    }
+}
+
+/// What made a version, in the words of the console's buttons.
+fn event(version: &v1::FlagVersionRecord, older: &[v1::FlagVersionRecord]) -> String {
+    let stored_word = || text::label(&version.change);
+    let Some(kind) = ChangeKind::of(&version.change) else {
+        return stored_word();
+    };
+    let last_stop = older
+        .iter()
+        .find(|older| older.change == ChangeKind::Trip || older.change == ChangeKind::Resume);
+    let was_kill_switch_on =
+        last_stop.is_some_and(|stop| stop.change == ChangeKind::Trip && stop.decision.is_empty());
+
+    let label = match kind {
+        ChangeKind::Trip if version.decision.is_empty() => "Kill switch used",
+        ChangeKind::Trip => "Rolled back",
+        ChangeKind::Resume if was_kill_switch_on => "Kill switch undone",
+        ChangeKind::Resume => "Resumed",
+        _ if !version.schedule.is_empty() => "Scheduled change",
+        ChangeKind::Set if version.flag_version == 1 => "Created",
+        ChangeKind::Set if !version.decision.is_empty() => "Changed by a decision",
+        ChangeKind::Set => "Edited",
+        ChangeKind::Import => "Imported",
+        ChangeKind::Archive => "Archived",
+        ChangeKind::Revert => "Reverted",
+        ChangeKind::RevertDecision => "Decision reverted",
+        ChangeKind::Guardrail => "Changed by a guardrail",
+        ChangeKind::Rollout => "Rollout changed",
+        ChangeKind::CompleteRollout => "Rollout completed",
+        ChangeKind::Start => "Experiment started",
+        ChangeKind::Pause => "Experiment paused",
+        ChangeKind::Stop => "Experiment ended",
+        ChangeKind::CloseEnrollment => "Enrollment closed",
+        ChangeKind::Reallocate | ChangeKind::SetAllocation => "Traffic shifted",
+        ChangeKind::GrowLayerShare => "Share of the layer raised",
+        ChangeKind::ShrinkLayerShare => "Share of the layer lowered",
+        ChangeKind::Holdout => "Holdout changed",
+        ChangeKind::RecountUsers => "Users counted anew",
+        ChangeKind::SetAutonomy => "Autonomy changed",
+        _ => return stored_word(),
+    };
+    label.to_owned()
 }
 
 fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Markup {

@@ -1,11 +1,13 @@
 //! The list of flags, with each one's status in several environments.
 
 use featureops_evaluation::lint::{Qualifier, Serving};
+use featureops_proto::internal::names as resource_names;
 use featureops_text::internal::serving::sentence;
+use v1::flag_status::Kind;
 use v1::list_flag_matches_request::{Filter, Order};
 use v1::list_flag_matches_response::Summary;
 
-use super::{bulk, switch};
+use super::{bulk, kill_switch, switch};
 use crate::pages::prelude::*;
 use crate::pages::{changes, create_button};
 
@@ -21,7 +23,7 @@ const FILTERS: [(Filter, &str); 6] = [
     (Filter::Unspecified, "All"),
     (Filter::RollingOut, "Rolling out"),
     (Filter::InExperiment, "In an experiment"),
-    (Filter::Tripped, "Rolled back"),
+    (Filter::Tripped, ui::KILL_SWITCH_OR_ROLLBACK),
     (Filter::Off, "Off"),
     (Filter::Archived, "Archived"),
 ];
@@ -186,52 +188,30 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
         }
     };
 
-    let rows = found.flags.iter().zip(&found.summaries).map(|(flag, summary)| {
-        let key = key_of(&flag.name);
-        let status = |id: &&str| html! {
-            @match summary.statuses.get(*id) {
-                Some(status) => div.status {
-                    (switch::toggle(cx, id, flag, status))
-                    (super::served_badge(status, summary.served.get(*id).map(|variant| names::of_variant(flag, variant)).as_ref()))
-                },
-                None if *id == cx.environment => (super::status(cx, flag)),
-                None => a.muted href=(url_in(id, &format!("flags/{key}"), &[])) { "Not there" },
-            }
-            @if *id == cx.environment {
-                (coming(key))
-            }
-        };
+    let has_owners = found
+        .flags
+        .iter()
+        .any(|flag| !flag.owner.is_empty() || !flag.team.is_empty());
 
-        let name = html! {
-            div.selectable {
-                @if may_select {
-                    label.check {
-                        input type="checkbox" name=(bulk::SELECTED) value=(key) aria-label={ "Select " (key) };
-                    }
+    let mut rows = Vec::new();
+    for (flag, summary) in found.flags.iter().zip(&found.summaries) {
+        let mut cells = vec![name(cx, flag, may_select)];
+        for id in &environments {
+            cells.push(html! {
+                (state(cx, id, flag, summary).await?)
+                @if *id == cx.environment {
+                    (coming(key_of(&flag.name)))
                 }
-                div {
-                    a.key href=(cx.url_of("flags", key)) { (names::of_flag(flag)) }
-                    @if !flag.display_name.is_empty() {
-                        " " (ui::chip(key))
-                    }
-                    @for tag in flag.tags.iter().take(3) {
-                        " " span.tag { (tag) }
-                    }
-                    small.clipped { (flag.description) }
-                }
-            }
-        };
+            });
+        }
+        cells.extend(has_owners.then(|| owner(flag)));
+        cells.extend(row![usage(cx, summary), cx.time(flag.update_time)]);
+        rows.push(cells);
+    }
 
-        let last = row![usage(cx, summary), ui::titled(cx.time(flag.update_time), if flag.team.is_empty() { &flag.owner } else { &flag.team })];
-        [name].into_iter().chain(environments.iter().map(status)).chain(last).collect()
-    });
-
-    let headings = [
-        &["Flag"],
-        &environments[..],
-        &["#Evaluations, 7 days", "#Changed"],
-    ]
-    .concat();
+    let mut headings = [&["Flag"], &environments[..]].concat();
+    headings.extend(has_owners.then_some("Owner"));
+    headings.extend(["#Evaluations, 7 days", "#Changed"]);
 
     Ok(html! {
         form.stack data-sheet action="/console/bulk/flags" {
@@ -248,6 +228,80 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
             }
         }
     })
+}
+
+fn name(cx: &Context, flag: &v1::Flag, may_select: bool) -> Markup {
+    let key = key_of(&flag.name);
+    html! {
+        div.selectable {
+            @if may_select {
+                label.check {
+                    input type="checkbox" name=(bulk::SELECTED) value=(key) aria-label={ "Select " (key) };
+                }
+            }
+            div {
+                a.key href=(cx.url_of("flags", key)) { (names::of_flag(flag)) }
+                @if !flag.display_name.is_empty() {
+                    " " (ui::chip(key))
+                }
+                @for tag in flag.tags.iter().take(3) {
+                    " " span.tag { (tag) }
+                }
+                small.clipped { (flag.description) }
+            }
+        }
+    }
+}
+
+/// The flag's switch and status in one environment.
+async fn state(
+    cx: &Context,
+    environment: &str,
+    flag: &v1::Flag,
+    summary: &Summary,
+) -> Result<Markup> {
+    let key = key_of(&flag.name);
+    let is_here = environment == cx.environment;
+    let Some(status) = summary.statuses.get(environment) else {
+        return Ok(if is_here {
+            super::status(cx, flag)
+        } else {
+            html! { a.muted href=(url_in(environment, &format!("flags/{key}"), &[])) { "Not there" } }
+        });
+    };
+
+    // A status does not tell the kill switch from a rollback.
+    let there = if !is_here && status.kind() == Kind::RolledBack {
+        let name = resource_names::resource(environment, "flags", key);
+        cx.optional(v1::GetFlagRequest { name }).await?
+    } else {
+        None
+    };
+
+    let known = if is_here { Some(flag) } else { there.as_ref() };
+    let served = summary.served.get(environment);
+    let served = served.map(|variant| names::of_variant(flag, variant));
+    Ok(html! {
+        div.status {
+            @match known {
+                Some(flag) => (switch::toggle(cx, environment, flag)),
+                None => (switch::toggle_at(cx, environment, flag, status.kind())),
+            }
+            @match known.and_then(|flag| flag.trip.as_ref()) {
+                Some(trip) => (kill_switch::badge(Some(trip))),
+                None => (super::served_badge(status, served.as_ref())),
+            }
+        }
+    })
+}
+
+fn owner(flag: &v1::Flag) -> Markup {
+    html! {
+        (flag.owner)
+        @if !flag.team.is_empty() {
+            small { "Team " (flag.team) }
+        }
+    }
 }
 
 fn usage(cx: &Context, summary: &Summary) -> Markup {

@@ -1,4 +1,4 @@
-//! One flag: its heading, environments, tabs and kill switch.
+//! One flag: its heading, its tabs, and where its forms go.
 
 pub mod archive;
 pub mod bulk;
@@ -7,6 +7,7 @@ pub mod create;
 mod exceptions;
 mod explain;
 mod history;
+pub mod kill_switch;
 pub mod list;
 mod pending;
 pub mod release;
@@ -21,12 +22,19 @@ mod usage;
 
 use futures_util::future::BoxFuture;
 
-use featureops_proto::internal::levels;
-
 use super::changes::{amend, submit as change};
 use super::{environments, guardrails};
-use crate::consequences;
 use crate::pages::prelude::*;
+
+/// The end of each tab's path, and its label.
+const TABS: [(&str, &str); 5] = [
+    ("", "Targeting"),
+    ("explain", "Test a user"),
+    ("usage", "Monitoring"),
+    ("history", "History"),
+    ("settings", "Settings"),
+];
+const MONITORING: [(&str, &str); 2] = [("usage", "Usage"), ("guardrails", "Guardrails")];
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let flag = match cx
@@ -53,17 +61,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
         _ => targeting::show(cx, &amend::draft(cx, &flag).await?).await?,
     };
 
-    let tabs = [
-        ("", "Targeting"),
-        ("/guardrails", "Guardrails"),
-        ("/usage", "Usage"),
-        ("/environments", "Compare"),
-        ("/explain", "Test a user"),
-        ("/history", "History"),
-        ("/settings", "Settings"),
-    ];
-
-    let tabs = tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label));
     let content = html! {
         @if is_foreign {
             p.muted {
@@ -86,9 +83,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let page = Page::new(names::of_flag(&flag), content)
         .status(html! {
-            (status(cx, &flag))
             @if !flag.team.is_empty() {
-                " " span.tag title="Team" { (flag.team) }
+                span.tag title="Team" { (flag.team) }
             }
         })
         .summary(html! {
@@ -98,7 +94,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (flag.description)
         })
         .actions(actions(cx, &flag).await?)
-        .tabs(html! { (environments::tabs(cx).await?) (cx.tabs(&tabs)) })
+        .tabs(html! { (switch::environments(cx).await?) (tabs(cx)) })
         .live();
 
     Ok(if cx.segment(2) == "explain" {
@@ -108,30 +104,34 @@ pub async fn show(cx: &Context) -> Result<Page> {
     })
 }
 
+fn tabs(cx: &Context) -> Markup {
+    let view = cx.segment(2);
+    let is_monitoring = MONITORING.iter().any(|(path, _)| *path == view);
+    let tab = if is_monitoring { "usage" } else { view };
+    let links = |links: &[(&str, &str)], current: &str| {
+        html! {
+            @for (path, label) in links {
+                @let url = cx.url(format!("flags/{}/{path}", cx.key()).trim_end_matches('/'));
+                a href=(url) aria-current=[(*path == current).then_some("page")] { (label) }
+            }
+        }
+    };
+
+    html! {
+        nav.tabs aria-label="Sections" { (links(&TABS, tab)) }
+        @if is_monitoring {
+            nav.tabs aria-label="Views" { (links(&MONITORING, view)) }
+        }
+    }
+}
+
 /// Not `async`: an unoptimized poll keeps stack space for every future that it could await, and a save nests deeply.
 pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     let name = cx.resource();
-    let reason = cx.form.text("reason");
     let etag = cx.form.text("etag");
     match (cx.segment(2), cx.action()) {
-        (_, "trip") => {
-            let trip = v1::TripFlagRequest {
-                name,
-                reason,
-                ..Default::default()
-            };
-
-            Box::pin(cx.save(trip, "The kill switch is on"))
-        }
-        (_, "resume") => {
-            let resume = Operation::ResumeFlag(v1::ResumeFlagRequest {
-                name,
-                reason,
-                ..Default::default()
-            });
-
-            Box::pin(change::one(cx, resume, "Flag resumed"))
-        }
+        (_, "trip") => Box::pin(kill_switch::turn_on(cx)),
+        (_, "resume") => Box::pin(kill_switch::undo(cx)),
         (_, "archive") => {
             let archive = Operation::ArchiveFlag(v1::ArchiveFlagRequest {
                 name,
@@ -196,6 +196,9 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
 }
 
 pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
+    if flag.trip.is_some() && !flag.archived {
+        return kill_switch::badge(flag.trip.as_ref());
+    }
     served_badge(
         &featureops_evaluation::lint::status(flag, cx.now_ms),
         featureops_text::title::served(flag, cx.now_ms)
@@ -223,175 +226,31 @@ pub fn badge(status: &v1::FlagStatus) -> Markup {
     ui::badge(tone, &featureops_text::internal::review::status(status))
 }
 
+/// At most one of them is primary.
 async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
-    Ok(html! {
-        @if flag.archived {
-            (archive::restore_button(cx, flag).await?)
-        } @else {
-            a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
-            @if flag.trip.is_some() {
-                (resume_dialog(cx, flag, "primary", resume_warnings(cx, flag).await))
-            } @else {
-                @if cx.may(Role::Operate) || cx.may(Role::Member) {
-                    (kill_switch(cx, flag, has_campaign(cx).await?))
-                }
-                (switch::button(cx, flag))
-                @if cx.may_request(&cx.environment) && flag.allocation.is_none() && flag.rollout_basis_points.is_none() {
-                    (release::dialog(cx, flag).await?)
-                }
-            }
-        }
-    })
-}
-
-/// The warnings in the review of a resume. `None` if the caller cannot have one, and then the node is asked when they press the button.
-async fn resume_warnings(cx: &Context, flag: &v1::Flag) -> Option<Vec<String>> {
-    let resume = Operation::ResumeFlag(v1::ResumeFlagRequest {
-        name: flag.name.clone(),
-        ..Default::default()
-    });
-    let preview = change::Change::new(cx, [resume]).ok()?.preview(cx).await;
-    Some(preview.ok()?.review?.warnings)
-}
-
-/// For a list, which does not review a resume of each of its flags.
-pub fn resume_button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
-    resume_dialog(cx, flag, style, None)
-}
-
-fn resume_dialog(
-    cx: &Context,
-    flag: &v1::Flag,
-    style: &str,
-    warnings: Option<Vec<String>>,
-) -> Markup {
-    let may_only_request = !cx.may(Role::Operate)
-        && cx.may(Role::Member)
-        && cx.may_request(&cx.environment)
-        && cx.may_change(&flag.team)
-        && cx.caller.feature_level >= levels::INTENT;
-    let label = if may_only_request {
-        "Request resume"
-    } else {
-        "Resume"
-    };
-    html! {
-        @if cx.may(Role::Operate) || may_only_request {
-            (cx.confirm("resume", label, style, html! {
-                p { "The rules of " (ui::chip(cx.key())) " apply again." }
-                @if let Some(warnings) = &warnings {
-                    @if !warnings.is_empty() {
-                        div.banner.warning { (ui::bullets(warnings)) }
-                    }
-                    (consequences::all_shown())
-                } @else {
-                    @for edit in &flag.waiting_edits {
-                        p.banner.warning { (edit) }
-                    }
-                    @if flag.rollout_basis_points.is_some() {
-                        p { "Its rollout starts from the first stage." }
-                    }
-                    (consequences::reversible_shown())
-                }
-                (cx.field("reason", "Reason").required().hint(if cx.requires_approval || may_only_request { "Nothing changes until another person approves." } else { "" }))
-            }))
-        }
+    if flag.archived {
+        return archive::restore_button(cx, flag).await;
     }
-}
 
-async fn has_campaign(cx: &Context) -> Result<bool> {
-    let request = v1::ListCampaignsRequest::default();
-    let campaigns = cx.read_all_or_empty(request).await?.campaigns;
-    Ok(campaigns.iter().any(|campaign| {
-        campaign.flag == cx.key() && campaign.state() == v1::campaign::State::Active
-    }))
-}
-
-/// The dialog is part of every flag's page, so it does not rehearse the write.
-fn kill_switch(cx: &Context, flag: &v1::Flag, has_campaign: bool) -> Markup {
-    cx.confirm("trip", "Kill switch", "danger", html! {
-        @if let Some(safe) = &flag.safe_variant {
-            p {
-                "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe))
-                " at once, until a person resumes the flag. It needs no approval."
-            }
-        } @else if cx.requires_approval && cx.caller.feature_level >= levels::STRICT_APPROVAL {
-            p {
-                "This flag has no safe variant. Everyone gets the variant that is false or, without one, the fallback value in their code."
-            }
-        } @else {
-            p {
-                "This flag has no safe variant. "
-                a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" }
-                " first."
-            }
-        }
-        @if flag.rollout_basis_points.is_some() {
-            p { "Its rollout waits until then, and starts again from the first stage." }
-        }
-        @if flag.allocation.is_some() {
-            p { "Its experiment waits until then, and its result starts over." }
-        }
-        @if has_campaign {
-            p { "Its campaign pauses, until a person resumes that too." }
-        }
-        (cx.field("reason", "Reason").required())
-    })
-}
-
-/// Why a flag serves its safe variant, and who decided so.
-pub async fn trip_reason(cx: &Context, trip: &v1::Trip) -> Result<Markup> {
-    let decision = match trip.decision.as_str() {
-        "" => None,
-        name => {
-            cx.optional(v1::GetDecisionRequest {
-                name: cx.name("decisions", key_of(name)),
-            })
-            .await?
-        }
-    };
+    let is_under_way = flag.allocation.is_some() || flag.rollout_basis_points.is_some();
+    let may_release = cx.may_request(&cx.environment) && !is_under_way;
     Ok(html! {
-        p { (decision.as_ref().map_or_else(|| trip.reason.clone(), super::decisions::reason)) }
-        p {
-            "Rolled back by " (text::author(trip.principal.as_ref())) " " (cx.time(trip.time)) ". "
-            @if decision.is_some() {
-                a href=(cx.url_of("decisions", &trip.decision)) { "See the evidence" }
+        a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
+        @if flag.trip.is_some() {
+            (kill_switch::reviewed_undo_button(cx, flag).await)
+        } @else {
+            (kill_switch::button(cx, flag).await?)
+            @if may_release {
+                (release::dialog(cx, flag).await?)
             }
         }
     })
-}
-
-async fn trip_reach(cx: &Context, flag: &v1::Flag) -> Markup {
-    use featureops_text::reach;
-    match cx
-        .read(v1::GetTripReachRequest {
-            name: flag.name.clone(),
-        })
-        .await
-    {
-        Ok(found) => html! {
-            p { (text::sentence(&reach::summary(&found))) "." }
-            @for line in reach::unconfirmed(&found) {
-                p { strong { (text::sentence(&line)) "." } }
-            }
-        },
-        Err(_) => {
-            html! {
-                p {
-                    "It is not known which nodes and relays have applied this. Reload the page to ask again."
-                }
-            }
-        }
-    }
 }
 
 async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     Ok(html! {
         @if let Some(trip) = &flag.trip {
-            (ui::banner(Tone::Bad, &format!("This flag serves only its safe variant, {}", flag.safe_variant()), html! {
-                (trip_reason(cx, trip).await?)
-                (trip_reach(cx, flag).await)
-            }))
+            (kill_switch::banner(cx, flag, trip).await?)
         }
         @for edit in &flag.waiting_edits {
             p.banner.warning { (edit) }

@@ -46,6 +46,16 @@ pub fn buttons(confirm: Markup) -> Markup {
     }
 }
 
+/// Advanced submits the form, so that the full form opens with its input. Enter presses a form's first button, so Advanced is last.
+pub fn experiment_buttons(start: Markup) -> Markup {
+    buttons(html! {
+        (start)
+        button.link.leading name="more" value="1" formnovalidate {
+            "Advanced: other metrics, audience and traffic"
+        }
+    })
+}
+
 /// Nothing if only one variant can be meant.
 pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
     let mut variants: Vec<_> = flag

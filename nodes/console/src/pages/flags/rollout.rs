@@ -7,7 +7,7 @@ use featureops_text::internal::review::parse_stages;
 use v1::change_rollout_request::Action;
 use v1::rollout::State;
 
-use super::{change, release};
+use super::{change, kill_switch, release};
 use crate::pages::prelude::*;
 use crate::pages::{guardrails, metrics};
 
@@ -104,6 +104,15 @@ fn is_stepped_back(rollout: &v1::Rollout) -> bool {
         .course
         .as_ref()
         .is_some_and(|course| course.breach.is_some())
+}
+
+pub fn state_badge(rollout: &v1::Rollout) -> Markup {
+    match rollout.state() {
+        State::RolledBack => {
+            kill_switch::badge(rollout.last_rollback.as_ref().or(rollout.undone.as_ref()))
+        }
+        state => ui::state(state.as_str_name()),
+    }
 }
 
 pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
@@ -298,7 +307,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                     } @else if rollout.state() == State::Running && rollout.course.iter().any(|course| course.has_asked) {
                         (ui::badge(Tone::Warning, "Waiting for a person"))
                     } @else {
-                        (ui::state(rollout.state().as_str_name()))
+                        (state_badge(&rollout))
                     }
                     @if !rollout.earlier_rules.is_empty() {
                         small { "Earlier rules keep their users." }

@@ -2,6 +2,7 @@
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::names as resource_names;
 use v1::edit_flag_request::{Audience, Edit, Share};
 use v1::flag_status::Kind;
 
@@ -11,7 +12,10 @@ use crate::pages::prelude::*;
 /// What the review's address asks for.
 const FIELDS: [&str; 5] = ["to", "variant", "share", "audience", "by"];
 
-/// The way that a switch goes from this status. A rollback is only ended by resuming the flag.
+/// The menu at the top leads to further environments.
+const TILES_MAX: usize = 6;
+
+/// The way that a switch goes from this status. It ends neither the kill switch nor a rollback.
 const fn direction(kind: Kind) -> Option<&'static str> {
     match kind {
         Kind::Off => Some("on"),
@@ -35,30 +39,64 @@ fn url(environment: &str, key: &str, to: &str) -> String {
     url_in(environment, &format!("flags/{key}/release"), &[("to", to)])
 }
 
-/// For a row of the list.
-pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag, status: &v1::FlagStatus) -> Markup {
+/// The switch of a flag that has been read in this environment.
+pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag) -> Markup {
+    toggle_at(cx, environment, flag, position(cx, flag))
+}
+
+/// For an environment of which only the status is known. `flag` gives the key and the team.
+pub fn toggle_at(cx: &Context, environment: &str, flag: &v1::Flag, kind: Kind) -> Markup {
     let key = key_of(&flag.name);
-    let to = if environment == cx.environment {
-        direction(position(cx, flag))
-    } else {
-        direction(status.kind())
-    };
+    let to = direction(kind);
     let is_on = to == Some("off");
+    let may_switch = cx.has_changes() && cx.may_request(environment) && cx.may_change(&flag.team);
     html! {
-        @match to.filter(|_| cx.has_changes() && cx.may_request(environment) && cx.may_change(&flag.team)) {
+        @match to.filter(|_| may_switch) {
             Some(to) => a.switch.on[is_on] data-sheet href=(url(environment, key, to)) aria-label={ "Turn " (to) " " (key) " in " (environment) } {},
             None => span.switch.on[is_on] {},
         }
     }
 }
 
-/// For the flag's own page.
-pub fn button(cx: &Context, flag: &v1::Flag) -> Markup {
-    let to = direction(position(cx, flag))
-        .filter(|_| cx.has_changes() && cx.may_request(&cx.environment));
+/// The only place where a flag's page shows its state: a tile for each environment, with its switch.
+pub async fn environments(cx: &Context) -> Result<Markup> {
+    let mut tiles = Vec::new();
+    for id in crate::pages::environments::shown(cx, TILES_MAX) {
+        let name = resource_names::resource(id, "flags", cx.key());
+        let flag = cx.optional(v1::GetFlagRequest { name }).await?;
+        tiles.push(tile(cx, id, flag.as_ref()));
+    }
+
+    let comparison = format!("flags/{}/environments", cx.key());
+    let is_compared = (cx.path == comparison).then_some("page");
+    Ok(html! {
+        nav.environments aria-label="Environments" {
+            @for tile in &tiles {
+                (tile)
+            }
+            @if tiles.len() > 1 {
+                a.button.quiet href=(cx.url(&comparison)) aria-current=[is_compared] { "Compare and copy" }
+            } @else if cx.may(Role::Edit) {
+                a.button.quiet href=(cx.url("environments")) { "Add an environment" }
+            }
+        }
+    })
+}
+
+fn tile(cx: &Context, environment: &str, flag: Option<&v1::Flag>) -> Markup {
+    let is_current = (environment == cx.environment).then_some("true");
     html! {
-        @if let Some(to) = to {
-            a.button data-sheet href=(url(&cx.environment, cx.key(), to)) { "Turn " (to) }
+        div.tile {
+            div {
+                a href=(url_in(environment, &cx.path, &[])) aria-current=[is_current] { (environment) }
+                @match flag {
+                    Some(flag) => (super::status(cx, flag)),
+                    None => span.muted { "Not there" },
+                }
+            }
+            @if let Some(flag) = flag.filter(|flag| !flag.archived) {
+                (toggle(cx, environment, flag))
+            }
         }
     }
 }

@@ -48,6 +48,9 @@ pub async fn show(cx: &Context) -> Result<Markup> {
     );
 
     Ok(html! {
+        p.muted {
+            "This page counts evaluations, not users. Each time an application reads the flag is one evaluation, so a user who loads ten pages can count ten times."
+        }
         @if usage.hidden_clients {
             p.banner.info {
                 "Some clients evaluate in bulk or in process, so these counts are a lower bound."

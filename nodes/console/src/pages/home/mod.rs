@@ -94,7 +94,7 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
     let Some((_, path)) =
         inbox::place(waiting).filter(|(environment, _)| *environment == cx.environment)
     else {
-        return Ok(inbox::entry(cx, waiting));
+        return inbox::entry(cx, waiting).await;
     };
 
     // A schedule links to its flag, which may also have a rollout to show.
@@ -123,7 +123,8 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
             if rollout.state() == v1::rollout::State::RolledBack {
                 cx.read_flag_names(vec![flag]).await?;
                 let title = format!("The rollout of {} was undone", cx.flag_name(flag));
-                let status = ui::titled(ui::state("rolled back"), cx.time(waiting.time));
+                let badge = super::flags::rollout::state_badge(&rollout);
+                let status = ui::titled(badge, cx.time(waiting.time));
                 return Ok(item(
                     &cx.url(&path),
                     &title,
@@ -148,7 +149,7 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
         }
         _ => {}
     }
-    Ok(inbox::entry(cx, waiting))
+    inbox::entry(cx, waiting).await
 }
 
 async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<Option<Markup>> {

@@ -19,7 +19,10 @@ const ACTIONS: [(AuditAction, &str); 19] = [
     (AuditAction::FlagImport, "Import flags into"),
     (AuditAction::FlagPromote, "Copy flags to"),
     (AuditAction::FlagTrip, "Use the kill switch of"),
-    (AuditAction::FlagResume, "Undo the kill switch of"),
+    (
+        AuditAction::FlagResume,
+        "Undo the kill switch or rollback of",
+    ),
     (AuditAction::SegmentSet, "Save the segment"),
     (AuditAction::SegmentDelete, "Delete the segment"),
     (AuditAction::SegmentAddUnits, "Add users to the segment"),

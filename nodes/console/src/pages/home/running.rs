@@ -149,7 +149,7 @@ async fn rollout(cx: &Context, flag: &str) -> Result<Markup> {
     };
 
     let progress = if rollout.state() == v1::rollout::State::RolledBack {
-        ui::state("rolled back")
+        crate::pages::flags::rollout::state_badge(&rollout)
     } else {
         chart::meter(
             f64::from(rollout.basis_points) / 10_000.0,
