@@ -98,14 +98,25 @@ fn effect(key: &str, before: &Flag, after: &Flag) -> Option<String> {
 
     let on = on_variant(after)
         .filter(|_| after.r#type() == ValueType::Boolean && after.variants.len() == 2);
-    Some(
-        match on.map(|on| first.after.get(on).copied().unwrap_or(0.0)) {
-            None => format!("Serve {} of {key} to {who}", words::shares(&first.after)),
-            Some(share) if share <= 0.0 => format!("Turn off {key} for {who}"),
-            Some(share) if share >= 1.0 => format!("Turn on {key} for {who}"),
-            Some(share) => format!("Turn on {key} for {} of {who}", percent(share)),
-        },
-    )
+    let Some(on) = on else {
+        return Some(format!(
+            "Serve {} of {key} to {who}",
+            words::shares(&first.after)
+        ));
+    };
+
+    let share_of = |shares: &lint::Shares| shares.get(on).copied().unwrap_or(0.0);
+    let share = share_of(&first.after);
+    let is_lowered = changed
+        .iter()
+        .all(|audience| share_of(&audience.before) > share);
+
+    Some(match share {
+        _ if share <= 0.0 => format!("Turn off {key} for {who}"),
+        _ if share >= 1.0 => format!("Turn on {key} for {who}"),
+        _ if is_lowered => format!("Reduce {key} to {} of {who}", percent(share)),
+        _ => format!("Turn on {key} for {} of {who}", percent(share)),
+    })
 }
 
 fn field_name(path: &str) -> Option<&'static str> {

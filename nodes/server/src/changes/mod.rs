@@ -9,6 +9,7 @@ pub mod operation;
 pub mod outlook;
 mod review;
 pub mod rollout;
+mod segment_text;
 pub mod timeline;
 
 use std::collections::BTreeSet;

@@ -262,7 +262,7 @@ fn add_segments(
         add_diff(
             review,
             &format!("Segment {key}"),
-            [&old, &new].map(|segment| segment.as_ref().map(words::segment)),
+            super::segment_text::compared(old.as_ref(), new.as_ref()),
         );
 
         add_list_change(

@@ -10,10 +10,13 @@ use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::timeline_step::Served;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Condition, Flag, Schedule, TimelineStep};
 use featureops_state::State;
-use featureops_text::format::key_of;
+use featureops_text::format::{key_of, value_text};
+use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 
 const MAX_AUDIENCES: usize = 20;
+const MAX_VALUES: usize = 3;
+const MAX_VALUE_CHARS: usize = 80;
 const MAX_FLAGS: usize = 10;
 /// Bounds a review, which is stored.
 const MAX_STEPS: usize = 120;
@@ -34,6 +37,26 @@ fn title(step: &Step) -> String {
         None if step.failure.is_some() => format!("Change {}", step.schedule.flag),
         None if step.after.archived => format!("Archive {}", step.schedule.flag),
         None => featureops_text::title::of_edit(Some(&step.before), &step.after),
+    }
+}
+
+/// As ` (limit becomes 12)`, because shares do not show a variant's value. Empty if the step writes none.
+fn new_values(step: &Step) -> String {
+    let written = step
+        .after
+        .variants
+        .iter()
+        .filter(|(name, value)| step.before.variants.get(*name) != Some(*value));
+    let values = Cut::new(written, MAX_VALUES).map(|(name, value)| {
+        let text = value_text(value);
+        let is_cut = text.chars().count() > MAX_VALUE_CHARS;
+        let end = if is_cut { "…" } else { "" };
+        format!("{name} becomes {text:.MAX_VALUE_CHARS$}{end}")
+    });
+
+    match values.total() {
+        0 => String::new(),
+        _ => format!(" ({})", values.joined(", ")),
     }
 }
 
@@ -98,6 +121,7 @@ pub fn describe(steps: &[Step], present: &str, now_ms: i64) -> Vec<TimelineStep>
             .cloned()
             .unwrap_or_default(),
         title: title(step)
+            + &new_values(step)
             + if step.after.trip.is_some() {
                 ", once it is resumed"
             } else {
