@@ -18,6 +18,8 @@
   const CHECK_DELAY_MS = 250;
   const JUMP_DELAY_MS = 120;
   const FILE_BYTES_MAX = 5 << 20;
+  // 100% in basis points.
+  const WHOLE = 10_000;
   const DATE_AND_TIME = new Intl.DateTimeFormat("en", {
     year: "numeric",
     month: "short",
@@ -38,6 +40,8 @@
   const parts = new WeakMap();
   /** Forms with input that the user has not saved. @type {Set<Element>} */
   const edited = new Set();
+  /** The `data-share` of each share that the user has set. It outlasts drawing the form again. @type {Set<string | undefined>} */
+  const typedShares = new Set();
 
   /** @param {string} [theme] */
   function applyTheme(theme) {
@@ -136,6 +140,11 @@
       const values = element.dataset.is?.split(" ") ?? [element.dataset.equals];
       if (field instanceof HTMLSelectElement || field instanceof RadioNodeList) element.hidden = !values.includes(field.value);
     }
+    for (const values of all("[data-segments]")) {
+      const isOfSegments = values.parentElement?.querySelector("select")?.value.endsWith("IN_SEGMENT");
+      values.setAttribute("list", isOfSegments ? (values.dataset.segments ?? "") : "");
+      values.setAttribute("placeholder", isOfSegments ? "Choose a segment" : "Values");
+    }
   }
 
   /** Shows times in the viewer's zone. The server's are in UTC. */
@@ -230,6 +239,8 @@
     for (const element of all("[data-load]:not([data-loaded])")) loadPart(element);
     for (const element of all("[data-needs-script]")) element.hidden = false;
     showRelevantFields();
+    showTotals();
+    offerReviews();
     drawCharts();
     // A table that scrolls sideways must be reachable by keyboard.
     for (const table of all(".table")) if (table.scrollWidth > table.clientWidth) table.tabIndex = 0;
@@ -267,13 +278,17 @@
     new URLSearchParams(Array.from(new FormData(form, submitter), ([name, value]) => [name, `${value}`]));
 
   let checks = 0;
-  /** Has the server redraw the `data-check` parts of a form, such as typed values, once typing pauses. @param {HTMLFormElement} form */
-  async function check(form) {
+  /**
+   * Has the server redraw the `data-check` parts of a form, such as typed values, once typing pauses.
+   * @param {HTMLFormElement} form
+   * @param {"check" | "review"} action With `review`, the answer also has the form's review.
+   */
+  async function check(form, action) {
     const number = ++checks;
     await new Promise((resolve) => setTimeout(resolve, CHECK_DELAY_MS));
     if (number !== checks || all("[data-check]", form).length === 0) return;
     const body = bodyOf(form);
-    body.set("action", "check");
+    body.set("action", action);
     const request = { method: "POST", body, headers: { "featureops-refresh": "1" } };
     const html = await fetch(form.getAttribute("action") ?? "", request).then(
       (response) => response.text(),
@@ -309,15 +324,99 @@
     }
   }
 
-  /** Keeps a share's slider and number together. Of two shares in use, the other takes the rest. @param {HTMLInputElement} changed */
-  function balanceShares(changed) {
-    const inputsOf = (/** @type {Element} */ row) => Array.from(row.querySelectorAll("input"));
-    const rows = all(".share", changed.closest(".shares") ?? changed).map(inputsOf);
-    const share = Number(changed.value.replace("%", ""));
-    if (!(share >= 0 && share <= 100)) return;
-    const others = rows.filter((row) => !row.includes(changed) && (rows.length === 2 || row[0].value !== ""));
-    for (const input of rows.find((row) => row.includes(changed)) ?? []) if (input !== changed) input.value = `${share}`;
-    if (others.length === 1) for (const input of others[0]) input.value = `${Math.round((100 - share) * 100) / 100}`;
+  /** In basis points; NaN if the box holds no share. @param {HTMLInputElement} box */
+  function shareOf(box) {
+    const percent = Number(box.value.replace("%", ""));
+    return percent >= 0 ? Math.round(percent * 100) : NaN;
+  }
+
+  /** @param {Element} element */
+  const shareBoxes = (element) => Array.from(element.querySelectorAll("input")).filter((input) => input.dataset.share);
+  /** @param {HTMLInputElement[]} boxes */
+  const totalOf = (boxes) => boxes.reduce((sum, box) => sum + shareOf(box), 0);
+
+  /** Takes a share from its box or slider. If only one share in use has not been set by the user, it gets the rest. @param {HTMLInputElement} changed */
+  function setShare(changed) {
+    const [split, row] = [changed.closest(".shares"), changed.closest(".share")];
+    if (!split || !row) return;
+    const [box] = shareBoxes(row);
+    if (box !== changed) box.value = changed.value;
+    typedShares.add(box.dataset.share);
+
+    const boxes = shareBoxes(split);
+    const isInUse = (/** @type {HTMLInputElement} */ other) => boxes.length === 2 || other.value !== "";
+    const free = boxes.filter((other) => !typedShares.has(other.dataset.share) && isInUse(other));
+    const rest = WHOLE - totalOf(boxes.filter((other) => other !== free[0]));
+    if (free.length === 1 && !Number.isNaN(rest)) free[0].value = `${Math.max(0, rest) / 100}`;
+
+    for (const other of boxes) other.ariaInvalid = null;
+    split.querySelector(".invalid")?.remove();
+    showTotals();
+  }
+
+  /** Shows what each split's shares add up to, and moves their sliders. */
+  function showTotals() {
+    for (const output of all(".shares .total")) {
+      const boxes = shareBoxes(output.closest(".shares") ?? output);
+      for (const box of boxes) {
+        const slider = box.closest(".share")?.querySelector("[type=range]");
+        if (slider instanceof HTMLInputElement) slider.value = `${shareOf(box) / 100 || 0}`;
+      }
+      const total = totalOf(boxes);
+      let text = `Total: ${total / 100}%`;
+      if (Number.isNaN(total)) text = "Each share must be a number from 0 to 100";
+      else if (total < WHOLE) text += `, with ${(WHOLE - total) / 100}% left to give`;
+      else if (total > WHOLE) text += `, which is ${(total - WHOLE) / 100}% too much`;
+      if (output.textContent !== text) output.textContent = text;
+      output.classList.toggle("doubt", total !== WHOLE);
+    }
+    const shown = shareBoxes(document.body).map((box) => box.dataset.share);
+    for (const key of typedShares) if (!shown.includes(key)) typedShares.delete(key);
+  }
+
+  /** Whether a field no longer holds what the server put there. @param {HTMLElement} field */
+  function isChanged(field) {
+    if (field instanceof HTMLSelectElement) {
+      const initial = Array.from(field.options).findLastIndex((option) => option.defaultSelected);
+      return field.length > 0 && field.selectedIndex !== Math.max(0, initial);
+    }
+    if (field instanceof HTMLTextAreaElement) return field.value !== field.defaultValue;
+    if (!(field instanceof HTMLInputElement)) return false;
+    // A field of one line drops line breaks.
+    const initial = field.dataset.shown ?? field.defaultValue.replaceAll(/[\r\n]/g, "");
+    if (field.type === "checkbox" || field.type === "radio") return field.checked !== field.defaultChecked;
+    return field.type !== "hidden" && field.value !== initial;
+  }
+
+  /** An editor that opened with what is stored offers a review only while one of its fields differs. */
+  function offerReviews() {
+    for (const buttons of all("[data-until-edited]")) {
+      const form = buttons.closest("form");
+      if (!form) continue;
+      const hasChanges = all("[name]", form).some(isChanged);
+      buttons.hidden = !hasChanges;
+      for (const other of all("[data-while-unedited]", form)) other.hidden = hasChanges;
+      form.classList.toggle("is-edited", hasChanges);
+      if (!hasChanges) edited.delete(form);
+    }
+  }
+
+  /** Enters an offered value in the form that tests a user, in place of that attribute's earlier value. @param {HTMLButtonElement} offer */
+  function enterAttribute(offer) {
+    const { attribute = "", enter = "" } = offer.dataset;
+    const [user, area] = ["user", "attributes"].map((name) => offer.form?.elements.namedItem(name));
+    if (!(user instanceof HTMLInputElement && area instanceof HTMLTextAreaElement)) return;
+    if (attribute === "targetingKey") return fill(user, enter);
+
+    let lines = area.value.split("\n");
+    try {
+      if (area.value.trimStart().startsWith("{")) lines = Object.entries(JSON.parse(area.value)).map(([name, value]) => `${name} = ${JSON.stringify(value)}`);
+    } catch {
+      // Unfinished JSON stays as it was typed.
+    }
+    const others = lines.filter((line) => line.trim() && line.split(line.includes("=") ? "=" : ":")[0].trim() !== attribute);
+    fill(area, [...others, `${attribute} = ${enter}`].join("\n"));
+    if (!enter) area.focus();
   }
 
   /**
@@ -350,9 +449,9 @@
         return location.assign(response.url);
       } else if (html.includes('<div class="editor')) {
         for (const child of all("#main > *")) sources.delete(child);
-        const wasOpen = all("details.advanced[open]").length > 0;
+        const wereOpen = all(":is(details.advanced, [data-fold])[open]").map((details) => details.dataset.fold);
         update(html);
-        for (const details of all("details.advanced")) if (wasOpen) details.setAttribute("open", "");
+        for (const details of all("details.advanced, [data-fold]")) if (wereOpen.includes(details.dataset.fold)) details.setAttribute("open", "");
         edited.clear();
         edited.add(all(".editor form")[0]);
         const [outcome] = all("[role=alert], #review");
@@ -459,14 +558,22 @@
     if (target instanceof HTMLInputElement && target.closest(".ask")) suggestJumps(target);
     if (target instanceof HTMLSelectElement && target.form?.matches("[data-instant]")) target.form.requestSubmit();
     if (target instanceof HTMLInputElement && target.dataset.into) readFile(target);
-    if (target instanceof HTMLInputElement && target.closest(".share")) balanceShares(target);
+    if (target instanceof HTMLInputElement && target.closest(".share")) setShare(target);
     if (form instanceof HTMLFormElement && target instanceof Element && !target.closest("#review")) {
       edited.add(form);
       // The review no longer describes the form.
       if (form.querySelector(".pending")) form.classList.add("is-edited");
-      check(form);
+      check(form, "check");
     }
+    if (target instanceof HTMLInputElement && target.form && target.matches("#review [type=datetime-local]")) check(target.form, "review");
     showRelevantFields();
+    offerReviews();
+  });
+  // Going back may restore what was typed.
+  addEventListener("pageshow", () => setTimeout(enhance));
+  // Typing then replaces a share that the user did not type.
+  addEventListener("focusin", ({ target }) => {
+    if (target instanceof HTMLInputElement && target.dataset.share && !typedShares.has(target.dataset.share)) target.select();
   });
   addEventListener("submit", (event) => {
     const form = event.target;
@@ -502,6 +609,7 @@
       fill(area, area.value.trim() ? `${area.value.trimEnd().replace(/,$/, "")}, ${suggestion}` : suggestion);
       area.focus();
     }
+    if (target instanceof HTMLButtonElement && target.dataset.attribute) enterAttribute(target);
     const copyButton = target.closest("[data-copy]");
     if (copyButton) copy(copyButton);
     if (target.closest("[data-discard]")) edited.clear();

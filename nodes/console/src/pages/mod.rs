@@ -136,6 +136,7 @@ pub fn shows_metrics(cx: &Context) -> bool {
 pub fn part(cx: &Context) -> BoxFuture<'_, Result<Markup>> {
     match cx.path.split('/').skip(1).collect::<Vec<_>>().as_slice() {
         ["connection"] => connect::applications::connection(cx).boxed(),
+        ["attributes", key] => conditions::offers::of_flag(cx, key).boxed(),
         ["jump"] => jump::suggestions(cx).boxed(),
         ["waiting"] => inbox::count(cx).boxed(),
         ["lift", key] => experiments::over_time::lift(cx, key).boxed(),

@@ -6,6 +6,7 @@ use prost_types::Timestamp;
 use v1::change_request::State;
 use v1::edit_flag_request::{Edit, Share};
 
+use super::submit::is_end_of_write;
 use crate::pages::flags::release::audience;
 use crate::pages::prelude::*;
 
@@ -41,8 +42,14 @@ fn editor_of(change: &v1::ChangeRequest) -> Option<String> {
         "prerequisites",
     ];
 
+    let writes = change
+        .operations
+        .iter()
+        .filter(|step| !is_end_of_write(step));
+    let is_alone = writes.count() == 1;
+
     match change.operations.first()?.request.as_ref()? {
-        Operation::SetFlag(set) if change.operations.len() == 1 => {
+        Operation::SetFlag(set) if is_alone => {
             let is_targeting = set
                 .update_mask
                 .as_ref()?
@@ -206,6 +213,10 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
         {
             return Err(invalid("new_end", "must be after the start; move it too"));
         }
+    }
+
+    if edits(&mut change).all(|edit| edit.end_time.is_none()) {
+        change.operations.retain(|step| !is_end_of_write(step));
     }
 
     if let Some((share, percent)) = only_share(&mut change).zip(cx.form.number("share")?) {

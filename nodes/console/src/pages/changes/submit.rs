@@ -9,6 +9,9 @@ use featureops_proto::internal::levels;
 use crate::pages::prelude::*;
 use crate::session::fingerprint;
 
+/// The fields for a change's start and end.
+const TIMES: [&str; 2] = ["apply_time", "end_time"];
+
 /// Operations, with the reason and time from the fields of [`panel`] or [`reason`].
 pub struct Change(v1::ChangeRequest);
 
@@ -39,11 +42,21 @@ impl Change {
         Self(v1::ChangeRequest { warnings, ..self.0 })
     }
 
-    /// The review does not depend on the start and the end, which are entered after it.
+    /// The review for the start and the end that were entered. If the node refuses those, it is the review without them,
+    /// so that its form stays in view. Submitting then names the fault.
     pub async fn preview(&self, cx: &Context) -> Result<v1::ChangeRequest> {
+        if has_times(cx)
+            && let Ok(preview) = Box::pin(preview_of(cx, self.0.clone())).await
+        {
+            return Ok(preview);
+        }
+        Box::pin(preview_of(cx, self.without_times())).await
+    }
+
+    /// The change as it is first reviewed, before a start or an end is entered.
+    fn without_times(&self) -> v1::ChangeRequest {
         let mut change = v1::ChangeRequest {
             apply_time: None,
-            request_approval: false,
             ..self.0.clone()
         };
 
@@ -53,16 +66,24 @@ impl Change {
             }
         }
 
-        let change = Some(change);
-        cx.api
-            .call_method(
-                "ChangeService/PreviewChange",
-                v1::SubmitChangeRequest {
-                    change,
-                    ..Default::default()
-                },
-            )
-            .await
+        change.operations.retain(|step| !is_end_of_write(step));
+        change
+    }
+
+    /// Whether the user has confirmed this review, or that of the same change before its times were entered.
+    async fn is_reviewed(&self, cx: &Context, preview: &v1::ChangeRequest) -> Result<bool> {
+        let mut steps = preview.review.iter().flat_map(|review| &review.timeline);
+        let will_fail = steps.any(|step| step.schedule.is_empty() && !step.failure.is_empty());
+        if will_fail && has_times(cx) && cx.form.raw("reviewed_times") != times(cx) {
+            return Ok(false);
+        }
+
+        let confirmed = cx.form.raw("reviewed");
+        if confirmed == reviewed(preview) {
+            return Ok(true);
+        }
+        Ok(has_times(cx)
+            && confirmed == reviewed(&Box::pin(preview_of(cx, self.without_times())).await?))
     }
 
     pub async fn was_submitted(&self, cx: &Context) -> Result<bool> {
@@ -95,6 +116,10 @@ impl Change {
             change.name = earlier.name;
             change.apply_time = change.apply_time.or(earlier.apply_time);
             change.request_approval |= earlier.request_approval;
+            if !change.operations.iter().any(is_end_of_write) {
+                let end = earlier.operations.into_iter().filter(is_end_of_write);
+                change.operations.extend(end);
+            }
             if change.reason.is_empty() {
                 change.reason = earlier.reason;
             }
@@ -133,11 +158,38 @@ impl Change {
             return self.submit(cx, path, notice).await.map(Ok);
         }
         let preview = self.preview(cx).await?;
-        if is_confirmed && cx.form.raw("reviewed") == reviewed(&preview) {
+        if is_confirmed && self.is_reviewed(cx, &preview).await? {
             return self.submit(cx, path, notice).await.map(Ok);
         }
         Ok(Err(preview))
     }
+}
+
+async fn preview_of(cx: &Context, change: v1::ChangeRequest) -> Result<v1::ChangeRequest> {
+    let request = v1::SubmitChangeRequest {
+        change: Some(v1::ChangeRequest {
+            request_approval: false,
+            ..change
+        }),
+        ..Default::default()
+    };
+    cx.api
+        .call_method("ChangeService/PreviewChange", request)
+        .await
+}
+
+/// Whether a step only takes back the request's write of a flag.
+pub const fn is_end_of_write(step: &v1::AskStep) -> bool {
+    matches!(&step.request, Some(Operation::EditFlag(edit)) if edit.edit.is_none())
+}
+
+fn has_times(cx: &Context) -> bool {
+    TIMES.iter().any(|name| !cx.form.raw(name).is_empty())
+}
+
+/// The form's start and end, as one text.
+fn times(cx: &Context) -> String {
+    TIMES.map(|name| cx.form.raw(name)).join("/")
 }
 
 /// Submits one operation from a dialog that has [`reason`] in it.
@@ -229,9 +281,10 @@ pub fn confirmation(
     let reason = cx.field("reason", "Reason");
     let is_switch =
         cx.segment(2) == "release" && cx.caller.feature_level >= levels::STRICT_APPROVAL;
-    let is_set = ["apply_time", "end_time", "request_approval"]
-        .iter()
-        .any(|name| !cx.form.raw(name).is_empty());
+    let has_edits = preview.review.iter().any(|review| !review.diff.is_empty());
+    let can_end =
+        is_switch || can_schedule && has_edits && cx.caller.feature_level >= levels::MERGED_LISTS;
+    let is_set = has_times(cx) || cx.form.get("request_approval").is_some();
     let options = match (can_schedule, preview.needs_approval) {
         (true, true) => "Schedule",
         (true, false) => "Schedule, or ask for approval",
@@ -243,7 +296,11 @@ pub fn confirmation(
         section #review .card tabindex="-1" {
             h2 { (title) }
             (more)
-            (super::review::with_summary(cx, preview))
+            // The script draws this part again when a time is entered.
+            div.stack data-check="review" {
+                (hidden("reviewed_times", &times(cx)))
+                (super::review::with_summary(cx, preview))
+            }
             (hidden("reviewed", &reviewed(preview)))
             div.confirm {
                 @if cx.has_changes() {
@@ -258,7 +315,7 @@ pub fn confirmation(
                                 @if can_schedule {
                                     (cx.field("apply_time", "Apply on").kind("datetime-local").hint("Leave empty to apply it as soon as possible."))
                                 }
-                                @if is_switch {
+                                @if can_end {
                                     (cx.field("end_time", "Take it back on").kind("datetime-local").hint("Leave empty to keep it."))
                                 }
                                 @if !preview.needs_approval {

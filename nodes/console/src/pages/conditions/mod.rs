@@ -1,11 +1,13 @@
 //! The editor for a list of conditions, which rules, segments and metric filters share.
 
+pub mod offers;
+mod segment;
 pub mod values;
 
 use featureops_text::nearest::nearest;
 use v1::condition::Operator;
 pub use values::ConditionForm;
-use values::{KINDS, Typed};
+use values::{KINDS, Kind, Typed};
 
 use crate::form::Form;
 use crate::pages::prelude::*;
@@ -16,9 +18,13 @@ const CHIPS_MAX: usize = 50;
 const SUGGESTIONS_MAX: usize = 12;
 const ATTRIBUTES: &str = "attributes";
 const DIALOG_ATTRIBUTES: &str = "dialog-attributes";
+const DIALOG_SEGMENTS: &str = "dialog-segments";
 const SHORT_ROWS: usize = 2;
 
-const OPERATORS: [(Operator, &str); 16] = [
+/// The line that opens the settings which most rules and conditions do without.
+const MORE_OPTIONS: &str = "More options";
+
+const OPERATORS: [(Operator, &str); 13] = [
     (Operator::In, "is one of"),
     (Operator::NotIn, "is not one of"),
     (Operator::Equals, "equals"),
@@ -32,10 +38,13 @@ const OPERATORS: [(Operator, &str); 16] = [
     (Operator::Contains, "contains"),
     (Operator::Exists, "is set"),
     (Operator::NotExists, "is not set"),
+];
+const SEGMENT_OPERATORS: [(Operator, &str); 2] = [
     (Operator::InSegment, "is in segment"),
     (Operator::NotInSegment, "is not in segment"),
-    (Operator::Matches, "follows the rule text"),
 ];
+/// Only for conditions on users.
+const RULE_TEXT: (Operator, &str) = (Operator::Matches, "follows the rule text");
 
 /// What conditions can be about.
 #[derive(Default)]
@@ -65,7 +74,15 @@ impl Known {
 
     /// Once per dialog with [`short_fields`].
     pub fn suggestions_for_dialog(&self) -> Markup {
-        self.suggestions_as(DIALOG_ATTRIBUTES)
+        html! {
+            (self.suggestions_as(DIALOG_ATTRIBUTES))
+            (ui::suggestions(DIALOG_SEGMENTS, self.segment_keys()))
+        }
+    }
+
+    fn segment_keys(&self) -> impl Iterator<Item = &str> {
+        let segments = self.segments.iter().flatten();
+        segments.map(|segment| key_of(&segment.name))
     }
 
     fn suggestions_as(&self, id: &str) -> Markup {
@@ -88,14 +105,6 @@ impl Known {
     }
 
     fn choices(&self, condition: &ConditionForm) -> Vec<&str> {
-        if condition.is_about_segments() {
-            return self
-                .segments
-                .iter()
-                .flatten()
-                .map(|segment| key_of(&segment.name))
-                .collect();
-        }
         self.attribute(condition)
             .into_iter()
             .flat_map(|known| &known.values)
@@ -112,17 +121,6 @@ impl Known {
                 .map(|near| format!(" Did you mean {near}?"))
                 .unwrap_or_default()
         };
-
-        if condition.is_about_segments() {
-            let unknown = typed
-                .iter()
-                .find(|typed_value| !choices.contains(&typed_value.label.as_str()))?;
-            return Some(format!(
-                "There is no segment {}.{}",
-                unknown.label,
-                hint(&unknown.label, choices)
-            ));
-        }
 
         if name.is_empty() || name == "targetingKey" || self.attributes.is_empty() {
             return None;
@@ -152,7 +150,7 @@ impl Known {
             let fix = if is_list {
                 "Use \"contains\""
             } else {
-                "Choose that type"
+                "Choose that type under More options"
             };
 
             return Some(format!(
@@ -179,6 +177,7 @@ impl Known {
 pub fn read(form: &Form, prefix: &str) -> Vec<ConditionForm> {
     let get = |name: &str, index: usize| form.all(&format!("{prefix}.{name}")).get(index).cloned();
     let condition = |index| {
+        let typed = get("values", index)?;
         Some(ConditionForm {
             attribute: get("attribute", index)?,
             operator: Operator::from_str_name(&get("operator", index)?).unwrap_or_default(),
@@ -187,7 +186,7 @@ pub fn read(form: &Form, prefix: &str) -> Vec<ConditionForm> {
                 .find(|(_, label)| Some(*label) == get("type", index).as_deref())
                 .map(|(kind, _)| *kind)
                 .unwrap_or_default(),
-            values: get("values", index)?,
+            values: segment::picked(form, prefix, index).unwrap_or(typed),
         })
     };
     (0..ITEMS_MAX).map_while(condition).collect()
@@ -209,6 +208,14 @@ pub fn rearrange(conditions: &mut Vec<ConditionForm>, prefix: &str, action: &str
         .and_then(|rest| rest.strip_prefix(':'))
     {
         Some("add") => conditions.push(ConditionForm::default()),
+        Some("add-segment") => {
+            // A new rule starts with a blank condition, whose place the segment takes.
+            conditions.retain(|condition| !condition.is_blank());
+            conditions.push(ConditionForm {
+                operator: Operator::InSegment,
+                ..ConditionForm::default()
+            });
+        }
         Some(index) => index
             .parse()
             .ok()
@@ -219,6 +226,7 @@ pub fn rearrange(conditions: &mut Vec<ConditionForm>, prefix: &str, action: &str
     }
 }
 
+/// The conditions, with the types of their values folded away.
 pub fn fields(
     cx: &Context,
     known: &Known,
@@ -226,41 +234,34 @@ pub fn fields(
     conditions: &[ConditionForm],
     without_any: &str,
 ) -> Markup {
-    let name = |field: &str| format!("{prefix}.{field}");
-    let operators = || {
-        OPERATORS
-            .iter()
-            .take(if known.segments.is_some() { 16 } else { 13 })
-            .map(|(operator, label)| (operator.as_str_name(), label))
-    };
+    let has_types = conditions.iter().any(ConditionForm::has_type);
+    html! {
+        (rows(cx, known, prefix, conditions, without_any))
+        div.indented hidden[!has_types] { (more_options(prefix, prefix, conditions, html! {})) }
+    }
+}
 
+/// The conditions and the buttons that add one. The form must also have their [`more_options`].
+pub fn rows(
+    cx: &Context,
+    known: &Known,
+    prefix: &str,
+    conditions: &[ConditionForm],
+    without_any: &str,
+) -> Markup {
     html! {
         @for (index, condition) in conditions.iter().enumerate() {
-            @let error = cx.error_of(&name(&format!("values.{index}")));
-            div.condition {
-                span {
-                    @if index == 0 {
-                        "If"
-                    } @else {
-                        "and"
-                    }
-                }
-                input name=(name("attribute")) value=(condition.attribute) list=(ATTRIBUTES) placeholder="Attribute" aria-label="Attribute" autocomplete="off";
-                select name=(name("operator")) aria-label="Operator" {
-                    (ui::options(operators(), condition.operator.as_str_name()))
-                }
-                select name=(name("type")) aria-label="Type of the values" {
-                    @for (kind, label) in KINDS {
-                        option value=(label) selected[kind == condition.kind] { (label) }
-                    }
-                }
-                button.quiet name="action" value={ (prefix) ":" (index) } aria-label="Remove condition" formnovalidate { "×" }
-                textarea name=(name("values")) rows="1" placeholder="Values, separated by commas or lines" aria-label="Values" aria-invalid=[error.and(Some("true"))] { (ui::area_text(&condition.values)) }
-                div.values data-check=(name(&index.to_string())) aria-live="polite" { (chips(known, condition, error)) }
+            @if condition.is_about_segments() {
+                (segment::row(cx, known, prefix, index, condition))
+            } @else {
+                (attribute_row(cx, known, prefix, index, condition))
             }
         }
         div.actions.indented {
             button.quiet name="action" value={ (prefix) ":add" } formnovalidate { "+ Add condition" }
+            @if known.segments.is_some() {
+                button.quiet name="action" value={ (prefix) ":add-segment" } formnovalidate { "+ Add segment" }
+            }
             @if conditions.is_empty() {
                 small { (without_any) }
             }
@@ -268,36 +269,128 @@ pub fn fields(
     }
 }
 
+const fn joining_word(index: usize) -> &'static str {
+    if index == 0 { "If" } else { "and" }
+}
+
+fn remove_button(prefix: &str, index: usize) -> Markup {
+    html! {
+        button.quiet name="action" value={ (prefix) ":" (index) } aria-label="Remove condition" formnovalidate { "×" }
+    }
+}
+
+fn operator_options(
+    operators: impl IntoIterator<Item = (Operator, &'static str)>,
+    chosen: Operator,
+) -> Markup {
+    let choices = operators
+        .into_iter()
+        .map(|(operator, label)| (operator.as_str_name(), label));
+    ui::options(choices, chosen.as_str_name())
+}
+
+fn attribute_row(
+    cx: &Context,
+    known: &Known,
+    prefix: &str,
+    index: usize,
+    condition: &ConditionForm,
+) -> Markup {
+    let name = |field: &str| format!("{prefix}.{field}");
+    let error = cx.error_of(&name(&format!("values.{index}")));
+    let rule_text = known.segments.is_some().then_some(RULE_TEXT);
+    let operators = OPERATORS.into_iter().chain(rule_text);
+
+    html! {
+        div.condition {
+            span { (joining_word(index)) }
+            input name=(name("attribute")) value=(condition.attribute) list=(ATTRIBUTES) placeholder="Attribute, such as country" aria-label="Attribute" autocomplete="off";
+            select name=(name("operator")) aria-label="Operator" {
+                (operator_options(operators, condition.operator))
+            }
+            (remove_button(prefix, index))
+            textarea name=(name("values")) rows="1" placeholder="Values, separated by commas or lines" aria-label="Values" aria-invalid=[error.and(Some("true"))] { (ui::area_text(&condition.values)) }
+            div.values data-check=(name(&index.to_string())) aria-live="polite" { (chips(known, condition, error)) }
+        }
+    }
+}
+
+/// Folds away `others` and the type of each condition's values, unless one of the types is set.
+/// The script keeps the fold with this `id` open when it draws the form again.
+pub fn more_options(
+    id: &str,
+    prefix: &str,
+    conditions: &[ConditionForm],
+    others: Markup,
+) -> Markup {
+    let name = format!("{prefix}.type");
+    let is_set =
+        |condition: &ConditionForm| condition.has_type() && condition.kind != Kind::Automatic;
+    let is_open = conditions.iter().any(is_set);
+    let label = |index: usize| match conditions.len() {
+        1 => "Type of the values".to_owned(),
+        _ => format!("Type of the values in condition {}", index + 1),
+    };
+
+    html! {
+        details.more-options data-fold=(id) open[is_open] {
+            summary { (MORE_OPTIONS) }
+            div.stack {
+                (others)
+                @for (index, condition) in conditions.iter().enumerate() {
+                    label.field hidden[!condition.has_type()] {
+                        span { (label(index)) }
+                        select name=(name) {
+                            @for (kind, title) in KINDS {
+                                option value=(title) selected[kind == condition.kind] { (title) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
 /// A fixed number of conditions, for a dialog that is not drawn again. Those left empty do not count.
 pub fn short_fields(cx: &Context, prefix: &str) -> Markup {
-    let name = |field: &str| format!("{prefix}.{field}");
     let mut conditions = read(&cx.form, prefix);
     conditions.resize_with(SHORT_ROWS, ConditionForm::default);
     html! {
         @for (index, condition) in conditions.iter().enumerate() {
-            @let which = if index == 0 { "First" } else { "Second" };
-            div.condition.short {
-                input name=(name("attribute")) value=(condition.attribute) list=(DIALOG_ATTRIBUTES) placeholder=(if index == 0 { "Attribute" } else { "and attribute" }) aria-label={ (which) " attribute" } autocomplete="off";
-                select name=(name("operator")) aria-label={ (which) " operator" } {
-                    (ui::options(OPERATORS.map(|(operator, label)| (operator.as_str_name(), label)), condition.operator.as_str_name()))
-                }
-                select name=(name("type")) aria-label={ (which) " type" } {
-                    @for (kind, label) in KINDS {
-                        option value=(label) selected[kind == condition.kind] { (label) }
-                    }
-                }
-                input name=(name("values")) value=(condition.values) placeholder="Values" aria-label={ (which) " values" } autocomplete="off";
+            (short_row(prefix, index, condition))
+            (ui::field_error(cx.error_of(&format!("{prefix}.values.{index}"))))
+        }
+        (more_options(prefix, prefix, &conditions, html! {}))
+    }
+}
+
+/// The style sheet and the script turn a row whose operator is about segments into a choice among them.
+fn short_row(prefix: &str, index: usize, condition: &ConditionForm) -> Markup {
+    let name = |field: &str| format!("{prefix}.{field}");
+    let (which, example) = match index {
+        0 => ("First", "Attribute"),
+        _ => ("Second", "and attribute"),
+    };
+    let operators = OPERATORS
+        .into_iter()
+        .chain(SEGMENT_OPERATORS)
+        .chain([RULE_TEXT]);
+
+    html! {
+        div.condition.short {
+            input name=(name("attribute")) value=(condition.attribute) list=(DIALOG_ATTRIBUTES) placeholder=(example) aria-label={ (which) " attribute" } autocomplete="off";
+            select name=(name("operator")) aria-label={ (which) " operator" } {
+                (operator_options(operators, condition.operator))
             }
-            (ui::field_error(cx.error_of(&name(&format!("values.{index}")))))
+            input name=(name("values")) value=(condition.values) placeholder="Values" aria-label={ (which) " values" } data-segments=(DIALOG_SEGMENTS) autocomplete="off";
         }
     }
 }
 
 pub fn parse_short(form: &Form, prefix: &str) -> Result<Vec<v1::Condition>> {
     let mut conditions = read(form, prefix);
-    conditions.retain(|condition| {
-        !(condition.attribute.trim().is_empty() && condition.values.trim().is_empty())
-    });
+    conditions.retain(|condition| !condition.is_blank());
     parse(&conditions, prefix)
 }
 

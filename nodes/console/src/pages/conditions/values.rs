@@ -236,6 +236,16 @@ impl ConditionForm {
         matches!(self.operator, Operator::InSegment | Operator::NotInSegment)
     }
 
+    /// Whether nothing has been entered.
+    pub fn is_blank(&self) -> bool {
+        self.attribute.trim().is_empty() && self.values.trim().is_empty()
+    }
+
+    /// Whether its values can be read in more than one way.
+    pub const fn has_type(&self) -> bool {
+        !self.is_about_segments()
+    }
+
     pub fn typed(&self) -> Result<Vec<Typed>, String> {
         if matches!(self.operator, Operator::Exists | Operator::NotExists) {
             return Ok(Vec::new());
@@ -345,6 +355,9 @@ impl ConditionForm {
 
         let operator = match (self.operator, values.len()) {
             (operator @ (Operator::Exists | Operator::NotExists), _) => operator,
+            (_, 0) if self.is_about_segments() => {
+                return Err("Choose a segment, or remove the condition.".to_owned());
+            }
             (_, 0) => return Err("Enter a value, or remove the condition.".to_owned()),
             (Operator::Equals, 2..) => Operator::In,
             (Operator::NotEquals, 2..) => Operator::NotIn,

@@ -3,7 +3,8 @@
 use featureops_proto::internal::names as resource_names;
 use v1::ValueType;
 
-use super::settings::{PURPOSES, parse_variants, submitted_variants, variant_fields};
+use super::settings::{PURPOSES, parse_variants};
+use super::variant_rows;
 use crate::pages::changes::submit::Change;
 use crate::pages::prelude::*;
 
@@ -25,8 +26,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (ValueType::Object, "JSON object"),
     ];
 
-    let mut variants: Vec<_> = submitted_variants(&cx.form).collect();
-    variants.resize(variants.len().max(2), Default::default());
+    let variants = vec![(String::new(), String::new()); 2];
     let form = cx.editor("create", html! {
         (cx.field("key", "Key").example("new-checkout").hint("What your code asks for. Letters, digits and . _ - :").required())
         (super::settings::display_name_field(cx, ""))
@@ -36,7 +36,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (cx.field("purpose", "Purpose").select(PURPOSES))
         }
         div.stack data-when="type" data-is="2 3 4" {
-            (variant_fields(cx, variants, "The first is the default and the safe variant."))
+            (variant_rows::fields(cx, None, variants, "The first is the default and the safe variant."))
         }
         div.fields {
             (cx.field("owner", "Owner").example("payments"))
@@ -119,11 +119,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         ValueType::Boolean => [("off", "false"), ("on", "true")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),
-        _ => submitted_variants(&cx.form).collect(),
+        _ => variant_rows::submitted(&cx.form).collect(),
     };
 
     if rows.is_empty() || rows.iter().any(|(name, _)| name.trim().is_empty()) {
-        return Err(invalid("variants", "Give each variant a name and a value."));
+        return Err(invalid("variants", "Give each variant a name."));
     }
     flag.default_variant = rows.first().map(|(name, _)| name.trim().to_owned());
     flag.safe_variant.clone_from(&flag.default_variant);

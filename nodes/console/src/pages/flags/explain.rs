@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use prost_types::Struct;
 
+use crate::pages::conditions::offers;
 use crate::pages::prelude::*;
 use crate::pages::segments;
 
@@ -13,6 +14,7 @@ pub fn show(cx: &Context) -> Markup {
     card("Why does this user get this?", cx.post(html! {
         (cx.field("user", "User key").example("user-1"))
         (cx.field("attributes", "Attributes").example("country = DE").hint("One on each line, or a JSON object. A test records no exposure.").area())
+        (cx.deferred(&format!("attributes/{}", cx.key()), html! {}))
         div.actions { (submit("explain", "Explain", "primary")) }
     }))
 }
@@ -24,33 +26,11 @@ async fn missing_attributes(
     context: &Struct,
 ) -> Result<Vec<String>> {
     let segments = segments::all(cx).await?;
-    let mut conditions: Vec<&v1::Condition> = flag
-        .rules
-        .iter()
-        .flat_map(|rule| &rule.conditions)
+    let conditions = flag.rules.iter().flat_map(|rule| &rule.conditions);
+    let attributes: BTreeSet<&str> = offers::reached(conditions, &segments)
+        .into_iter()
+        .map(|condition| condition.attribute.as_str())
         .collect();
-    let mut read_segments = BTreeSet::new();
-    let mut attributes = BTreeSet::new();
-
-    while let Some(condition) = conditions.pop() {
-        if !matches!(
-            condition.operator(),
-            v1::condition::Operator::InSegment | v1::condition::Operator::NotInSegment
-        ) {
-            attributes.insert(condition.attribute.as_str());
-            continue;
-        }
-
-        let is_named =
-            |segment: &&v1::Segment| condition.values.contains(&key_of(&segment.name).into());
-        for segment in segments
-            .iter()
-            .filter(is_named)
-            .filter(|segment| read_segments.insert(&segment.name))
-        {
-            conditions.extend(segment.clauses.iter().flat_map(|clause| &clause.conditions));
-        }
-    }
 
     // A dot may descend into an object.
     let is_given = |name: &str| {

@@ -19,6 +19,7 @@ mod settings;
 pub mod switch;
 mod targeting;
 mod usage;
+mod variant_rows;
 
 use futures_util::future::BoxFuture;
 

@@ -69,6 +69,18 @@ fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
     )))
 }
 
+/// The write and, if the review was given an end, the operation that takes it back then.
+fn with_end(cx: &Context, write: Operation) -> Result<Vec<Operation>> {
+    let end = cx.form.time("end_time")?.map(|time| {
+        Operation::EditFlag(v1::EditFlagRequest {
+            name: cx.resource(),
+            edit: None,
+            end_time: Some(time),
+        })
+    });
+    Ok([write].into_iter().chain(end).collect())
+}
+
 /// A form without changes, given a later time, takes back what pending schedules write: on on Friday, and off again on Monday.
 async fn restoring(cx: &Context, current: &v1::Flag) -> Result<Option<Operation>> {
     let mut paths = std::collections::BTreeSet::new();
@@ -110,14 +122,17 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
         })
         .await?;
 
-    let operation = match draft(cx, &current, edit).map(|draft| operation(&current, draft.value)) {
-        Ok(None) if !cx.form.raw("apply_time").is_empty() => restoring(cx, &current).await?,
-        operation => operation.ok().flatten(),
+    let operations = match draft(cx, &current, edit).map(|draft| operation(&current, draft.value)) {
+        Ok(Some(write)) => with_end(cx, write)?,
+        Ok(None) if !cx.form.raw("apply_time").is_empty() => {
+            Vec::from_iter(restoring(cx, &current).await?)
+        }
+        Ok(None) | Err(_) => Vec::new(),
     };
 
-    if operation.is_some()
+    if !operations.is_empty()
         && cx.form.raw("reviewed_etag") == current.etag
-        && let Ok(done) = Change::new(cx, operation)?
+        && let Ok(done) = Change::new(cx, operations)?
             .confirmed(cx, &cx.path, "Changes saved")
             .await?
     {
@@ -159,6 +174,11 @@ pub async fn editor(
 ) -> Result<Markup> {
     let base = base_field(cx, current).await?;
     let is_editable = cx.may_request(&cx.environment) && !current.archived;
+
+    // The editor of a request opens with that request's edits.
+    let is_unedited = !cx.is_editing() && cx.form.get(amend::PARAMETER).is_none();
+    let can_restore = is_editable && is_unedited && restoring(cx, current).await?.is_some();
+
     Ok(cx.editor(
         "review",
         html! {
@@ -167,9 +187,14 @@ pub async fn editor(
                 fieldset.stack disabled[!is_editable] { (fields) }
                 div.stack.beside {
                     @if is_editable {
-                        div.actions.pending {
+                        div.actions.pending data-until-edited[is_unedited] {
                             (submit("review", "Review changes", ""))
                             a.button.quiet data-discard href=(cx.url(&cx.path)) { "Discard" }
+                        }
+                    }
+                    @if can_restore {
+                        div.actions data-while-unedited hidden {
+                            (submit("review", "Schedule a return to this state", ""))
                         }
                     }
                     @if review.0.is_empty() {
@@ -217,7 +242,8 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
         );
     };
 
-    let preview = Change::new(cx, [operation])?.preview(cx).await?;
+    let change = Change::new(cx, with_end(cx, operation)?)?;
+    let preview = change.preview(cx).await?;
     let opened_etag = cx.form.message::<v1::Flag>("base")?.etag;
     let more = html! {
         (hidden("reviewed_etag", &current.etag))

@@ -37,6 +37,11 @@ pub fn prefix(index: usize) -> String {
     format!("rule.{index}")
 }
 
+/// The name under which an error stands beside a rule's shares.
+pub fn shares_field(index: usize) -> String {
+    format!("{}.shares", prefix(index))
+}
+
 impl RuleForm {
     pub fn of(rule: &v1::Rule) -> Self {
         let conditions = rule.conditions.iter().map(ConditionForm::of).collect();
@@ -122,11 +127,11 @@ impl RuleForm {
         let field = format!("{}.serve", prefix(index));
         let serve = match self.serve.strip_prefix(VARIANT) {
             Some(variant) => Serve::Variant(variant.to_owned()),
-            None if self.serve == "split" => Serve::Split(self.split(&field)?),
+            None if self.serve == "split" => Serve::Split(self.split(&shares_field(index))?),
             None => Serve::Ramp(self.timed_ramp(&field)?),
         };
 
-        // The field shows the id of a rule that has no name.
+        // A rule without a name goes by its id.
         let name = if self.name == self.id {
             String::new()
         } else {
@@ -141,6 +146,14 @@ impl RuleForm {
         })
     }
 
+    /// The sum of the shares that are numbers, in basis points.
+    pub fn total(&self) -> u32 {
+        self.shares
+            .iter()
+            .filter_map(|(_, share)| percentage("", share).ok().flatten())
+            .fold(0, u32::saturating_add)
+    }
+
     fn split(&self, field: &str) -> Result<v1::Split> {
         let mut variants = Vec::new();
         for (variant, share) in &self.shares {
@@ -152,11 +165,7 @@ impl RuleForm {
             variants.extend(percentage(field, share)?.map(part));
         }
 
-        match variants
-            .iter()
-            .map(|part| part.weight_basis_points)
-            .fold(0, u32::saturating_add)
-        {
+        match self.total() {
             10_000 => Ok(v1::Split {
                 variants,
                 sticky: self.sticky,

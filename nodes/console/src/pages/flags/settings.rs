@@ -8,6 +8,7 @@ use featureops_proto::internal::names as resource_names;
 use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
 
+use super::variant_rows::{self, submitted as submitted_variants};
 use super::{review, variant_choices};
 use crate::form::{self, Form};
 use crate::pages::prelude::*;
@@ -58,35 +59,6 @@ pub fn parse_variants(
         }
     }
     Ok(variants)
-}
-
-/// A name and a value for each variant, and the button that adds one.
-pub fn variant_fields(cx: &Context, mut variants: Vec<(String, String)>, hint: &str) -> Markup {
-    if cx.action() == "add-variant" {
-        variants.push(Default::default());
-    }
-    html! {
-        @for (name, value) in &variants {
-            div.pair {
-                input name="variant" value=(name) aria-label="Variant name" placeholder="Name";
-                textarea name="value" rows=(value.lines().count().clamp(1, 12)) aria-label="Variant value" placeholder="Value" { (ui::area_text(value)) }
-            }
-        }
-        (ui::field_error(cx.error_of("variants")))
-        div.actions {
-            button.quiet name="action" value="add-variant" formnovalidate { "+ Add variant" }
-            small { (hint) }
-        }
-    }
-}
-
-pub fn submitted_variants(form: &Form) -> impl Iterator<Item = (String, String)> {
-    let rows = form
-        .all("variant")
-        .iter()
-        .cloned()
-        .zip(form.all("value").iter().cloned());
-    rows.filter(|(name, value)| !name.is_empty() || !value.is_empty())
 }
 
 /// A variant's value as its field shows it.
@@ -300,12 +272,6 @@ fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
         .iter()
         .map(|(name, value)| (name.clone(), value_field(flag, value)));
 
-    let variants = if cx.is_editing() {
-        submitted_variants(&cx.form).collect()
-    } else {
-        stored.collect()
-    };
-
     html! {
         (card("Details", html! {
             (display_name_field(cx, &flag.display_name))
@@ -318,7 +284,7 @@ fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
             (client_field(cx, flag.for_clients))
         }))
         (card("Variants", html! {
-            (variant_fields(cx, variants, "Clear a name to remove that variant."))
+            (variant_rows::fields(cx, Some(flag.r#type()), stored, "Clear a name to remove that variant."))
             (cx.field("safe", "Safe variant").initial(flag.safe_variant()).hint("Served while the flag is off, by the kill switch, and after a rollback.").select(variant_choices(flag, "None")))
         }))
     }

@@ -5,7 +5,7 @@ use featureops_proto::internal::flag::plain_condition;
 use featureops_proto::internal::levels;
 use featureops_text::internal::serving::sentence;
 
-use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix};
+use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix, shares_field};
 use super::{exceptions, review, sentences, variant_choices};
 use crate::pages::conditions::{self, ConditionForm, Known};
 use crate::pages::prelude::*;
@@ -70,24 +70,22 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     let review = review::panel(cx, flag, edit).await;
     let known = Known::of_users(cx).await?;
     let lints = lints(flag, &rules, &known);
-    let off = featureops_proto::internal::flag::fixed_variant(flag).map_or("", String::as_str);
+    let is_idle = !enabled || flag.trip.is_some();
+    let gets = if enabled {
+        "Gets"
+    } else {
+        "Gets, once turned on"
+    };
 
     let fields = html! {
         (hidden("was_off", &flag.disabled.to_string()))
         @if enabled {
             (hidden("enabled", "on"))
-        } @else {
-            p.banner.neutral {
-                span {
-                    "The flag is turned off, so everyone gets " (sentences::variant(flag, off))
-                    ". What follows applies once it is turned on."
-                }
-            }
         }
         (known.suggestions())
-        div.rules.idle[!enabled || flag.trip.is_some()] {
+        div.rules.idle[is_idle] {
             div.rule-line.caption {
-                (sentences::line("", html! { "Who, first match wins" }, html! { "Gets" }))
+                (sentences::line("", html! { "Who, first match wins" }, html! { (gets) }))
             }
             (exceptions::fields(cx, flag).await?)
             @for (index, rule) in rules.iter().enumerate() {
@@ -165,10 +163,12 @@ fn rule_line(
             || rule != stored
             || cx.action().starts_with(&format!("{}:", prefix(index))));
 
+    // Who a rule is for stays readable while its shares are being typed.
+    let audience = conditions::parse(&form.conditions, "").ok();
     let who = html! {
-        @match &rule {
-            Some(rule) if rule.conditions.is_empty() && index > 0 => strong { "Everyone else" },
-            Some(rule) => (sentences::audience(&rule.conditions)),
+        @match &audience {
+            Some(audience) if audience.is_empty() && index > 0 => strong { "Everyone else" },
+            Some(audience) => (sentences::audience(audience)),
             None => span.muted { "Not finished" }
         }
         @if !is_reached {
@@ -418,6 +418,67 @@ fn rule_fields(
         ("ramp".to_owned(), "A timed ramp".to_owned()),
     ]);
 
+    html! {
+        fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
+            div.lints data-check=(name("lints")) {
+                @for finding in lints.iter().filter(|finding| is_about(finding, index)) {
+                    p.banner.warning { (text::sentence(&finding.message)) "." }
+                }
+            }
+            (conditions::rows(cx, known, &prefix(index), &rule.conditions, "This rule matches everyone."))
+            div.clause {
+                span { "Serve" }
+                select name=(name("serve")) aria-label="Serve" { (ui::options(choices, &rule.serve)) }
+            }
+            div.stack.indented.shares data-when=(name("serve")) data-is="split" {
+                (share_fields(cx, flag, rule, index))
+            }
+            div.fields.indented data-when=(name("serve")) data-is="ramp" { (ramp_fields(flag, rule, &name)) }
+            div.indented { (ui::field_error(cx.error_of(&name("serve")))) }
+            div.rule-foot {
+                (conditions::more_options(&rule.id, &prefix(index), &rule.conditions, rare_fields(cx, rule, &name)))
+                div.actions {
+                    button.quiet name="action" value={ "raise:" (index) } disabled[index == 0] aria-label="Move up" { "↑" }
+                    button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
+                    (submit(&format!("remove-rule:{index}"), "Remove", "quiet"))
+                }
+            }
+        }
+    }
+}
+
+/// The settings that most rules do without.
+fn rare_fields(cx: &Context, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Markup {
+    let has_names = cx.caller.feature_level >= levels::STRICT_APPROVAL;
+    let example = if is_numbered(&rule.id) {
+        "Optional"
+    } else {
+        &rule.id
+    };
+
+    html! {
+        label.field {
+            span { "Rule name" }
+            @if has_names {
+                input name=(name("name")) value=(rule.name) placeholder=(example) autocomplete="off";
+                (hidden(&name("id"), &rule.id))
+            } @else {
+                input name=(name("id")) value=(rule.id) autocomplete="off";
+            }
+        }
+        label.check data-when=(name("serve")) data-is="split" {
+            input type="checkbox" name=(name("sticky")) checked[rule.sticky];
+            "Move as few users as possible when the shares change"
+        }
+    }
+}
+
+/// A box for each variant, and their total.
+fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) -> Markup {
+    let name = |field: &str| format!("{}.{field}", prefix(index));
+    let error = cx.error_of(&shares_field(index));
+    let can_split_by = cx.caller.feature_level >= levels::STRICT_APPROVAL;
+
     // The default comes last, as after "+ Add percentage".
     let mut unused: Vec<&String> = flag
         .variants
@@ -433,53 +494,24 @@ fn rule_fields(
     );
 
     html! {
-        fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
-            div.rule-head {
-                span { "Name" }
-                @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-                    (hidden(&name("id"), &rule.id))
-                    input name=(name("name")) value=(if rule.name.is_empty() { &rule.id } else { &rule.name }) aria-label="Rule name";
-                } @else {
-                    input name=(name("id")) value=(rule.id) aria-label="Rule name";
+        @for (variant, share) in shares {
+            (hidden(&name("variant"), &variant))
+            div.share {
+                label {
+                    span { (names::of_variant(flag, &variant)) " (%)" }
+                    input name=(name("share")) value=(share) inputmode="decimal" placeholder="0" autocomplete="off"
+                        data-share={ (rule.id) " " (variant) } aria-invalid=[error.and(Some("true"))];
                 }
-                button.quiet name="action" value={ "raise:" (index) } disabled[index == 0] aria-label="Move up" { "↑" }
-                button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
-                (submit(&format!("remove-rule:{index}"), "Remove", "quiet"))
+                input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
             }
-            div.lints data-check=(name("lints")) {
-                @for finding in lints.iter().filter(|finding| is_about(finding, index)) {
-                    p.banner.warning { (text::sentence(&finding.message)) "." }
-                }
+        }
+        output.total { "Total: " (text::share(rule.total())) }
+        (ui::field_error(error))
+        @if can_split_by {
+            label.field {
+                span { "Split by" }
+                input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId";
             }
-            (conditions::fields(cx, known, &prefix(index), &rule.conditions, "This rule matches everyone."))
-            div.clause {
-                span { "Serve" }
-                select name=(name("serve")) aria-label="Serve" { (ui::options(choices, &rule.serve)) }
-            }
-            div.stack.indented.shares data-when=(name("serve")) data-is="split" {
-                @for (variant, share) in shares {
-                    (hidden(&name("variant"), &variant))
-                    div.share {
-                        label {
-                            span { (names::of_variant(flag, &variant)) " (%)" }
-                            input name=(name("share")) value=(share) inputmode="decimal" placeholder="0";
-                        }
-                        input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
-                    }
-                }
-                @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-                    label.field {
-                        span { "Split by" }
-                        input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId";
-                    }
-                }
-                label.check {
-                    input type="checkbox" name=(name("sticky")) checked[rule.sticky];
-                    "Move as few users as possible when the shares change"
-                }
-            }
-            div.fields.indented data-when=(name("serve")) data-is="ramp" { (ramp_fields(flag, rule, &name)) }
-            div.indented { (ui::field_error(cx.error_of(&name("serve")))) }
         }
     }
 }

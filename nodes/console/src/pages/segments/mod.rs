@@ -89,7 +89,12 @@ pub async fn show(cx: &Context) -> Result<Page> {
         _ => html! {},
     };
 
-    let editor = editor(cx, &segment, &Known::of_users(cx).await?, review);
+    let mut known = Known::of_users(cx).await?;
+    let others = known.segments.get_or_insert_default();
+    others.retain(|other| other.name != segment.name);
+    let offers = conditions::offers::of_segment(&segment, others);
+
+    let editor = editor(cx, &segment, &known, review);
     if segment.name.is_empty() {
         return Ok(
             Page::new("Create segment", html! { div.narrow { (editor) } }).summary(
@@ -112,7 +117,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let actions = html! {
         (cx.confirm("test", "Test a user", "", html! {
             (cx.field("user", "User key"))
-            (cx.field("attributes", "Attributes").example(r#"{"country": "DE"}"#).area())
+            (cx.field("attributes", "Attributes").example("country = DE").hint("One on each line, or a JSON object.").area())
+            (offers)
         }))
         @if cx.may(Role::Edit) {
             (cx.confirm("delete", "Delete", "danger", html! {
@@ -153,6 +159,8 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
     }
     groups.retain(|group| !group.is_empty());
     groups.extend((cx.action() == "add-group").then(|| vec![ConditionForm::default()]));
+
+    let is_unedited = !is_new && !cx.is_editing();
     cx.editor("review", html! {
         @if cx.is_editing() {
             (hidden("base", cx.form.raw("base")))
@@ -195,7 +203,7 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
             }))
         }
         @if cx.may(Role::Edit) {
-            div.actions {
+            div.actions.pending data-until-edited[is_unedited] {
                 (submit("review", "Review changes", if review.0.is_empty() { "primary" } else { "" }))
                 a.button.quiet data-discard href=(cx.url(if is_new { "segments" } else { &cx.path })) { "Discard" }
             }
