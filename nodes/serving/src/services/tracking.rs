@@ -14,7 +14,7 @@ use featureops_core::request::Reply;
 use featureops_core::{refusal, usage};
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{
-    ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, evaluate_flag,
+    ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
 };
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
@@ -259,7 +259,6 @@ impl Tracking {
             .for_each(|outcome| apply_overlay(&overlay, outcome));
         let published = arc_swap::Guard::into_inner(self.0.publisher.load());
         let view = View::new(&self.0, &published, environment);
-        let empty = Struct::default();
         evaluations.retain(|local| {
             !grant
                 .zip(view.flag(&local.flag))
@@ -359,30 +358,42 @@ impl Tracking {
                 ..response
             });
         }
-        for (local, is_in_process) in evaluations.iter().zip(in_process) {
+        let reads = evaluations.iter().zip(in_process);
+        self.count_usage(&view, &published.snapshot, reads, grant, is_counted);
+        Ok(response)
+    }
+
+    /// Each read comes with whether a provider evaluated it in process.
+    fn count_usage<'a>(
+        &self,
+        view: &View<'_>,
+        snapshot: &Snapshot,
+        reads: impl Iterator<Item = (&'a LocalEvaluation, bool)>,
+        grant: Option<&Arc<Grant>>,
+        is_counted: bool,
+    ) {
+        let empty = Struct::default();
+        for (local, is_in_process) in reads {
             let context = view.context(local.context.as_ref().unwrap_or(&empty));
             if let Some(flag) = view.flag(&local.flag).filter(|_| local.no_exposure) {
-                features::count_unenrolled(&self.0, &published.snapshot, flag, &context);
+                features::count_unenrolled(&self.0, snapshot, flag, &context);
             }
             if is_counted {
-                usage::relayed::sample(&view, &local.flag, &context);
+                usage::relayed::sample(view, &local.flag, &context);
                 continue;
             }
 
-            usage::reported(&view, local, &context);
+            usage::reported(view, local, &context);
 
             // Anybody can send a browser token's reports.
             if !grant.is_some_and(|grant| grant.roles().contains(&Role::Browser)) && is_in_process {
-                self.0.fronts.documents.mismatches.compare(
-                    &view,
-                    &published.snapshot,
-                    local,
-                    &context,
-                );
+                self.0
+                    .fronts
+                    .documents
+                    .mismatches
+                    .compare(view, snapshot, local, &context);
             }
         }
-
-        Ok(response)
     }
 }
 

@@ -242,7 +242,9 @@ impl State {
     fn replace_reporter(&mut self, id: &Key, reporter: &UseReporter, at: Moment) {
         match self.stored::<UseReporter>(&id.0, &id.1) {
             Some(earlier) if earlier.value.boot != reporter.boot => {
-                if !earlier.value.stopped || has_skipped_a_start(&earlier.value, reporter) {
+                let is_complete =
+                    earlier.value.stopped && !has_skipped_a_start(&earlier.value, reporter);
+                if !is_complete {
                     self.note_lost_uses(&earlier.value, &id.0, at);
                 }
             }
