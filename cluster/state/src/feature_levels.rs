@@ -107,6 +107,7 @@ fn needed(kind: &C) -> u32 {
         }
         _ if crate::flags::relays::needs_level(kind) => crate::flags::relays::LEVEL,
         _ if crate::access::teams::needs_level(kind) => crate::access::teams::LEVEL,
+        C::ChangeAccount(_) => levels::ACCOUNTS,
         C::AssignTeam(_) | C::DeleteEnvironment(_) | C::NoteRefusal(_) => {
             crate::access::teams::LEVEL
         }

@@ -99,6 +99,7 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::ChangeRollout(_)
         | C::AssignTeam(_)
         | C::DeleteEnvironment(_)
+        | C::ChangeAccount(_)
         | C::RevokeLastToken(_)
         | C::RevokeToken(_) => true,
         C::Initialize(_)

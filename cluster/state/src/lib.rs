@@ -41,6 +41,8 @@ mod state;
 pub mod store;
 mod webhooks;
 
+#[doc(hidden)]
+pub use access::accounts;
 pub use access::audit::hash_of as audit_hash;
 pub use access::changes;
 #[doc(hidden)]

@@ -1,6 +1,7 @@
-//! `token create|update|rotate|list|get|apps|revoke`: who may do what.
+//! `token create|invite|update|rotate|list|get|apps|revoke`: who may do what.
 
 mod apps;
+mod invite;
 mod last_use;
 mod rotate;
 
@@ -25,6 +26,8 @@ use super::listing::{MAX_LISTED, read_pages};
 pub enum TokenCommand {
     /// Create a token. Its secret is shown once.
     Create(CreateArgs),
+    /// Invite a person to the console with a link that sets their password, or reset that password.
+    Invite(invite::InviteArgs),
     /// Change a token's roles. Its secret and a person's session stay valid.
     Update(UpdateArgs),
     /// Give a token a new secret. The old one keeps working for an overlap.
@@ -244,6 +247,15 @@ fn name_of(id: &str) -> String {
     }
 }
 
+/// A token's name cannot hold `@`, so a person's address is stored in lower case, with a colon.
+fn person_id(name: String) -> String {
+    if name.contains('@') {
+        name.to_ascii_lowercase().replace('@', ":")
+    } else {
+        name
+    }
+}
+
 fn id_of(token: &v1::Token) -> &str {
     token.name.strip_prefix("tokens/").unwrap_or(&token.name)
 }
@@ -251,6 +263,7 @@ fn id_of(token: &v1::Token) -> &str {
 pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create(args) => create(session, args).await,
+        TokenCommand::Invite(args) => invite::run(session, args).await,
         TokenCommand::Update(args) => update(session, args).await,
         TokenCommand::Rotate(args) => rotate::run(session, args).await,
         TokenCommand::List => list(session).await,
@@ -396,7 +409,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
 /// The token's name. A secret is looked up by its public key id and is not sent.
 async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Failure> {
     let Some(key_id) = featureops_text::secret::key_id(&name_or_secret) else {
-        return Ok(name_or_secret);
+        return Ok(person_id(name_or_secret));
     };
     let token = all_tokens(session).await?.tokens.into_iter().find(|token| {
         token.key_id == key_id
@@ -500,6 +513,14 @@ fn describe(page: &mut Page, token: &v1::Token, has_uses: bool) {
             last_use(token.last_use_time).unwrap_or_default(),
         ),
         ("key", key),
+        (
+            "password",
+            token
+                .account
+                .as_ref()
+                .map(invite::account_text)
+                .unwrap_or_default(),
+        ),
         ("made", moment_text(token.create_time.as_ref())),
         ("created by", principal_text(token.author.as_ref())),
         ("note", token.description.clone()),

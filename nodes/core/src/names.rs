@@ -406,6 +406,13 @@ impl<'a> Check<'a> {
                 updated.for_each(|new| self.experiment(new));
             }
             Command::CreateToken(create) => create.token.iter().for_each(|new| self.token(new)),
+            Command::ChangeAccount(account) => {
+                if let Some(featureops_proto::log::change_account::Change::Invite(invite)) =
+                    &account.change
+                {
+                    invite.token.iter().for_each(|new| self.token(new));
+                }
+            }
             Command::PutRecord(put) => self.record(put),
             Command::SubmitChange(submit) => {
                 let records = submit.record.iter();

@@ -318,17 +318,29 @@ pub fn token_in_query() -> Status {
 
 /// A rate limit was exceeded; includes the time to wait.
 pub fn too_many(what: String, wait: Duration) -> Status {
+    let message = format!(
+        "{what}; nothing was done: try again in {} ms",
+        wait.as_millis()
+    );
+    retry_later(&message, wait)
+}
+
+/// As [`too_many`], with a message that names the wait itself.
+#[doc(hidden)]
+pub fn retry_later(message: &str, wait: Duration) -> Status {
     let mut details = ErrorDetails::with_retry_info(Some(wait));
     details.set_error_info(
         "TOO_MANY_REQUESTS",
         DOMAIN,
         std::collections::HashMap::new(),
     );
-    let message = format!(
-        "{what}; nothing was done: try again in {} ms",
-        wait.as_millis()
-    );
     Status::with_error_details(Code::ResourceExhausted, message, details)
+}
+
+/// The request cannot work as things stand.
+#[doc(hidden)]
+pub fn failed_precondition(reason: &str, message: &str) -> Status {
+    with_reason(Code::FailedPrecondition, reason, message.to_owned(), &[])
 }
 
 /// Converts a state machine rejection.

@@ -187,6 +187,7 @@ meant! {
     SetContextSampleRequest {}
     CreateTokenRequest { ; token: definition::token }
     UpdateTokenRequest { ; token: definition::token }
+    InvitePersonRequest { ; token: definition::token }
     RotateTokenRequest {}
     RevokeTokenRequest {}
     SetTeamRequest { etag }

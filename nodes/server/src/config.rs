@@ -5,7 +5,7 @@
 //! closest known one, so a misspelled setting never silently keeps its default.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -15,6 +15,7 @@ use featureops_cluster::options::{ROUND_TRIP_MS, ROUND_TRIP_MS_MAX};
 use featureops_connectors::settings::{Secret, list, pairs};
 use featureops_connectors::{features, kafka, warehouse};
 use featureops_core::access::Anonymous;
+use featureops_core::access::console::PasswordSettings;
 use featureops_core::access::secret::PREFIX;
 use featureops_core::limits::Limits;
 use featureops_serving::fronts::settings;
@@ -23,6 +24,7 @@ use featureops_serving::transport::tls::peers;
 use featureops_serving::transport::{console, tls};
 use featureops_state::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use featureops_text::nearest::nearest;
+use ipnet::IpNet;
 
 /// Default port of everything a node serves.
 pub const PORT: u16 = 7400;
@@ -371,7 +373,7 @@ pub const KEYS: &[Key] = keys! {
         => limits.writes_per_second = whole(1..=1_000_000);
     "limits.fact_requests_per_second", "event requests per second per token; bursts can be twice this"
         => limits.fact_requests_per_second = whole(1..=1_000_000);
-    "console.url", "the address that browsers use, e.g. https://flags.example; needed for OIDC" => console.url = any;
+    "console.url", "the address that browsers use, e.g. https://flags.example; needed for OIDC; invitation links start with it" => console.url = any;
     "oidc.issuer", "URL of the OpenID Connect provider for console sign-in" => console.oidc_issuer = any;
     "oidc.client_id", "the console's client id at the OpenID Connect provider" => console.oidc_client_id = any;
     "oidc.client_secret_file", "file with the console's client secret" => console.oidc_client_secret_file = file;
@@ -379,6 +381,9 @@ pub const KEYS: &[Key] = keys! {
     // `NodeConfig` is released and can gain no field, so these are stored by name.
     @options
     "metrics_need_token", "true makes /metrics need a token with the role view on loopback too" = settings::truth;
+    "console.passwords", "whether people sign in with a password; by default, true unless oidc.issuer is set" = settings::truth;
+    "console.trusted_proxies", "proxies on other machines whose X-Forwarded-For is believed for the limits on failed sign-ins, \
+     e.g. 10.0.0.0/8" = networks;
     "oidc.roles", "who may sign in, e.g. group:sre=edit+operate,*@example.com=view" = any;
     "oidc.email_claims", "claims that may hold the user's address, in order; empty: email" = list;
     "oidc.trust_email", "true accepts an address without email_verified; only if users cannot choose theirs" = settings::truth;
@@ -504,7 +509,31 @@ fn any(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+fn networks(text: &str) -> Result<Vec<IpNet>, String> {
+    let network = |entry: &String| {
+        let single = || entry.parse::<IpAddr>().map(IpNet::from);
+        entry.parse::<IpNet>().or_else(|_| single()).map_err(|_| {
+            let shown: String = entry.chars().take(40).collect();
+            format!("'{shown}' is neither an IP address nor a network such as 10.0.0.0/8")
+        })
+    };
+    list(text)?.iter().map(network).collect()
+}
+
 impl NodeConfig {
+    /// The settings for signing in with a password. Their values were checked when they were read.
+    pub(crate) fn passwords(&self) -> PasswordSettings {
+        let console = &self.console;
+        let chosen = settings::truth(console.oidc_option("console.passwords"));
+        let url = url::Url::parse(&console.url);
+        PasswordSettings {
+            are_on: chosen.unwrap_or(console.oidc_issuer.is_empty()),
+            trusted_proxies: networks(console.oidc_option("console.trusted_proxies"))
+                .unwrap_or_default(),
+            origin: url.map_or_else(|_| String::new(), |url| url.origin().ascii_serialization()),
+        }
+    }
+
     /// The setting `metrics_need_token`.
     pub(crate) fn metrics_need_token(&self) -> bool {
         settings::truth(self.console.oidc_option("metrics_need_token")) == Ok(true)

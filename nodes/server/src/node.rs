@@ -146,6 +146,7 @@ impl Node {
             &config.limits,
         );
 
+        let access = access.with_passwords(config.passwords());
         let access = Arc::new(access.with_metrics_token(config.metrics_need_token()));
 
         let bell = Arc::new(Bell::default());

@@ -21,6 +21,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use featureops_api::rpc::account_service_server::AccountServiceServer;
 use featureops_api::rpc::administration_service_server::AdministrationServiceServer;
 use featureops_api::rpc::ask_service_server::AskServiceServer;
 use featureops_api::rpc::backup_service_server::BackupServiceServer;
@@ -68,6 +69,7 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
 use crate::observe::doctor;
+use crate::services::account::Accounts;
 use crate::services::administration::Administration;
 use crate::services::ask::Asks;
 use crate::services::backup::Backups;
@@ -182,6 +184,7 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
 
     // Only events, flags, flag sets and unit lists need large messages.
     let small = bytes.min(SMALL_BYTES_MAX);
+    let accounts = Accounts::new(host.clone());
     let services = REFLECTION
         .clone()?
         .add_service(FlagServiceServer::new(Flags(host.clone())).max_decoding_message_size(bytes))
@@ -263,6 +266,7 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
             AdministrationServiceServer::new(Administration(host.clone()))
                 .max_decoding_message_size(small),
         )
+        .add_service(AccountServiceServer::new(accounts).max_decoding_message_size(small))
         .add_service(TokenServiceServer::new(Tokens(host.clone())).max_decoding_message_size(small))
         .add_service(
             OverviewServiceServer::new(Overviews(host.clone())).max_decoding_message_size(small),

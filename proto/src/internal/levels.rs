@@ -193,6 +193,8 @@ table! {
     DEFAULT_ROLLOUT_STAGES = 10, below: "they are refused";
     /// The policy `guard/7`, and the sums of every route of a service.
     ALL_ROUTES = 10, below: "`guard/6` decides, and judges requests that read no flag as one sum per service";
+    /// People are invited by a link, and sign in to the console with a password.
+    ACCOUNTS = 10, below: "invitations are refused, and the console takes only tokens and single sign-on";
 }
 
 table! {
@@ -279,7 +281,7 @@ pub const SUMMARIES: &[(u32, &str)] = &[
          leave flags that can be evaluated; delayed writes merge lists with later edits; approval follows a write's effect; \
          audit records carry the reason and every affected flag, and webhooks get change.flag; guardrails act in a paused \
          experiment; a review says what its change disturbs; an excluded variant stays out of its experiment; a revert \
-         undoes only its own decision",
+         undoes only its own decision; people sign in with a password",
     ),
 ];
 

@@ -178,6 +178,7 @@ impl State {
             | C::RevokeToken(_)
             | C::RevokeLastToken(_)
             | C::AssignTeam(_)
+            | C::ChangeAccount(_)
             | C::NoteRefusal(_)
             | C::NoteMembers(_)
             | C::NoteBackup(_)

@@ -453,6 +453,7 @@ impl State {
             | C::CreateToken(_)
             | C::RevokeToken(_)
             | C::RevokeLastToken(_)
+            | C::ChangeAccount(_)
             | C::NoteRefusal(_)
             | C::NoteMembers(_)
             | C::NoteLiveness(_)

@@ -1,5 +1,7 @@
 //! Who may change what: tokens, teams, approvals and autonomy levels, and the audit log of what they did.
 
+#[doc(hidden)]
+pub mod accounts;
 pub(crate) mod approval;
 pub(crate) mod audit;
 pub mod changes;

@@ -213,6 +213,7 @@ fn sufficient_roles(command: &C, resource: &str, feature_level: u32) -> &'static
         | C::CreateToken(_)
         | C::RevokeToken(_)
         | C::RevokeLastToken(_)
+        | C::ChangeAccount(_)
         | C::NoteRefusal(_)
         | C::NoteMembers(_)
         | C::NoteBackup(_)

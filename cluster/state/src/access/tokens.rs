@@ -237,6 +237,7 @@ impl State {
             create_time: timestamp_if_set(record.create_ms),
             expired: self.is_expired(&definition),
             key_id: record.key_id.clone(),
+            account: self.account_message(record),
             ..definition
         }
     }

@@ -119,6 +119,7 @@ pub fn described(kind: &entry::Command) -> (AuditAction, String) {
             (AuditAction::TokenUpdate, token::resource_of(c))
         }
         C::CreateToken(c) => (AuditAction::TokenCreate, token::resource_of(c)),
+        C::ChangeAccount(c) => (super::account::action_of(c), c.name.clone()),
         C::RevokeToken(c) => (AuditAction::TokenRevoke, c.name.clone()),
         C::RevokeLastToken(c) => (AuditAction::TokenDisableAuthentication, c.name.clone()),
         C::AssignTeam(c) => (AuditAction::TeamAssign, team::resource_of(c)),

@@ -1,6 +1,7 @@
 //! Applying one entry: clock and events have their own paths; every other command is answered once, audited, and checked
 //! against the invariants before it stands.
 
+mod account;
 mod added_metrics;
 mod applied_file;
 pub(crate) mod audience;
@@ -507,6 +508,7 @@ impl State {
             C::CreateToken(c) if c.overlap_seconds.is_some() => self.rotate_token(ctx, c, effects),
             C::CreateToken(c) if self.is_token_update(c) => self.update_token(ctx, c, effects),
             C::CreateToken(c) => self.create_token(ctx, c, effects),
+            C::ChangeAccount(c) => self.change_account(ctx, c, effects),
             C::RevokeToken(c) => self.revoke_token(ctx, c, false, effects),
             C::RevokeLastToken(c) => self.revoke_token(ctx, c, true, effects),
             C::AssignTeam(c) => self.assign_team(ctx, c),

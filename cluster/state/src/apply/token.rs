@@ -96,6 +96,7 @@ impl State {
             author: Some(ctx.principal.clone()),
             create_ms: ctx.now_ms,
             earlier_secrets: Vec::new(),
+            account: None,
         };
 
         if self.tokens.is_empty() && !is_whole_admin(&record) {
@@ -130,7 +131,9 @@ impl State {
             return invalid("secret_hash", c.secret_hash.len(), message);
         }
 
-        if self.token_secrets().any(|held| held.key_id == c.key_id) {
+        if self.token_secrets().any(|held| held.key_id == c.key_id)
+            || self.session(&c.key_id).is_some()
+        {
             return refuse(
                 ErrorCode::AlreadyExists,
                 "key_id",

@@ -9,6 +9,7 @@ use featureops_proto::v1::token::Role;
 use super::token::{checked, id_of};
 use super::{Context, Outcome, done, invalid, limit_reached, not_found, wrong_state};
 use crate::State;
+use crate::access::accounts::close_account;
 use crate::access::tokens::{expire_ms, is_whole_admin};
 use crate::effect::Effect;
 
@@ -71,13 +72,18 @@ impl State {
             return limit_reached("name", &given.name, message);
         }
 
-        let record = TokenRecord {
+        let mut record = TokenRecord {
             definition: Some(definition),
             secret_hash: command.secret_hash.clone(),
             key_id: command.key_id.clone(),
             earlier_secrets,
             ..held.as_ref().clone()
         };
+
+        // A new end does not bring back the sessions and the link that the old one ended.
+        if self.is_expired(&before) {
+            close_account(&mut record);
+        }
 
         if !is_whole_admin(&record) && !self.has_other_whole_admin(id) {
             let message = "is the only admin token with no scope and no expiry, and a cluster must keep one; leave out --expires";

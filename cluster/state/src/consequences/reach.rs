@@ -195,6 +195,7 @@ impl Reach {
             | C::PutBlobChunk(_)
             | C::AddAggregates(_)
             | C::RaiseLevel(_)
+            | C::ChangeAccount(_)
             | C::NoteRefusal(_)
             | C::NoteMembers(_)
             | C::NoteBackup(_)

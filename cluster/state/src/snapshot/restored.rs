@@ -162,6 +162,7 @@ impl State {
         self.receipt_keys.truncate(LIVE_KEYS);
         self.members = MembersRecord::default();
         self.liveness.clear();
+        self.close_accounts();
 
         // Raise it only as far as needed, so that an older backup can roll back an upgrade.
         self.feature_level = self.feature_level().max(RESTORED_LEVEL);

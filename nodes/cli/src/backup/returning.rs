@@ -155,6 +155,13 @@ pub fn describe(page: &mut Page, returning: &Returning, backup_time: Option<&Tim
         ),
     );
 
+    if returning.tokens.iter().any(|token| token.account.is_some()) {
+        page.line(
+            Tone::Warn,
+            "passwords are those of the backup, so repeat later resets; sessions and invitation links end",
+        );
+    }
+
     let is_automatic = |thing: &&Resumed| {
         !matches!(
             thing.standing.subject,

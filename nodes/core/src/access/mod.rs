@@ -14,6 +14,8 @@
 //! public key id does.
 
 pub mod caller;
+#[doc(hidden)]
+pub mod console;
 pub mod grant;
 #[doc(hidden)]
 pub mod proxy;
@@ -69,6 +71,8 @@ pub enum Anonymous {
 struct Key {
     secret_hash: Vec<u8>,
     grant: Arc<Grant>,
+    /// It was issued at a sign-in with a password, and only the console may use it.
+    is_session: bool,
 }
 
 /// By key id.
@@ -104,6 +108,7 @@ pub struct Access {
     is_anonymous_by_default: bool,
     /// Local programs need a token for `/metrics` too.
     metrics_need_token: bool,
+    passwords: console::PasswordSettings,
     writes: Rate,
     events: Rate,
     /// Rate limits for invalid tokens, by source address.
@@ -133,6 +138,7 @@ impl Access {
             strangers: strangers.map(|environments| Arc::new(Grant::stranger(environments))),
             is_anonymous_by_default: loopback && *anonymous == Anonymous::OnLoopback,
             metrics_need_token: false,
+            passwords: console::PasswordSettings::default(),
             writes: Rate::per_second(limits.writes_per_second),
             events: Rate::per_second(limits.fact_requests_per_second),
             wrong: Mutex::new(Peers::default()),
@@ -218,7 +224,15 @@ impl Access {
     /// Loads the current tokens, keeping the last use and rate limiters of those that remain.
     pub fn publish(&self, state: &State) {
         let secrets = Vec::from_iter(state.token_secrets());
-        self.publish_records(secrets.iter().map(AsRef::as_ref));
+        // A node whose passwords are off also refuses the sessions that they have started.
+        let sessions = if self.passwords.are_on {
+            Vec::from_iter(state.session_secrets())
+        } else {
+            Vec::new()
+        };
+
+        let secrets = secrets.iter().map(|record| (&**record, false));
+        self.publish_keys(secrets.chain(sessions.iter().map(|record| (record, true))));
     }
 
     /// Changes whenever the tokens may have.
@@ -229,8 +243,13 @@ impl Access {
     }
 
     pub(crate) fn publish_records<'r>(&self, records: impl Iterator<Item = &'r TokenRecord>) {
+        self.publish_keys(records.map(|record| (record, false)));
+    }
+
+    /// Takes each secret with whether it is a session's.
+    fn publish_keys<'r>(&self, records: impl Iterator<Item = (&'r TokenRecord, bool)>) {
         let before = self.keys.load();
-        let keys = records.filter_map(|record| {
+        let keys = records.filter_map(|(record, is_session)| {
             let grant = Grant::of(record)?;
             let grant = match before.get(&record.key_id) {
                 Some(key) if key.grant.has_rights_of(&grant) && key.grant.ends_like(&grant) => {
@@ -247,6 +266,7 @@ impl Access {
                 Key {
                     secret_hash: record.secret_hash.clone(),
                     grant,
+                    is_session,
                 },
             ))
         });
@@ -303,7 +323,7 @@ impl Access {
             (None, None) => return self.stranger(rule),
         };
 
-        let Some(Key { grant, .. }) = known else {
+        let Some(Key { grant, .. }) = known.filter(|key| !key.is_session) else {
             // If the node has no tokens, as while it waits to join, ignore a presented one or a proxy's own
             // credentials.
             let admitted = if keys.is_empty() {
@@ -325,6 +345,16 @@ impl Access {
             ));
         }
 
+        self.admit_grant(rule, grant, now)
+    }
+
+    /// Authorizes the request of a caller whose secret is valid.
+    fn admit_grant(
+        &self,
+        rule: Option<&Rule>,
+        grant: &Arc<Grant>,
+        now: Now,
+    ) -> Result<Admitted, Status> {
         if let Some(rule) = rule {
             self.check(rule, grant, now)?;
         }

@@ -86,7 +86,10 @@ impl Peers {
     }
 }
 
-fn network(peer: IpAddr) -> IpAddr {
+/// The address under which a caller is counted.
+#[doc(hidden)]
+#[must_use]
+pub fn network(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) => {
             IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)))

@@ -53,7 +53,21 @@ pub fn read(text: &str) -> Option<(&str, [u8; SECRET_HASH_BYTES])> {
         .then(|| (key_id, hash(text)))
 }
 
-fn hash(text: &str) -> [u8; SECRET_HASH_BYTES] {
+/// Generates the secret of an invitation's link. Its prefix differs, so that it is never taken for a token.
+///
+/// # Errors
+/// No secure randomness is available.
+#[doc(hidden)]
+pub fn make_invitation(entropy: &dyn Entropy) -> io::Result<String> {
+    let mut bytes = [0; SECRET_BYTES];
+    entropy.fill_secret(&mut bytes)?;
+    Ok(format!("foi_{}", hex::encode(bytes)))
+}
+
+/// What the cluster stores of a secret.
+#[doc(hidden)]
+#[must_use]
+pub fn hash(text: &str) -> [u8; SECRET_HASH_BYTES] {
     Sha256::digest(text.as_bytes()).into()
 }
 

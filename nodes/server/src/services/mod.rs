@@ -8,6 +8,7 @@
 //! A service validates the request's form and limits, identifies the principal, and proposes a command. The
 //! state machine decides whether it is allowed, and its rejections are returned unchanged.
 
+pub(crate) mod account;
 pub mod administration;
 pub mod ask;
 mod audit_search;

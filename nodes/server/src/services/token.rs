@@ -24,7 +24,7 @@ use super::uses;
 /// The service.
 pub struct Tokens(pub Arc<Host>);
 
-fn id_of(name: &str) -> Result<&str, Status> {
+pub(super) fn id_of(name: &str) -> Result<&str, Status> {
     // Names are written to the log and the audit trail, even when the command is rejected.
     if featureops_text::secret::key_id(name).is_some() {
         return Err(refusal::invalid(
@@ -58,14 +58,16 @@ impl Tokens {
         reports::flush(&self.0).await;
         uses::with_uses(&self.0, &uses::coverage(&self.0), token)
     }
+}
 
-    fn new_secret(&self) -> Result<secret::Made, Status> {
-        secret::make(self.0.entropy.as_ref()).map_err(|error| {
-            Status::unavailable(format!(
-                "no entropy for a secret: {error}; nothing was written: try again"
-            ))
-        })
-    }
+pub(super) fn no_entropy(error: std::io::Error) -> Status {
+    Status::unavailable(format!(
+        "no entropy for a secret: {error}; nothing was written: try again"
+    ))
+}
+
+pub(super) fn new_secret(host: &Host) -> Result<secret::Made, Status> {
+    secret::make(host.entropy.as_ref()).map_err(no_entropy)
 }
 
 #[tonic::async_trait]
@@ -77,7 +79,7 @@ impl TokenService for Tokens {
         let (from, request) = sent(request);
         let token = definition(required(request.token, "token")?);
         let id = id_of(&token.name)?.to_owned();
-        let made = self.new_secret()?;
+        let made = new_secret(&self.0)?;
         let command = entry::Command::CreateToken(log::CreateToken {
             token: Some(token),
             secret_hash: made.hash,
@@ -140,7 +142,7 @@ impl TokenService for Tokens {
     ) -> Reply<RotateTokenResponse> {
         let (from, request) = sent(request);
         let id = id_of(&request.name)?.to_owned();
-        let made = self.new_secret()?;
+        let made = new_secret(&self.0)?;
         let command = entry::Command::CreateToken(log::CreateToken {
             token: Some(Token {
                 name: request.name,

@@ -24,6 +24,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use featureops_api::flagd::evaluation::{v1, v2};
 use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
+use featureops_core::access::console::{ConsoleCall, is_sign_in};
 use featureops_core::access::grant::Grant;
 use featureops_core::access::{self, Admitted, Now, proxy, rules};
 use featureops_core::paths::{
@@ -90,6 +91,8 @@ pub struct Front {
     certified: Option<Called>,
     /// The request being answered came through a proxy. The calls that the console makes for it inherit this.
     is_proxied: bool,
+    /// The address of the browser whose request the console is answering.
+    browser: Option<IpAddr>,
 }
 
 impl Front {
@@ -104,6 +107,7 @@ impl Front {
             peer: None,
             certified: None,
             is_proxied: false,
+            browser: None,
         }
     }
 
@@ -146,8 +150,12 @@ impl Front {
         self.host.tls.as_ref()
     }
 
-    /// Serves a gRPC request from this process, with the same authorization as one from this connection.
+    /// Serves a gRPC request of the console. It is authorized like one from this connection, and may also use a session.
     pub fn call_api(&self, mut request: Request<Body>) -> console::Reply {
+        request.extensions_mut().insert(ConsoleCall {
+            client: self.browser.or(self.peer),
+            is_proxied: self.is_proxied,
+        });
         let middleware = self.clone();
         Box::pin(async move {
             if let Err(mut refusal) = middleware.admit(&mut request, None) {
@@ -338,12 +346,15 @@ impl Front {
             monotonic_ms: self.host.clock.monotonic_ms(),
         };
 
-        let admitted = if is_proxied {
-            self.host.access.admit_proxied(uri, headers, self.peer, now)
-        } else {
-            self.host
-                .access
-                .admit(rule.as_ref(), uri, headers, self.peer, now)
+        let access = &self.host.access;
+        let as_console = |rule: Option<&rules::Rule>| {
+            request.extensions().get::<ConsoleCall>()?;
+            access.admit_console(rule, uri, headers, now)
+        };
+        let admitted = match as_console(rule.as_ref()) {
+            Some(admitted) => admitted,
+            None if is_proxied => access.admit_proxied(uri, headers, self.peer, now),
+            None => access.admit(rule.as_ref(), uri, headers, self.peer, now),
         };
 
         let grant = match admitted {
@@ -358,8 +369,8 @@ impl Front {
                 let mut response = turned_away(&status, uri.path(), headers);
                 if status.code() == tonic::Code::PermissionDenied
                     && rule.is_some_and(|rule| rule.kind() == rules::Kind::Write)
-                    && let Ok(Admitted::Granted(grant)) =
-                        self.host.access.admit(None, uri, headers, None, now)
+                    && let Ok(Admitted::Granted(grant)) = as_console(None)
+                        .unwrap_or_else(|| access.admit(None, uri, headers, None, now))
                 {
                     response.extensions_mut().insert(Denied {
                         grant,
@@ -489,7 +500,12 @@ impl Front {
             return Box::pin(self.route_json(call, request.map(axum::body::Body::new))).await;
         }
         if let Some(handler) = self.console().filter(|_| is_console(request.uri().path())) {
-            return handler(request.map(Body::new), self.clone()).await;
+            let mut front = self.clone();
+            let access = &self.host.access;
+            front.browser = self
+                .peer
+                .map(|peer| access.client_address(peer, request.headers()));
+            return handler(request.map(Body::new), front).await;
         }
         let Straight {
             own: own_service,
@@ -548,7 +564,10 @@ impl Front {
             .access
             .still_admits(grant, rule.as_ref(), self.host.log_time_ms());
 
-        if let Err(status) = admitted {
+        let is_console = request.extensions().get::<ConsoleCall>().is_some();
+        if let Err(status) = admitted
+            && !(is_console && is_sign_in(uri.path()))
+        {
             return turned_away(&status, uri.path(), request.headers());
         }
 

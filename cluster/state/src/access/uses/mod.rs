@@ -159,7 +159,10 @@ fn merge_secrets(stored: &mut StoredUses, reported: &TokenUses, token: &TokenRec
 
     let is_held = |key_id: &String| {
         let mut earlier = token.earlier_secrets.iter();
-        *key_id == token.key_id || earlier.any(|secret| secret.key_id == *key_id)
+        let mut sessions = token.account.iter().flat_map(|account| &account.sessions);
+        *key_id == token.key_id
+            || earlier.any(|secret| secret.key_id == *key_id)
+            || sessions.any(|session| session.key_id == *key_id)
     };
     let secrets = &mut stored.uses.get_or_insert_default().secrets;
     secrets.retain(|key_id, _| is_held(key_id));

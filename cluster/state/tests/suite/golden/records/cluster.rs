@@ -82,6 +82,7 @@ pub fn token() -> TokenRecord {
         author: Some(ada()),
         create_ms: 1_780_272_000_000,
         earlier_secrets: Vec::new(),
+        account: None,
     }
 }
 

@@ -1,0 +1,168 @@
+//! Checks new passwords, and hashes them with Argon2id off the request threads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
+use argon2::{Algorithm, Argon2, Params, Version};
+use featureops_cluster::environment::Compute;
+use featureops_core::refusal;
+use tokio::sync::{Semaphore, oneshot};
+use tonic::Status;
+
+pub(super) const MIN_CHARACTERS: usize = 12;
+const MAX_CHARACTERS: usize = 256;
+const MIN_DISTINCT_CHARACTERS: usize = 5;
+pub(super) const SALT_BYTES: usize = 16;
+
+/// The cost of one hash. Each hash records its own, so a later release can raise them.
+const MEMORY_KIB: u32 = 19 * 1_024;
+const PASSES: u32 = 2;
+
+const HASHES_AT_ONCE: usize = 2;
+const MAX_WAITING: usize = 32;
+
+/// Why a person cannot choose this password.
+pub(super) fn weakness(password: &str, person: &str) -> Option<String> {
+    let characters = password.chars().count();
+    if characters < MIN_CHARACTERS {
+        return Some(format!("Use at least {MIN_CHARACTERS} characters."));
+    }
+    if characters > MAX_CHARACTERS {
+        return Some(format!("Use at most {MAX_CHARACTERS} characters."));
+    }
+    if password.replace('@', ":").eq_ignore_ascii_case(person) {
+        return Some("Use something other than your name or email address.".to_owned());
+    }
+    let distinct = std::collections::BTreeSet::from_iter(password.chars());
+    (distinct.len() < MIN_DISTINCT_CHARACTERS)
+        .then(|| format!("Use at least {MIN_DISTINCT_CHARACTERS} different characters."))
+}
+
+/// The hash as a PHC string.
+pub(super) fn hash(password: &str, salt: &[u8; SALT_BYTES]) -> Option<String> {
+    let params = Params::new(MEMORY_KIB, PASSES, 1, None).ok()?;
+    let salt = SaltString::encode_b64(salt).ok()?;
+    let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+    let hash = argon2.hash_password(password.as_bytes(), &salt).ok()?;
+    Some(hash.to_string())
+}
+
+/// Whether a password has this hash. Without a hash it does the same work, so that the time does not tell who exists.
+pub(super) fn verify(password: &str, stored: Option<&str>) -> bool {
+    match stored.and_then(|stored| PasswordHash::new(stored).ok()) {
+        Some(stored) => Argon2::default()
+            .verify_password(password.as_bytes(), &stored)
+            .is_ok(),
+        None => {
+            std::hint::black_box(hash(password, &[0; SALT_BYTES]));
+            false
+        }
+    }
+}
+
+/// Bounds the hashes that run and those that wait.
+pub(super) struct Queue {
+    places: Semaphore,
+    running: Arc<Semaphore>,
+}
+
+impl Default for Queue {
+    fn default() -> Self {
+        Self {
+            places: Semaphore::new(HASHES_AT_ONCE + MAX_WAITING),
+            running: Arc::new(Semaphore::new(HASHES_AT_ONCE)),
+        }
+    }
+}
+
+impl Queue {
+    pub async fn run<T: Send + 'static>(
+        &self,
+        compute: &dyn Compute,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let Ok(_place) = self.places.try_acquire() else {
+            let message = "Too many people are signing in right now. Try again in a moment.";
+            return Err(refusal::retry_later(message, Duration::from_secs(1)));
+        };
+
+        // The work holds the permit, because it goes on when its caller hangs up.
+        let permit = Arc::clone(&self.running).acquire_owned().await;
+        let (sender, receiver) = oneshot::channel();
+        let holding_permit = move || {
+            let _permit = permit;
+            drop(sender.send(work()));
+        };
+
+        compute.run(Box::new(holding_permit)).await;
+        receiver.await.map_err(|_| failed())
+    }
+}
+
+pub(super) fn failed() -> Status {
+    Status::internal("The password could not be processed. Try again.")
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_cluster::environment::BoxFuture;
+    use futures_util::FutureExt as _;
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[test]
+    fn a_hash_is_salted_argon2id_and_fits_only_its_password() {
+        let stored = hash("correct horse", &[1; SALT_BYTES]).unwrap();
+        assert!(stored.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"));
+        assert_ne!(hash("correct horse", &[2; SALT_BYTES]).unwrap(), stored);
+        assert!(verify("correct horse", Some(&stored)));
+        assert!(!verify("correct horse ", Some(&stored)));
+        assert!(!verify("correct horse", None));
+    }
+
+    #[test]
+    fn weak_passwords_are_named() {
+        let long = "abcde".repeat(52);
+        for (password, advice) in [
+            ("ëlëvën chär", "at least 12"),
+            (long.as_str(), "at most 256"),
+            ("Ada@Example.com", "your name"),
+            ("121212121212", "different"),
+        ] {
+            let said = weakness(password, "ada:example.com").unwrap();
+            assert!(said.contains(advice), "{said}");
+        }
+        assert_eq!(weakness("twelve chars", "ada:example.com"), None);
+    }
+
+    /// Keeps its work, and never finishes.
+    #[derive(Default)]
+    struct Stalled(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+
+    impl Compute for Stalled {
+        fn run(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+            self.0.lock().push(work);
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[test]
+    fn the_queue_is_bounded_also_when_callers_hang_up() {
+        let queue = Queue::default();
+        let compute = Stalled::default();
+        let mut calls = Vec::new();
+        for _ in 0..HASHES_AT_ONCE + MAX_WAITING {
+            let mut call = Box::pin(queue.run(&compute, || ()));
+            assert!(call.as_mut().now_or_never().is_none());
+            calls.push(call);
+        }
+        let refused = queue.run(&compute, || ()).now_or_never().unwrap();
+        assert_eq!(refused.unwrap_err().code(), tonic::Code::ResourceExhausted);
+
+        drop(calls);
+        assert!(queue.run(&compute, || ()).now_or_never().is_none());
+        assert_eq!(compute.0.lock().len(), HASHES_AT_ONCE);
+    }
+}
