@@ -153,6 +153,8 @@ impl State {
         let flag = self.flags.get(&key(&record.environment, &definition.flag));
         DecisionInputs {
             frozen_position: frozen.position,
+            metric_names: Default::default(),
+            variant_names: Default::default(),
             digest: strata_digest(&strata),
             log_time_ms: frozen.log_time_ms,
             metrics: self.judged_metrics(record),
