@@ -364,6 +364,16 @@ impl Plan<'_> {
             .map(|effect| format!(" by at least {:.1}%", effect * 100.0))
             .unwrap_or_default();
         let hypothesis = format!("{change} {verb} {metric}{amount}");
+
+        // Only the goal says what a person's own change is.
+        let goal = self.request.goal.trim().trim_end_matches('.');
+        let drafted = if source == "own" && !goal.is_empty() {
+            let stop = if goal.ends_with(['?', '!']) { "" } else { "." };
+            format!("{goal}{stop} The change {verb} {metric}{amount}")
+        } else {
+            hypothesis.clone()
+        };
+
         let users = baseline
             .zip(effect)
             .and_then(|(baseline, effect)| sample_size(baseline, effect));
@@ -402,7 +412,7 @@ impl Plan<'_> {
                 default_variant: Some("off".to_owned()),
                 safe_variant: Some("off".to_owned()),
                 rules: segment.map(exclusion_rule).into_iter().collect(),
-                description: hypothesis.clone(),
+                description: drafted.clone(),
                 tags: vec![slug(&pattern, "other")],
                 purpose: Purpose::Experiment.into(),
                 ..Flag::default()
@@ -421,7 +431,7 @@ impl Plan<'_> {
                 guardrails: self.guardrails.clone(),
                 dimensions: self.observed.dimensions.clone(),
                 policy: Policy::Fixed.into(),
-                hypothesis: hypothesis.clone(),
+                hypothesis: drafted,
                 planned_units: users.unwrap_or_default() as u64,
                 ..Experiment::default()
             }),

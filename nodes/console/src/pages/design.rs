@@ -10,21 +10,26 @@ pub const TABS: [(&str, &str); 2] = [
     ("design/variations", "Variations"),
 ];
 
-pub fn show(cx: &Context) -> Page {
+pub async fn show(cx: &Context) -> Result<Page> {
+    let metrics = super::metrics::all(cx).await?;
+    let keys = metrics.iter().map(|metric| key_of(&metric.name));
+    let choices = keys.map(|key| (key, cx.metric_name(key)));
+    let choices = [("", "Best match".to_owned())].into_iter().chain(choices);
+
     let form = cx.post(html! {
-        (cx.field("goal", "Goal").example("Improve checkout conversion").required())
+        (cx.field("goal", "Goal or idea").example("Improve checkout conversion").required())
         div.fields {
-            (cx.field("metric", "Metric").example("Best match"))
+            (cx.field("metric", "Metric").select(choices))
             (cx.field("baseline", "Conversion rate today (%)").kind("number").example("From past experiments"))
             (cx.field("lift", "Smallest lift to detect (%)").kind("number").example("A typical past win"))
             (cx.field("daily_users", "New users per day").kind("number").example("From past experiments"))
         }
         div.actions { (submit("design", "Propose experiments", "primary")) }
     });
-    Page::new("Find ideas", card("", form))
+    Ok(Page::new("Find ideas", card("", form))
         .summary("Hypotheses from your segments, funnel and past results.")
         .tabs(cx.tabs(&TABS))
-        .result_last()
+        .result_last())
 }
 
 /// Whether the proposal only sizes a test, and leaves the change to the person.
@@ -55,34 +60,19 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     };
 
     let design = cx.read(request).await?;
+    let has_no_idea = design.hypotheses.iter().all(is_persons_own);
+    let typed = [("hypothesis", design.goal.as_str()), ("metric", design.metric.as_str())];
+    let offers_own = !has_no_idea && cx.may(Role::Edit);
+
     Ok(Outcome::Show(html! {
-        @if design.hypotheses.iter().all(is_persons_own) {
+        @if has_no_idea {
             (ui::banner(Tone::Neutral, "Your data suggests no change for this goal", "Ideas come from weak segments, your funnel and past results. You can still plan a test of your own idea below."))
         }
         @for idea in &design.hypotheses {
-            (card(if is_persons_own(idea) { "A test of your own idea" } else { &idea.hypothesis }, html! {
-                @if !is_persons_own(idea) {
-                    p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
-                }
-                dl.facts {
-                    (fact("Metric", cx.metric_name(idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric))))
-                    (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))
-                    (fact("Smallest lift it can find", idea.minimum_effect.map(text::lift).unwrap_or_default()))
-                    (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
-                    (fact("Days", idea.duration.map(days).unwrap_or_default()))
-                }
-                @if cx.may(Role::Edit) {
-                    (cx.post(html! {
-                        (hidden("goal", &design.goal))
-                        (hidden("reason", &idea.hypothesis))
-                        (ui::hidden_message("idea", idea))
-                        @if let Some(metric) = &design.new_metric {
-                            (ui::hidden_message("new_metric", metric))
-                        }
-                        div.actions { (submit("create", "Create flag and draft", "primary")) }
-                    }))
-                }
-            }))
+            (proposed(cx, &design, idea))
+        }
+        @if offers_own {
+            p { a href=(cx.url_with("new/experiments", &typed)) { "Test your own idea instead" } }
         }
         @if !design.notes.is_empty() {
             (card("", ui::method_notes("What these proposals rest on", &design.notes)))
@@ -90,8 +80,53 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     }))
 }
 
+fn proposed(cx: &Context, design: &v1::GoalDesign, idea: &v1::GoalHypothesis) -> Markup {
+    let is_own = is_persons_own(idea);
+    let title = if is_own { "A test of your own idea" } else { &idea.hypothesis };
+    let draft = idea.experiment.clone().unwrap_or_default();
+    let mut metric = cx.metric_name(&draft.primary_metric);
+    if design.new_metric.is_some() {
+        metric.push_str(" (new, because no metric matches)");
+    }
+
+    let form = cx.post(html! {
+        (hidden("goal", &design.goal))
+        (hidden("reason", &draft.hypothesis))
+        (ui::hidden_message("idea", idea))
+        @if let Some(metric) = &design.new_metric {
+            (ui::hidden_message("new_metric", metric))
+        }
+        @if is_own {
+            (cx.field("own_words", "Your idea").initial(&draft.hypothesis).hint("The draft keeps this as its hypothesis.").required())
+        }
+        div.actions { (submit("create", "Create flag and draft", "primary")) }
+    });
+
+    card(title, html! {
+        @if !is_own {
+            p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
+        }
+        dl.facts {
+            (fact("Metric", metric))
+            (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))
+            (fact("Smallest lift it can find", idea.minimum_effect.map(text::lift).unwrap_or_default()))
+            (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
+            (fact("Days", idea.duration.map(days).unwrap_or_default()))
+        }
+        @if cx.may(Role::Edit) {
+            (form)
+        }
+    })
+}
+
 async fn create(cx: &Context) -> Result<Outcome> {
-    let idea: v1::GoalHypothesis = cx.form.message("idea")?;
+    let mut idea: v1::GoalHypothesis = cx.form.message("idea")?;
+    let own_words = cx.form.text("own_words");
+    if !own_words.is_empty() {
+        idea.flag.get_or_insert_default().description.clone_from(&own_words);
+        idea.experiment.get_or_insert_default().hypothesis = own_words;
+    }
+
     let metric: v1::Metric = cx.form.message("new_metric")?;
     let existing = v1::GetMetricRequest {
         name: metric.name.clone(),

@@ -84,7 +84,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["settings", "history"] => history::show(cx).boxed(),
         ["cluster"] => cluster::show(cx).boxed(),
         ["decisions", _] => decisions::show(cx).boxed(),
-        ["design"] => ready(Ok(design::show(cx))).boxed(),
+        ["design"] => design::show(cx).boxed(),
         ["design", "variations"] => ready(Ok(variations::show(cx))).boxed(),
         ["experiments"] => experiments::list::show(cx).boxed(),
         ["experiments", _]
