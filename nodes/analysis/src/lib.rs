@@ -3,6 +3,8 @@
 pub mod balance;
 pub mod compare;
 #[doc(hidden)]
+pub mod confirm;
+#[doc(hidden)]
 pub mod directions;
 pub mod discover;
 mod error;

@@ -65,7 +65,7 @@
 
   /** @param {HTMLElement} element */
   function drawChart(element) {
-    /** @type {{times: number[], lines: {name: string, values: (number | null)[]}[], band: (number[] | null)[], unit: string, suffix: string}} */
+    /** @type {{times: number[], lines: {name: string, values: (number | null)[], dashed: number | null}[], band: (number[] | null)[], unit: string, suffix: string}} */
     const { times, lines, band, unit, suffix } = JSON.parse(element.dataset.chart ?? "");
     const [shares, isLift] = [unit === "share", unit === "lift"];
     const numbers = new Intl.NumberFormat(
@@ -76,15 +76,16 @@
     );
     const format = (/** @type {number} */ value) => numbers.format(value) + (suffix && unit === "number" ? ` ${suffix}` : "");
     // A lift has no line for control, which has the first colour.
-    const colourOf = (/** @type {number} */ index) => colour(`series-${(index + Number(isLift)) % COLOURS}`);
+    const colourOf = (/** @type {number} */ index) => colour(`series-${lines[index]?.dashed ?? (index + Number(isLift)) % COLOURS}`);
     const ends = band.length > 0 ? [1, 0].map((end) => band.map((interval) => interval?.[end] ?? null)) : [];
     const largest = Math.max(0.01, ...lines.flatMap((line) => line.values.map((value) => Math.abs(value ?? 0))));
     const axis = { stroke: colour(""), font: "11px Inter, system-ui, sans-serif", ticks: { show: false } };
     /** @type {uPlot.Series[]} */
-    const series = lines.map(({ name, values }, index) => ({
+    const series = lines.map(({ name, values, dashed }, index) => ({
       label: name,
       stroke: colourOf(index),
       width: 2,
+      ...(dashed !== null && { dash: [6, 4] }),
       spanGaps: true,
       points: { show: isLift || times.length < 3, size: 6 },
       ...(shares && { paths: uPlot.paths.stepped?.({ align: 1 }) }),

@@ -291,6 +291,7 @@ impl Context {
         let label = match collection {
             "flags" => self.flag_name(name),
             "metrics" => self.metric_name(key_of(name)),
+            "experiments" | "campaigns" => self.title(name),
             _ => key_of(name).to_owned(),
         };
         html! {

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use featureops_proto::v1;
 use featureops_text::format::key_of;
-use prost_types::value::Kind;
+pub use featureops_text::internal::variant::{is_generated, of_value};
 
 use crate::Result;
 use crate::context::Context;
@@ -13,8 +13,8 @@ use crate::ui::text;
 
 /// A page reads this many flags for their names. Further ones show their keys.
 const FLAGS_MAX: usize = 30;
-/// A longer text is cut where it names a variant.
-const VARIANT_CHARACTERS_MAX: usize = 60;
+/// What stands between the words of a key.
+const SEPARATORS: [char; 2] = ['-', '_'];
 
 /// The names that one request has read so far. Whatever it has not read shows its key.
 #[derive(Default)]
@@ -36,6 +36,25 @@ struct MetricLabel {
 impl Names {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The title of an experiment or a campaign: `cta-round-2` is `Checkout button round 2` if that is the name of the flag `cta`.
+    pub fn title(&self, key: &str) -> String {
+        let known = self.known();
+        let named = known.flags.iter().filter(|(flag, name)| flag != name);
+        let mut prefixed = named.filter_map(|(flag, name)| {
+            let rest = key.strip_prefix(flag.as_str())?;
+            (rest.is_empty() || rest.starts_with(SEPARATORS)).then_some((name.as_str(), rest))
+        });
+
+        // Keys are sorted, so the last prefix is the longest.
+        let (flag, rest) = prefixed.next_back().unwrap_or(("", key));
+        let words = text::sentence(format!("{flag}{}", rest.replace(SEPARATORS, " ")).trim());
+        if words.is_empty() {
+            key.to_owned()
+        } else {
+            words
+        }
     }
 
     pub fn variant(&self, key: &str) -> String {
@@ -93,33 +112,6 @@ pub fn of_flag(flag: &v1::Flag) -> &str {
         key_of(&flag.name)
     } else {
         &flag.display_name
-    }
-}
-
-/// Whether featureops made up the variant's key, as with `urgency-b82658`.
-pub fn is_generated(variant: &str) -> bool {
-    variant.rsplit_once('-').is_some_and(|(_, hash)| {
-        hash.len() == 6
-            && hash
-                .bytes()
-                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-    })
-}
-
-/// A variant's value as its name, such as `“Buy now”`. `None` for an image or a layout.
-pub fn of_value(value: &prost_types::Value) -> Option<String> {
-    match value.kind.as_ref()? {
-        Kind::StringValue(words) if words.is_empty() || words.starts_with("data:") => None,
-        Kind::StringValue(words) if words.chars().count() > VARIANT_CHARACTERS_MAX => {
-            let start: String = words.chars().take(VARIANT_CHARACTERS_MAX).collect();
-            let whole_words = start
-                .rsplit_once(' ')
-                .map_or(start.as_str(), |(before, _)| before);
-            Some(format!("“{whole_words} …”"))
-        }
-        Kind::StringValue(words) => Some(format!("“{words}”")),
-        Kind::NumberValue(_) => Some(text::value_text(value)),
-        _ => None,
     }
 }
 
@@ -223,6 +215,11 @@ impl Context {
             .to_owned()
     }
 
+    /// The title of an experiment or a campaign, given by key or by full name.
+    pub fn title(&self, name: &str) -> String {
+        self.names.title(key_of(name))
+    }
+
     pub fn variant_name(&self, variant: &str) -> String {
         self.names.variant(variant)
     }
@@ -268,6 +265,31 @@ mod tests {
                 "Revenue (net)",
                 "orders",
                 "Refund rate"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_title_starts_with_the_name_of_its_flag() {
+        let names = Names::default();
+        let flags = [
+            ("cta", "Buy button"),
+            ("cta-ios", "App button"),
+            ("cart", "cart"),
+        ];
+        names.known().flags = flags
+            .map(|(key, name)| (key.to_owned(), name.to_owned()))
+            .into();
+
+        let keys = ["cta-round-2", "cta-ios-test", "ctas", "cart_test", "--"];
+        assert_eq!(
+            keys.map(|key| names.title(key)),
+            [
+                "Buy button round 2",
+                "App button test",
+                "Ctas",
+                "Cart test",
+                "--"
             ]
         );
     }

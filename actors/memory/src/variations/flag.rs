@@ -89,7 +89,9 @@ pub fn configure(
         if value.encoded_len() <= MAX_INLINE_BYTES {
             flag.variants.entry(variant.clone()).or_insert(value);
         } else {
-            set.notes.push(format!("{variant} is too large for a flag. Save it with --images, host it, and add its URL as a variant."));
+            set.notes.push(format!(
+                "{variant} is too large for a flag. Host the image, and add its URL as a variant."
+            ));
         }
     }
 

@@ -111,7 +111,7 @@ pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<()
 
     require(
         (1..=16).contains(&brief.factors.len()),
-        "name 1 to 16 layout parameters, such as --factor columns=1,2,3",
+        "a layout needs 1 to 16 parameters to vary, such as its number of columns",
     )?;
 
     for (name, levels) in &brief.factors {

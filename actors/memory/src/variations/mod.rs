@@ -255,7 +255,10 @@ pub fn generate(
         && from_model.is_empty()
         && variations.len() < brief.count as usize
     {
-        notes.push("Templates only rephrase English calls to action. Other texts need a language model; set llm.model.".to_owned());
+        notes.push(
+            "Templates only rephrase English calls to action. Other texts need a language model."
+                .to_owned(),
+        );
     }
 
     notes.extend(memory.history_note());

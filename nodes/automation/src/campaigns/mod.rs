@@ -11,6 +11,7 @@ use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::{Campaign, CampaignRound, DecisionDigest, DecisionInputs};
 use featureops_state::State;
 use featureops_state::campaigns::{check_variant, open_round};
+use featureops_text::internal::variant::with_texts;
 
 use crate::insights::{attention, under_way};
 
@@ -83,6 +84,9 @@ pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> 
         Step::Propose(_) if needs_variants && stored.no_generation => {
             "it has no variant left to test. Add more of your own".to_owned()
         }
+        Step::Propose(_) if needs_variants && !stored.rounds.is_empty() => {
+            "looking for new variants to test. You can add your own".to_owned()
+        }
         Step::Propose(plan) => {
             format!(
                 "looking for variants that it has not tested recently, because {}",
@@ -94,7 +98,7 @@ pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> 
     };
 
     let mut campaign = Campaign {
-        status,
+        status: with_texts(&status, stored),
         needs_variants,
         ..situation.campaign
     };

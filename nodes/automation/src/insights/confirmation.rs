@@ -1,40 +1,11 @@
 //! The command that starts a confirming test for a segment that stands out.
 
+use featureops_analysis::confirm::conditions_of;
 use featureops_proto::internal::PRODUCTION;
-use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::experiment_result::Reading;
-use featureops_proto::v1::{Condition, Experiment, ExperimentResult};
+use featureops_proto::v1::{Experiment, ExperimentResult};
 use featureops_proto::{Collection, Name};
 use featureops_text::rule::describe_clause;
-use prost_types::Value;
-
-/// The value as a rule has it: dimensions keep numbers and truth as text.
-pub(super) fn literal(value: &str) -> Value {
-    let number = value.parse::<f64>().ok();
-    let number = number.filter(|number| number.is_finite() && number.to_string() == value);
-    match (number, value) {
-        (Some(number), _) => number.into(),
-        (None, "true" | "false") => (value == "true").into(),
-        _ => value.into(),
-    }
-}
-
-/// The sample does not say whether `5` was sent as a number or as text, so the condition takes both.
-fn condition((attribute, value): (&String, &String)) -> Condition {
-    let text = Value::from(value.as_str());
-    let typed = literal(value);
-    let (operator, values) = match value.as_str() {
-        "" => (Operator::NotExists, Vec::new()),
-        _ if text == typed => (Operator::Equals, vec![text]),
-        _ => (Operator::In, vec![typed, text]),
-    };
-    Condition {
-        attribute: attribute.clone(),
-        operator: operator.into(),
-        values,
-        options: None,
-    }
-}
 
 /// One word for a POSIX shell, whatever the text.
 fn quoted(text: &str) -> String {
@@ -86,7 +57,7 @@ pub(super) fn advise(result: &mut ExperimentResult, experiment: &Experiment) {
         .iter_mut()
         .filter(|segment| is_testable(&segment.variant))
     {
-        let conditions: Vec<Condition> = segment.attributes.iter().map(condition).collect();
+        let conditions = conditions_of(segment);
         segment.command = format!(
             "featureops experiment run {} --confirm {} --variant={} --for={}{environment}",
             quoted(&experiment.flag),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_analysis::confirm::literal;
 use featureops_analysis::discover::{TOLD_MAX, message_of, nothing_searched, search_pair};
 use featureops_analysis::live::Question;
 use featureops_decision::analysis::balance::equal_shares;
@@ -19,7 +20,6 @@ use featureops_state::{ExperimentView, State};
 use featureops_text::format::value_text;
 use featureops_text::rule::describe_rule;
 
-use super::confirmation::literal;
 use super::result_users::{ResultUsers, are_in_history};
 use super::traffic::Traffic;
 use crate::Automation;

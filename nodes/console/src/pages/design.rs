@@ -61,7 +61,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
     let design = cx.read(request).await?;
     let has_no_idea = design.hypotheses.iter().all(is_persons_own);
-    let typed = [("hypothesis", design.goal.as_str()), ("metric", design.metric.as_str())];
+    let typed = [
+        ("hypothesis", design.goal.as_str()),
+        ("metric", design.metric.as_str()),
+    ];
     let offers_own = !has_no_idea && cx.may(Role::Edit);
 
     Ok(Outcome::Show(html! {
@@ -82,7 +85,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
 fn proposed(cx: &Context, design: &v1::GoalDesign, idea: &v1::GoalHypothesis) -> Markup {
     let is_own = is_persons_own(idea);
-    let title = if is_own { "A test of your own idea" } else { &idea.hypothesis };
+    let title = if is_own {
+        "A test of your own idea"
+    } else {
+        &idea.hypothesis
+    };
     let draft = idea.experiment.clone().unwrap_or_default();
     let mut metric = cx.metric_name(&draft.primary_metric);
     if design.new_metric.is_some() {
@@ -102,28 +109,34 @@ fn proposed(cx: &Context, design: &v1::GoalDesign, idea: &v1::GoalHypothesis) ->
         div.actions { (submit("create", "Create flag and draft", "primary")) }
     });
 
-    card(title, html! {
-        @if !is_own {
-            p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
-        }
-        dl.facts {
-            (fact("Metric", metric))
-            (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))
-            (fact("Smallest lift it can find", idea.minimum_effect.map(text::lift).unwrap_or_default()))
-            (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
-            (fact("Days", idea.duration.map(days).unwrap_or_default()))
-        }
-        @if cx.may(Role::Edit) {
-            (form)
-        }
-    })
+    card(
+        title,
+        html! {
+            @if !is_own {
+                p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
+            }
+            dl.facts {
+                (fact("Metric", metric))
+                (fact("Such ideas win clearly in", idea.probability_of_success.map(text::probability).unwrap_or_default()))
+                (fact("Smallest lift it can find", idea.minimum_effect.map(text::lift).unwrap_or_default()))
+                (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
+                (fact("Days", idea.duration.map(days).unwrap_or_default()))
+            }
+            @if cx.may(Role::Edit) {
+                (form)
+            }
+        },
+    )
 }
 
 async fn create(cx: &Context) -> Result<Outcome> {
     let mut idea: v1::GoalHypothesis = cx.form.message("idea")?;
     let own_words = cx.form.text("own_words");
     if !own_words.is_empty() {
-        idea.flag.get_or_insert_default().description.clone_from(&own_words);
+        idea.flag
+            .get_or_insert_default()
+            .description
+            .clone_from(&own_words);
         idea.experiment.get_or_insert_default().hypothesis = own_words;
     }
 

@@ -267,18 +267,15 @@ pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -
         for (name, points) in [
             ("Control", points(&trend.points, |point| point.expected)),
             (variant, points(&trend.points, |point| point.value)),
-            (
-                "Limit",
-                [&trend.forecast, &trend.points]
-                    .map(|all| points(all, |point| point.limit))
-                    .concat(),
-            ),
-            ("Forecast", points(&trend.forecast, |point| point.value)),
         ] {
             if !points.is_empty() {
                 lines.line(name, points);
             }
         }
+
+        let limits = [&trend.forecast, &trend.points].map(|all| points(all, |point| point.limit));
+        lines.limit(limits.concat());
+        lines.forecast(points(&trend.forecast, |point| point.value));
 
         lines.card(
             &format!("{}{detail}", rule_name(cx, &rule)),

@@ -40,8 +40,8 @@ fn experiment_link(cx: &Context, outcome: &v1::ExperimentOutcome) -> Markup {
     };
     html! {
         a href=(cx.url_of("experiments", &experiment.name)) {
-            strong { (entry.id) }
-            small { "Experiment" }
+            strong { (cx.title(&entry.id)) }
+            small { "Experiment " (entry.id) }
             (experiments::status(&experiment))
         }
     }

@@ -2,18 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 use serde_json::json;
 
 use super::{Tone, text};
 
 /// The style sheet defines this many series colours.
 const COLOURS: usize = 8;
+/// The series colour of a limit. It is amber, because green would read as a goal.
+const LIMIT_COLOUR: usize = 3;
+
+struct Line {
+    name: String,
+    points: BTreeMap<i64, f64>,
+    /// The series colour of a line that was not measured. Such a line is dashed.
+    dashed: Option<usize>,
+}
 
 /// Named lines over Unix seconds.
 #[derive(Default)]
 pub struct Chart {
-    lines: Vec<(String, BTreeMap<i64, f64>)>,
+    lines: Vec<Line>,
     /// An interval around one of the lines.
     band: BTreeMap<i64, [f64; 2]>,
     unit: Unit,
@@ -52,15 +61,39 @@ impl Chart {
     }
 
     pub fn line(&mut self, name: &str, points: impl IntoIterator<Item = (i64, f64)>) {
-        self.lines
-            .push((name.to_owned(), points.into_iter().collect()));
+        self.lines.push(Line {
+            name: name.to_owned(),
+            points: points.into_iter().collect(),
+            dashed: None,
+        });
+    }
+
+    /// What the lines must not cross. Add it after them.
+    pub fn limit(&mut self, points: Vec<(i64, f64)>) {
+        self.dashed("Limit", LIMIT_COLOUR, points);
+    }
+
+    /// Continues the last measured line, in its colour.
+    pub fn forecast(&mut self, points: Vec<(i64, f64)>) {
+        let measured = self.lines.iter().rposition(|line| line.dashed.is_none());
+        self.dashed("Forecast", measured.unwrap_or_default(), points);
+    }
+
+    fn dashed(&mut self, name: &str, colour: usize, points: Vec<(i64, f64)>) {
+        if !points.is_empty() {
+            self.lines.push(Line {
+                name: name.to_owned(),
+                points: points.into_iter().collect(),
+                dashed: Some(colour),
+            });
+        }
     }
 
     pub fn card(&self, title: &str, otherwise: &str) -> Markup {
         let times: BTreeSet<i64> = self
             .lines
             .iter()
-            .flat_map(|(_, points)| points.keys().copied())
+            .flat_map(|line| line.points.keys().copied())
             .collect();
 
         if times.is_empty() {
@@ -76,7 +109,7 @@ impl Chart {
         let lines: Vec<_> = self
             .lines
             .iter()
-            .map(|(name, points)| json!({ "name": name, "values": values(points) }))
+            .map(|line| json!({ "name": line.name, "values": values(&line.points), "dashed": line.dashed }))
             .collect();
 
         let format = |value: f64| match self.unit {
@@ -94,7 +127,7 @@ impl Chart {
         let latest: Vec<String> = self
             .lines
             .iter()
-            .filter_map(|(name, points)| {
+            .filter_map(|Line { name, points, .. }| {
                 Some(format!("{name} {}", format(*points.last_key_value()?.1)))
             })
             .collect();
@@ -136,42 +169,90 @@ pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> M
     }
 }
 
-/// The axis of relative intervals. It ends at a round lift of at most 100%, so that one wide interval leaves the others legible.
-pub struct LiftAxis {
-    pub scale: f64,
-    is_clipped: bool,
+/// The axis that the intervals of one table share. It ends at a round number.
+pub struct Axis {
+    scale: f64,
+    /// From left to right. Those halfway to the ends may be empty.
+    labels: [String; 5],
 }
 
-impl LiftAxis {
-    pub fn new(values: impl IntoIterator<Item = f64>) -> Self {
+impl Axis {
+    /// For relative changes. It ends at 100% at most, so that one wide interval leaves the others legible.
+    pub fn of_lifts(values: impl IntoIterator<Item = f64>) -> Self {
         let largest = scale(values);
-        let end = [0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0]
-            .into_iter()
-            .find(|end| largest <= *end);
-        Self {
-            scale: end.unwrap_or(1.0),
-            is_clipped: end.is_none(),
-        }
+        let scale = round_up(largest).clamp(0.01, 1.0);
+        let half = text::percent(scale / 2.0);
+        let end = text::percent(scale);
+        let beyond = if largest > scale { "≥ " } else { "" };
+
+        let labels = [
+            format!("-{end}"),
+            format!("-{half}"),
+            "0".to_owned(),
+            format!("+{half}"),
+            format!("{beyond}+{end}"),
+        ];
+        Self { scale, labels }
     }
 
-    pub fn labels(&self) -> Markup {
-        let half = text::percent(self.scale / 2.0);
-        let end = text::percent(self.scale);
+    /// For absolute differences, whose units leave room only for the ends.
+    pub fn of_differences(
+        values: impl IntoIterator<Item = f64>,
+        format: impl Fn(f64) -> String,
+    ) -> Self {
+        let scale = round_up(scale(values));
+        let labels = [
+            format(-scale),
+            String::new(),
+            "0".to_owned(),
+            String::new(),
+            format(scale),
+        ];
+        Self { scale, labels }
+    }
+
+    /// An interval. A phone shows no table headings, so there it has the ends of the axis below it.
+    pub fn bar(&self, bounds: [f64; 3], tone: Tone) -> Markup {
+        let bar = interval(bounds, self.scale, tone);
+        let [lowest, _, zero, _, highest] = &self.labels;
         html! {
-            div.axis aria-hidden="true" {
-                span { "-" (end) }
-                span { "-" (half) }
-                span { "0" }
-                span { "+" (half) }
-                span {
-                    @if self.is_clipped {
-                        "≥ "
-                    }
-                    "+" (end)
+            @if !bar.0.is_empty() {
+                div {
+                    (bar)
+                    div.axis-ends aria-hidden="true" { span { (lowest) } span { (zero) } span { (highest) } }
                 }
             }
         }
     }
+
+    /// A table of bars, with the axis below the heading `bars`. Without rows, `otherwise` is shown.
+    pub fn table(
+        &self,
+        headings: &[&str],
+        bars: &str,
+        rows: impl IntoIterator<Item = Vec<Markup>>,
+        otherwise: impl Render,
+    ) -> Markup {
+        let rows: Vec<_> = rows.into_iter().collect();
+        if rows.is_empty() {
+            return super::table(headings, rows, otherwise);
+        }
+        let labels = html! {
+            div.axis aria-hidden="true" {
+                @for label in &self.labels {
+                    span { (label) }
+                }
+            }
+        };
+        super::grid(headings, &rows, Some((bars, &labels)))
+    }
+}
+
+/// The next number that is 1, 2 or 5 times a power of ten.
+fn round_up(value: f64) -> f64 {
+    let power = (-9..=15).map(|exponent| 10_f64.powi(exponent));
+    let mut ends = power.flat_map(|power| [power, 2.0 * power, 5.0 * power]);
+    ends.find(|end| value <= *end).unwrap_or(value)
 }
 
 /// The axis that fits all finite values.

@@ -71,6 +71,11 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
         return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
     }
 
+    if matches!(operation, Operation::CreateCampaign(create) if create.require_variants) {
+        let what = "a change request that refuses a campaign without variants needs";
+        caller.host.require_level(levels::ADDED_IDEAS, what)?;
+    }
+
     let is_new = matches!(
         operation,
         Operation::ResumeCampaign(_)

@@ -18,4 +18,5 @@ pub mod rule_text;
 pub mod serving;
 pub mod sheet;
 pub mod uplift;
+pub mod variant;
 pub mod zone;

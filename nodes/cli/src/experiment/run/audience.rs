@@ -1,12 +1,11 @@
 //! The part of `experiment run` that narrows a test: to some users, to some variants, or to confirm an earlier finding.
 
-use featureops_analysis::run;
+use featureops_analysis::confirm;
 use featureops_proto::Collection::Segments;
-use featureops_proto::v1::{Experiment, Segment, SegmentClause};
+use featureops_proto::v1::{Experiment, Segment};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::{Session, progress};
 use featureops_text::format::key_of;
-use featureops_text::rule::describe_clause;
 
 /// The segment of the users who meet these conditions, and whether it must be created.
 pub async fn segment(session: &Session, conditions: &str) -> Result<(Segment, bool), Failure> {
@@ -17,27 +16,12 @@ pub async fn segment(session: &Session, conditions: &str) -> Result<(Segment, bo
         ));
     }
 
-    let stem = run::stem_of(&describe_clause(&conditions));
-    let clauses = vec![SegmentClause { conditions }];
     let known = crate::segment::fetch_all(session).await?.segments;
-    if let Some(same) = known
-        .iter()
-        .find(|segment| segment.clauses == clauses && segment.unit_count == 0)
-    {
-        return Ok((same.clone(), false));
+    let (mut segment, is_new) = confirm::audience(conditions, &known);
+    if is_new {
+        segment.name = session.name(Segments, &segment.name)?;
     }
-
-    let key = run::free_key(&stem, |key| {
-        known.iter().any(|segment| key_of(&segment.name) == key)
-    });
-    Ok((
-        Segment {
-            name: session.name(Segments, &key)?,
-            clauses,
-            ..Segment::default()
-        },
-        true,
-    ))
+    Ok((segment, is_new))
 }
 
 /// Makes the segment the audience. It takes the place of a repeated test's audience, and may reach users outside that.

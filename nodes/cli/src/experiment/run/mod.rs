@@ -316,12 +316,13 @@ fn definition(
             .as_ref()
             .unwrap_or(&earlier.unit_attribute)
             .clone(),
-        audience: earlier.audience.clone(),
-        covariates: earlier.covariates.clone(),
         excluded_segments: super::definition::given(&args.exclude_segment)
             .unwrap_or_else(|| earlier.excluded_segments.clone()),
         hypothesis: args.hypothesis.clone().unwrap_or_default(),
-        ..run::definition(name, flag, args.autopilot)
+        ..featureops_analysis::confirm::repeated(
+            &earlier,
+            run::definition(name, flag, args.autopilot),
+        )
     }
 }
 

@@ -216,7 +216,7 @@ async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
     })
 }
 
-async fn free_key(cx: &Context, flag: &v1::Flag) -> Result<String> {
+pub(super) async fn free_key(cx: &Context, flag: &v1::Flag) -> Result<String> {
     let stem = run::experiment_stem(flag);
     for key in
         std::iter::once(stem.clone()).chain((2..KEYS_MAX).map(|number| format!("{stem}-{number}")))
@@ -250,6 +250,7 @@ pub async fn show_edit(cx: &Context) -> Result<Page> {
         })
         .await?;
 
+    cx.remember_names(&flag);
     let form = cx.post(html! {
         button hidden name="action" value="check" formnovalidate {}
         (hidden("etag", cx.form.get("etag").filter(|_| cx.posted).unwrap_or(&draft.etag)))
@@ -265,12 +266,12 @@ pub async fn show_edit(cx: &Context) -> Result<Page> {
     });
 
     Ok(Page::new(
-        &format!("Edit {}", cx.key()),
+        &format!("Edit {}", cx.title(cx.key())),
         html! { div.editor.narrow { (form) } },
     )
     .summary(format!(
         "A draft on the flag {}. Settings that this form does not show stay as they are.",
-        draft.flag
+        names::of_flag(&flag)
     )))
 }
 
@@ -289,12 +290,14 @@ async fn stored_draft(cx: &Context) -> Result<v1::Experiment> {
     Ok(draft)
 }
 
-/// Links back to this page with the `flag` parameter set.
+/// Links back to this page with the `flag` parameter set. A metric and a hypothesis from the address are kept.
 pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     let found = flags::list::matches(cx).await?;
+    let [metric, hypothesis] = ["metric", "hypothesis"].map(|name| (name, cx.form.raw(name)));
+    let kept = html! { (hidden(metric.0, metric.1)) (hidden(hypothesis.0, hypothesis.1)) };
     let rows = found.flags.iter().map(|flag| {
         let link = html! {
-            a.key href=(cx.url_with(&cx.path, &[("flag", key_of(&flag.name))])) { (names::of_flag(flag)) }
+            a.key href=(cx.url_with(&cx.path, &[("flag", key_of(&flag.name)), metric, hypothesis])) { (names::of_flag(flag)) }
         };
         row![ui::titled(link, &flag.description), ui::first(flag.variants.keys(), 6, |name| html! {
             span.tag { (names::of_variant(flag, name)) } " "
@@ -302,7 +305,7 @@ pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     });
     let empty = ui::empty("No flags found", create_button(cx, "flags", "Create flag"));
     Ok(html! {
-        (cx.search("Search flags"))
+        (cx.search_with("Search flags", kept))
         (card("", table(&["Flag", "Variants"], rows, empty)))
         (cx.pager(&found.next_page_token))
     })
@@ -401,7 +404,20 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         return cx.done_at(&path, "Draft created");
     }
 
-    if let Some(obstacle) = run::obstacle(&flag) {
+    let operations = starting(cx, &flag, metric, &experiment).await?;
+    Change::new(cx, operations)?
+        .submit(cx, &path, "The experiment is running")
+        .await
+}
+
+/// The operations that create and start an experiment, with the environment's default guardrails.
+pub(super) async fn starting(
+    cx: &Context,
+    flag: &v1::Flag,
+    new_metric: Option<v1::Metric>,
+    experiment: &v1::Experiment,
+) -> Result<Vec<Operation>> {
+    if let Some(obstacle) = run::obstacle(flag) {
         return Err(Status::failed_precondition(format!(
             "The flag {}. {}",
             obstacle.problem(),
@@ -421,10 +437,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .unwrap_or_default(),
     );
 
-    let operations = run::operations(&flag, metric, &experiment, guardrails, optimizes(cx));
-    Change::new(cx, operations)?
-        .submit(cx, &path, "The experiment is running")
-        .await
+    Ok(run::operations(
+        flag,
+        new_metric,
+        experiment,
+        guardrails,
+        optimizes(cx),
+    ))
 }
 
 pub async fn save(cx: &Context) -> Result<Outcome> {

@@ -83,7 +83,7 @@ pub fn small_chart(result: &v1::ExperimentResult) -> Markup {
         @if let Some(cell) = cell.filter(|cell| cell.lift.is_some()) {
             @let tone = Tone::from(cell.reading());
             div.small-chart {
-                (chart::interval(bounds(cell), chart::scale(bounds(cell)), tone))
+                (chart::Axis::of_lifts(bounds(cell)).bar(bounds(cell), tone))
                 div.figure.(tone) {
                     strong { (text::lift(cell.lift())) }
                     small { (format::interval_text(cell.lift_lower, cell.lift_upper)) }
@@ -217,7 +217,7 @@ fn bounds(cell: &v1::MetricCell) -> [f64; 3] {
 
 /// One row for each metric and treatment: the primary metric first, then those that are harmed.
 pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
-    let axis = chart::LiftAxis::new(all.iter().flat_map(|metric| &metric.cells).flat_map(bounds));
+    let axis = chart::Axis::of_lifts(all.iter().flat_map(|metric| &metric.cells).flat_map(bounds));
     let on_demand = |shown: &str, detail: &str| {
         html! {
             span title=(detail) { (shown) }
@@ -275,7 +275,7 @@ pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
                 value(control_cell, &control),
                 value(cell, &row),
                 html! { div.figure.(tone) { strong { (on_demand(&row.lift, &row.interval)) } } },
-                chart::interval(bounds(cell), axis.scale, tone),
+                axis.bar(bounds(cell), tone),
                 html! {
                     (ui::reading(row.reading))
                     small.detail { "p-value " (row.p_value) }
@@ -306,11 +306,7 @@ pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
     ];
     headings.splice(1..1, (variants.len() > 2).then_some("Variant"));
     html! {
-        @if rows.is_empty() {
-            (ui::empty("No results yet", "They appear once users have seen the flag."))
-        } @else {
-            (ui::grid(&headings, &rows, Some((INTERVAL, &axis.labels()))))
-        }
+        (axis.table(&headings, INTERVAL, rows, ui::empty("No results yet", "They appear once users have seen the flag.")))
         @for metric in all.iter().filter(|metric| !metric.unavailable.is_empty()) {
             p { strong { (names.metric(format::metric_key(metric))) } ": " (ui::prose(&metric.unavailable)) }
         }

@@ -92,7 +92,7 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
             (cx.field("metric", "Metric").select([key].into_iter().chain(keys.filter(|other| *other != key)).filter(|key| !key.is_empty()).map(|key| (key, cx.metric_name(key)))))
             (cx.field("by", "Break down by").initial(by).list("attributes").example("country"))
             @if !others.is_empty() {
-                (cx.field("experiment", "Or by another experiment").select([("", "None")].into_iter().chain(others.iter().map(|key| (*key, *key)))))
+                (cx.field("experiment", "Or by another experiment").select([("", "None".to_owned())].into_iter().chain(others.iter().map(|key| (*key, cx.title(key))))))
             }
             div.actions.beside-fields { button { "Show" } }
         }
@@ -190,7 +190,7 @@ fn rows(
             cx.amount(key_of(&metric.name), value)
         }
     };
-    let axis = chart::LiftAxis::new(rows.iter().flat_map(lift));
+    let axis = chart::Axis::of_lifts(rows.iter().flat_map(lift));
     let cells = rows.iter().take(ROWS_MAX).map(|row| {
         let conversions = html! {
             @if is_rate {
@@ -208,7 +208,7 @@ fn rows(
             text::count(row.users.into()),
             ui::titled(format(row.mean.unwrap_or(f64::NAN)), conversions),
             change,
-            chart::interval(lift(row), axis.scale, Tone::Info)
+            axis.bar(lift(row), Tone::Info)
         ]
     });
 
@@ -222,11 +222,7 @@ fn rows(
     ];
 
     html! {
-        @if rows.is_empty() {
-            (ui::empty("Waiting for users", "The history holds no user who matches."))
-        } @else {
-            (ui::grid(&headings, &cells.collect::<Vec<_>>(), Some(("95% interval", &axis.labels()))))
-        }
+        (axis.table(&headings, "95% interval", cells, ui::empty("Waiting for users", "The history holds no user who matches.")))
         @if rows.len() > ROWS_MAX {
             p.muted {
                 (text::plural((rows.len() - ROWS_MAX) as u64, "more row"))

@@ -3,6 +3,7 @@
 mod adjust;
 mod advanced;
 pub mod conclusion;
+mod confirm;
 pub mod create;
 pub mod effects;
 pub mod explore;
@@ -57,7 +58,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             is_live = uplift::is_training(&model);
             html! {
                 (breakdown)
-                (segments::show(cx, &analysis, &difference))
+                (segments::show(cx, &experiment, &analysis, &difference))
                 (uplift::show(cx, &experiment, &model, &difference))
             }
         }
@@ -83,6 +84,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
     let summary = html! {
+        (ui::chip(cx.key())) " "
         @if !experiment.hypothesis.is_empty() {
             (experiment.hypothesis) " · "
         }
@@ -115,7 +117,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         Vec::new()
     };
 
-    let page = Page::new(cx.key(), content)
+    let page = Page::new(&cx.title(cx.key()), content)
         .status(exact_status(cx, &experiment).await?)
         .summary(summary)
         .tabs(html! {
@@ -226,6 +228,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         }
         "weights" | "layer" => traffic::act(cx).await,
         "close" | "add-metric" | "exclude" => adjust::act(cx).await,
+        "confirm" => confirm::start(cx).await,
         "conclude" => conclusion::save(cx).await,
         "train" => uplift::train(cx).await,
         "target" => uplift::target(cx).await,

@@ -19,7 +19,8 @@ pub fn show(
         return html! {};
     }
 
-    let scale = chart::scale(status.lifts.iter().flat_map(|lift| bounds(lift.difference)));
+    let differences = status.lifts.iter().flat_map(|lift| bounds(lift.difference));
+    let axis = chart::Axis::of_differences(differences, |end| text::amount(end, ""));
     let lifts = status.lifts.iter().map(|lift| {
         let (tone, reading) = match lift.proven {
             _ if is_early => (Tone::Neutral, "Early result"),
@@ -31,7 +32,7 @@ pub fn show(
             lift.baseline,
             text::number(lift.baseline_mean),
             estimate(lift.difference),
-            chart::interval(bounds(lift.difference), scale, tone),
+            axis.bar(bounds(lift.difference), tone),
             ui::badge(tone, reading)
         ]
     });
@@ -76,7 +77,7 @@ pub fn show(
                 h3 { "Who gets what" }
                 (ui::command(&status.rules.join("\n")))
             }
-            (table(&["Personalization against", "#Its mean", "#Difference", "95% interval", "Result"], lifts, ""))
+            (axis.table(&["Personalization against", "#Its mean", "#Difference", "95% interval", "Result"], "95% interval", lifts, ""))
             (table(&["Trial", "Parameters", "#Users", &cx.metric_name(&experiment.primary_metric), "Status"], trials, ""))
             (ui::method("How this was estimated", html! {
                 p { "The policy is " (status.policy) "." }

@@ -7,7 +7,7 @@ use v1::experiment::State;
 use v1::experiment_check::Point;
 use v1::experiment_result::Reading;
 
-use super::{effects, over_time, phases, policy, shipping};
+use super::{confirm, effects, over_time, phases, policy, shipping};
 use crate::pages::prelude::*;
 
 pub async fn show(
@@ -58,18 +58,8 @@ pub async fn show(
                 @if result.segments.is_empty() {
                     p.muted { "So far, the data show no group of users that responds differently." }
                 } @else {
-                    ul.bullets {
-                        @for segment in &result.segments {
-                            li {
-                                (ui::prose(&segment.text))
-                                @if !segment.command.is_empty() {
-                                    (ui::folded("A command that ends the experiment, and tests only those users", ui::command(&segment.command)))
-                                }
-                            }
-                        }
-                    }
-                    small {
-                        "These were found by searching. Confirm one with a new experiment before acting on it."
+                    @for segment in &result.segments {
+                        (confirm::finding(cx, experiment, segment))
                     }
                 }
                 p { a href=(breakdown) { "Break the result down by country, platform or another attribute" } }

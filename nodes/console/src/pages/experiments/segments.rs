@@ -7,6 +7,7 @@ use crate::pages::prelude::*;
 
 pub fn show(
     cx: &Context,
+    experiment: &v1::Experiment,
     analysis: &v1::ExperimentAnalysis,
     difference: &impl Fn(f64) -> String,
 ) -> Markup {
@@ -21,6 +22,7 @@ pub fn show(
         row![segment, cx.variant_name(&finding.variant), text::percent(finding.share), difference(finding.effect), difference(finding.others_effect), p_value]
     });
 
+    let notable = analysis.result.iter().flat_map(|result| &result.segments);
     let empty = if search.unavailable.is_empty() {
         "No segment stands out.".to_owned()
     } else {
@@ -30,7 +32,11 @@ pub fn show(
     card(
         "Where the effect differs",
         html! {
-            @if let Some(first) = search.findings.first() {
+            @if notable.clone().next().is_some() {
+                @for segment in notable {
+                    (super::confirm::finding(cx, experiment, segment))
+                }
+            } @else if let Some(first) = search.findings.first() {
                 p { (segment_text(&search, first, &conditions_text(first))) }
             }
             @if let Some(warning) = segments_warning(analysis) {

@@ -223,19 +223,21 @@ fn report(
 }
 
 fn groups(heading: &str, groups: &[v1::UpliftSegment], format: Format<'_>) -> Markup {
-    let scale = chart::scale(groups.iter().flat_map(|group| bounds(group.effect)));
+    let effects = groups.iter().flat_map(|group| bounds(group.effect));
+    let axis = chart::Axis::of_differences(effects, format);
     let rows = groups.iter().map(|group| {
         let effect = bounds(group.effect);
         row![
             group.name,
             text::count(group.users.into()),
             text::estimate(effect, format),
-            chart::interval(effect, scale, Tone::Info),
+            axis.bar(effect, Tone::Info),
             text::percent(group.targeted)
         ]
     });
-    table(
+    axis.table(
         &[heading, "#Users", "#Effect", "95% interval", "#Targeted"],
+        "95% interval",
         rows,
         "",
     )

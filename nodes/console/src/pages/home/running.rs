@@ -74,7 +74,7 @@ async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -
         (Kind::Ramp, _) if !is_stopped => return ramp(cx, thing).await,
         (Kind::Schedule, _) => return schedule(cx, thing).await,
         (Kind::Experiment, Some(found)) if !is_stopped => return experiment(cx, found).await,
-        (Kind::Experiment, _) => (key_of(&thing.name).to_owned(), "Experiment"),
+        (Kind::Experiment, _) => (cx.title(&thing.name), "Experiment"),
         (Kind::Freeze, _) => ("Automatic traffic increases wait".to_owned(), "Freeze"),
         (Kind::Campaign, _) => (cx.flag_name(flag), "Campaign"),
         (Kind::Ramp, _) => (cx.flag_name(flag), "Ramp"),
@@ -189,7 +189,7 @@ async fn experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup>
     let detail = html! { (headline::title(&result)) ". " (users) " so far." };
     Ok(item(
         &cx.url_of("experiments", &experiment.name),
-        key_of(&experiment.name),
+        &cx.title(&experiment.name),
         detail,
         progress,
     ))

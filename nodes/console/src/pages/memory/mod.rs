@@ -293,7 +293,7 @@ pub async fn patterns(cx: &Context) -> Result<Page> {
 }
 
 fn groups(cx: &Context, groups: &[v1::MemoryGroup]) -> Markup {
-    let scale = chart::scale(groups.iter().flat_map(|group| bounds(group.improvement)));
+    let axis = chart::Axis::of_lifts(groups.iter().flat_map(|group| bounds(group.improvement)));
     let rows = groups.iter().map(|group| {
         let effect = bounds(group.improvement);
         row![
@@ -302,11 +302,11 @@ fn groups(cx: &Context, groups: &[v1::MemoryGroup]) -> Markup {
             group.wins,
             group.losses,
             text::estimate(effect, text::lift),
-            chart::interval(effect, scale, Tone::Info)
+            axis.bar(effect, Tone::Info)
         ]
     });
 
-    table(
+    axis.table(
         &[
             "Change",
             "#Variants",
@@ -315,6 +315,7 @@ fn groups(cx: &Context, groups: &[v1::MemoryGroup]) -> Markup {
             "#Mean improvement",
             "95% interval",
         ],
+        "95% interval",
         rows,
         nothing_found(),
     )
