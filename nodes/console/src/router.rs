@@ -107,7 +107,7 @@ async fn route(
         posted,
     };
 
-    if matches!(cx.segment(0), "sign-in" | "sign-out") {
+    if sign_in::serves(&cx) {
         return Box::pin(sign_in::serve(console, &cx, jar)).await;
     }
     cx.caller = match cx.read(v1::GetCallerRequest::default()).await {

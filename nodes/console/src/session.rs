@@ -27,6 +27,9 @@ pub struct Session {
     pub csrf: String,
     /// The token was issued at single sign-on, and stops working at sign-out.
     pub issued: bool,
+    /// The token is the secret of a session that a password started. Released cookies lack this field.
+    #[serde(default)]
+    pub by_password: bool,
 }
 
 impl Cookie for Session {
@@ -40,6 +43,7 @@ impl Session {
             token,
             csrf: random_id()?,
             issued: false,
+            by_password: false,
         })
     }
 }
@@ -273,6 +277,13 @@ mod tests {
         assert_eq!(open(b"another", cookie, 1), None);
         assert_eq!(open(b"cluster", &cookie.replace('=', "=AAAA"), 1), None);
         assert_eq!(open(b"cluster", cookie, Session::SECONDS * 1_000), None);
+    }
+
+    #[test]
+    fn a_released_session_still_opens() {
+        let json = r#"{"token":"fo_secret","csrf":"1","issued":true}"#;
+        let session: Session = serde_json::from_str(json).unwrap();
+        assert!(session.issued && !session.by_password);
     }
 
     #[test]

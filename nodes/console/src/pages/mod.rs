@@ -23,6 +23,7 @@ mod layers;
 mod memory;
 mod metrics;
 mod models;
+mod people;
 mod rollouts;
 mod segments;
 mod settings;
@@ -78,7 +79,8 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["segments"] => segments::list(cx).boxed(),
         ["segments", _] | ["new", "segments"] => segments::show(cx).boxed(),
         ["metrics", _] | ["new", "metrics"] => metrics::builder::show(cx).boxed(),
-        ["settings", "people" | "tokens"] => tokens::show(cx).boxed(),
+        ["settings", "people"] => people::show(cx).boxed(),
+        ["settings", "tokens"] => tokens::show(cx).boxed(),
         ["settings", "teams"] => teams::show(cx).boxed(),
         ["settings", "webhooks"] => webhooks::show(cx).boxed(),
         ["settings", "history"] => history::show(cx).boxed(),
@@ -166,7 +168,8 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         ["layers"] => layers::act(cx).boxed(),
         ["segments", _] | ["new", "segments"] => segments::act(cx).boxed(),
         ["metrics", _] | ["new", "metrics"] => metrics::builder::act(cx).boxed(),
-        ["settings", "people" | "tokens"] => tokens::act(cx).boxed(),
+        ["settings", "people"] => people::act(cx).boxed(),
+        ["settings", "tokens"] => tokens::act(cx).boxed(),
         ["settings", "teams"] => teams::act(cx).boxed(),
         ["settings", "webhooks"] => webhooks::act(cx).boxed(),
         ["settings", "history"] => history::act(cx).boxed(),

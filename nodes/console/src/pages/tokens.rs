@@ -1,13 +1,18 @@
-//! Access tokens, for people and for programs.
+//! Access tokens, and the parts of their forms that the page of people shares.
 
 use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::{self, ScopedRole, Teams};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_text::internal::dependents;
 
+use super::people;
 use crate::pages::prelude::*;
+use crate::sign_in::new_token_id;
 
-const ROLES: [(Role, &str); 10] = [
+/// A role, and what it allows.
+type Described = (Role, &'static str);
+
+const ROLES: &[Described] = &[
     (Role::View, "read everything but tokens"),
     (
         Role::Edit,
@@ -40,96 +45,77 @@ const ROLES: [(Role, &str); 10] = [
         "read and edit as an AI agent, which can never approve",
     ),
 ];
-/// The first of [`ROLES`].
-const PEOPLES_ROLES: usize = 6;
+pub const PEOPLES_ROLES: &[Described] = ROLES.split_at(6).0;
 
-fn is_for_people(cx: &Context) -> bool {
-    cx.key() == "people"
-}
-
-/// A token's name cannot hold `@`, so an address is stored with a colon.
-fn is_person(token: &v1::Token) -> bool {
-    let has_peoples_roles = token.roles().all(|role| {
-        ROLES
-            .iter()
-            .take(PEOPLES_ROLES)
-            .any(|(listed_role, _)| *listed_role == role)
-    });
-    has_peoples_roles
-        && (token.single_sign_on
-            || token.description == PERSON
-            || key_of(&token.name).contains(':'))
-}
-
-const PERSON: &str = "Console sign-in";
+const ROLES_HINT: &str = "As view, edit@staging, approve/teams. A role without an environment applies in all of the token's.";
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let content = match cx
-        .optional(v1::ListTokensRequest {
-            page_size: PAGE_SIZE,
-            page_token: cx.page_token(),
-        })
-        .await
-    {
-        // The first token was just created, and its secret is on this page.
-        Err(status) if status.code() == tonic::Code::Unauthenticated => {
-            html! { p { a.button.primary href="/console/sign-in" { "Sign in" } } }
-        }
-        Err(status) => return Err(status),
-        Ok(None) => card(
-            "",
-            ui::empty(
-                "Only admins manage people and tokens",
-                "Sign in with an admin token that has no scope.",
-            ),
-        ),
-        Ok(Some(page)) => {
-            let empty = if cx.caller.id.is_empty() {
-                ui::empty(
-                    "Authentication is off",
-                    "Anyone on this machine can change anything. Creating the first token turns it on.",
-                )
-            } else {
-                ui::empty(
-                    "Nobody was added yet",
-                    "People who use single sign-on appear here after their first visit.",
-                )
-            };
-
-            let rows = page
-                .tokens
-                .iter()
-                .filter(|token| !is_for_people(cx) || is_person(token))
-                .map(|token| token_row(cx, token));
-
-            html! {
-                div.actions { (create_dialog(cx)) }
-                (card("", table(&["Name", "Roles", "Scope", "Expires", "#Actions"], rows, empty)))
-                (cx.pager(&page.next_page_token))
-            }
-        }
-    };
-
-    let roles = offered(cx).map(|(role, rights)| {
+    let roles = ROLES.iter().map(|(role, rights)| {
         row![
             html! { strong { (text::label(role.as_str_name())) } },
             text::sentence(rights)
         ]
     });
+    let roles = card("Roles", table(&["Role", "May"], roles, ""));
+    let page = |content: Markup| {
+        Page::new("Tokens", html! { (content) (roles) })
+            .summary("The keys with which applications and scripts use this cluster.")
+    };
 
-    Ok(Page::new(
-        &text::sentence(cx.key()),
-        html! { (content) (card("Roles", table(&["Role", "May"], roles, ""))) },
-    )
-    .summary("Who may use this cluster."))
+    let request = v1::ListTokensRequest {
+        page_size: PAGE_SIZE,
+        page_token: cx.page_token(),
+    };
+    let listed = match cx.read(request).await {
+        Ok(listed) => listed,
+        Err(status) => return unlisted(status).map(page),
+    };
+    let blank = blank_forms(cx).await?;
+    let forms = blank.as_ref().unwrap_or(cx);
+
+    let rows = listed.tokens.iter().map(|token| token_row(forms, token));
+    let headings = ["Name", "Roles", "Scope", "Expires", "#Actions"];
+    let content = html! {
+        (people::first_admin_offer(cx).await?)
+        (card("", table(&headings, rows, authentication_off())))
+        (cx.pager(&listed.next_page_token))
+    };
+    Ok(page(content).actions(create_dialog(forms)))
 }
 
-fn offered(cx: &Context) -> impl Iterator<Item = (Role, &'static str)> {
-    ROLES.into_iter().take(if is_for_people(cx) {
-        PEOPLES_ROLES
-    } else {
-        ROLES.len()
-    })
+/// What stands in place of a list of tokens that the caller may not read.
+pub fn unlisted(status: Status) -> Result<Markup> {
+    match status.code() {
+        // The first token was just created, and its secret is on this page.
+        tonic::Code::Unauthenticated => Ok(html! {
+            p { a.button.primary href="/console/sign-in?with=token" { "Sign in" } }
+        }),
+        tonic::Code::PermissionDenied => Ok(card(
+            "",
+            ui::empty(
+                "Only admins manage people and tokens",
+                "Ask an admin whose access is not limited to some environments or flags.",
+            ),
+        )),
+        _ => Err(status),
+    }
+}
+
+pub fn authentication_off() -> Markup {
+    ui::empty(
+        "Authentication is off",
+        "Anyone on this machine can change anything. Creating the first token turns it on.",
+    )
+}
+
+/// A context whose forms are empty, if this one's form has succeeded. The next dialog must not offer the same name again.
+pub async fn blank_forms(cx: &Context) -> Result<Option<Context>> {
+    if !cx.posted || cx.problem.get().is_some() {
+        return Ok(None);
+    }
+    let mut blank = cx.embed(&cx.environment, &cx.path).await?;
+    blank.back.clear();
+    Ok(Some(blank))
 }
 
 fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
@@ -138,38 +124,16 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
     } else {
         token.environments.join(", ")
     };
-
     let name = text::person(key_of(&token.name));
-    let revoke = html! {
-        (hidden("revoked", &token.name))
-        p {
-            strong { (name) }
-            " loses access at once. What they scheduled or requested will not be applied, unless it is approved already."
-        }
-        @if token.single_sign_on {
-            p { "They can sign in again as long as the identity provider gives them a role." }
-        }
+    let description = if token.account.is_some() {
+        "A person"
+    } else {
+        token.description.as_str()
     };
 
     row![
-        ui::titled(html! { strong { (name) } }, &token.description),
-        html! {
-            @for held in roles::roles_of(token) {
-                span.tag {
-                    (text::label(held.role.as_str_name()))
-                    @if let Some(environment) = &held.environment {
-                        " in " (environment)
-                    }
-                    @if held.teams == Teams::Own {
-                        " for their teams"
-                    }
-                    @if held.teams == Teams::All {
-                        " for all teams"
-                    }
-                }
-                " "
-            }
-        },
+        ui::titled(html! { strong { (name) } }, description),
+        role_tags(token),
         ui::titled(
             environments,
             html! {
@@ -190,11 +154,50 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
                 "Never"
             }
         },
-        html! { (update_dialog(cx, token)) (cx.confirm("revoke", "Revoke", "danger", revoke)) },
+        html! {
+            div.actions.end {
+                @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
+                    (cx.confirm("update", "Change roles", "", html! { (roles_field(token)) (update_fields(token)) }))
+                }
+                (cx.confirm("revoke", "Revoke", "danger", revocation(token)))
+            }
+        },
     ]
 }
 
-const ROLES_HINT: &str = "As view, edit@staging, approve/teams. A role without an environment applies in all of the token's.";
+pub fn role_tags(token: &v1::Token) -> Markup {
+    html! {
+        @for held in roles::roles_of(token) {
+            span.tag {
+                (text::label(held.role.as_str_name()))
+                @if let Some(environment) = &held.environment {
+                    " in " (environment)
+                }
+                @if held.teams == Teams::Own {
+                    " for their teams"
+                }
+                @if held.teams == Teams::All {
+                    " for all teams"
+                }
+            }
+            " "
+        }
+    }
+}
+
+/// The content of the dialog for [`revoke`].
+pub fn revocation(token: &v1::Token) -> Markup {
+    html! {
+        (hidden("revoked", &token.name))
+        p {
+            strong { (text::person(key_of(&token.name))) }
+            " loses access at once. What they scheduled or requested will not be applied, unless it is approved already."
+        }
+        @if token.single_sign_on {
+            p { "They can sign in again as long as the identity provider gives them a role." }
+        }
+    }
+}
 
 /// All that the dialog for a token's roles writes.
 fn rights_text(token: &v1::Token) -> String {
@@ -202,25 +205,27 @@ fn rights_text(token: &v1::Token) -> String {
     format!("{held} in {}", token.environments.join(", "))
 }
 
-fn update_dialog(cx: &Context, token: &v1::Token) -> Markup {
+pub fn roles_field(token: &v1::Token) -> Markup {
     html! {
-        @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-            (cx.confirm("update", "Change roles", "", html! {
-                (hidden("updated", &token.name))
-                (hidden("shown_rights", &rights_text(token)))
-                label.field {
-                    span { "Roles" }
-                    input name="new_roles" value=(roles::listed(&roles::roles_of(token))) required;
-                    small { (ROLES_HINT) }
-                }
-                label.field {
-                    span { "Only in these environments" }
-                    input name="scope" value=(token.environments.join(", ")) placeholder="All";
-                }
-                @if token.single_sign_on {
-                    p { "At their next sign-in, the identity provider's roles apply again." }
-                }
-            }))
+        label.field {
+            span { "Roles" }
+            input name="new_roles" value=(roles::listed(&roles::roles_of(token)));
+            small { (ROLES_HINT) }
+        }
+    }
+}
+
+/// The fields for [`update`], apart from the roles.
+pub fn update_fields(token: &v1::Token) -> Markup {
+    html! {
+        (hidden("updated", &token.name))
+        (hidden("shown_rights", &rights_text(token)))
+        label.field {
+            span { "Only in these environments" }
+            input name="scope" value=(token.environments.join(", ")) placeholder="All";
+        }
+        @if token.single_sign_on {
+            p { "At their next sign-in, the identity provider's roles apply again." }
         }
     }
 }
@@ -237,98 +242,49 @@ fn read_roles(cx: &Context, field: &str) -> Result<Vec<ScopedRole>> {
 }
 
 fn create_dialog(cx: &Context) -> Markup {
-    let (title, label) = if is_for_people(cx) {
-        ("Add person", "Email address")
-    } else {
-        ("Create token", "Name")
-    };
-
-    cx.confirm("create", title, "primary", html! {
-        (cx.field("name", label).hint("Shown in the audit log.").required())
+    let content = html! {
+        (cx.field("name", "Name").hint("Shown in the audit log.").required())
         @if cx.caller.id.is_empty() {
-            (hidden("role", Role::Admin.as_str_name()))
-            p.banner.warning {
-                "The first token is an admin token. From then on, the console, the command line and clients that send events need a token."
-            }
+            (first_token_fields())
         } @else {
-            fieldset.choices.listed {
-                legend { "Roles" }
-                @for (role, rights) in offered(cx) {
-                    (cx.checkbox("role", role.as_str_name(), &format!("{}: {rights}", text::label(role.as_str_name())), role == Role::View))
-                }
-                (ui::field_error(cx.error_of("roles")))
-            }
-            (cx.field("further", "Roles in one environment").example("edit@staging"))
-            div.fields {
-                (cx.field("environments", "Environments").example("All"))
-                (cx.field("prefix", "Flag key prefix").example("Any"))
-            }
-            (cx.field("days", "Expires after (days)").kind("number").example("Never"))
+            (rights_fields(cx, ROLES))
         }
-    })
+    };
+    cx.confirm("create", "Create token", "primary", content)
 }
 
-pub async fn act(cx: &Context) -> Result<Outcome> {
-    if cx.action() == "revoke" {
-        let request = v1::RevokeTokenRequest {
-            name: cx.form.text("revoked"),
-            ..Default::default()
-        };
-
-        let revoked = cx.write(request).await?;
-        return cx.done(
-            &match dependents::warnings(&revoked.dependents).as_slice() {
-                [] => "Token revoked".to_owned(),
-                [only] => format!("Token revoked, so {only}"),
-                [first, others @ ..] => format!(
-                    "Token revoked, so {first}. {} more will fail too",
-                    others.len()
-                ),
-            },
-        );
-    }
-
-    if cx.action() == "update" {
-        let token = roles::token_with(&read_roles(cx, "new_roles")?, &cx.form.list("scope"))
-            .map_err(Status::invalid_argument)?;
-        let before = cx
-            .read(v1::GetTokenRequest {
-                name: cx.form.text("updated"),
-            })
-            .await?;
-
-        if cx
-            .form
-            .get("shown_rights")
-            .is_some_and(|shown| shown != rights_text(&before))
-        {
-            return Err(Status::failed_precondition(
-                "Someone else has changed these roles since you opened the page. Nothing was saved. Check them, and try again.",
-            ));
+/// Stands in place of [`rights_fields`] while authentication is off.
+pub fn first_token_fields() -> Markup {
+    html! {
+        (hidden("role", Role::Admin.as_str_name()))
+        p.banner.warning {
+            "The first token is an admin token. From then on, the console, the command line and clients that send events need a token."
         }
-
-        let warning = roles::widening_warning(&before, &token);
-        let notice = warning.map_or_else(
-            || "Roles changed".to_owned(),
-            |warning| format!("Roles changed, and {warning}"),
-        );
-
-        let token = Some(v1::Token {
-            name: before.name,
-            ..token
-        });
-
-        return cx
-            .save(
-                v1::UpdateTokenRequest {
-                    token,
-                    ..Default::default()
-                },
-                &notice,
-            )
-            .await;
     }
+}
 
+/// The fields for [`read_rights`].
+pub fn rights_fields(cx: &Context, offered: &[Described]) -> Markup {
+    html! {
+        fieldset.choices.listed {
+            legend { "Roles" }
+            @for (role, rights) in offered {
+                @let label = format!("{}: {rights}", text::label(role.as_str_name()));
+                (cx.checkbox("role", role.as_str_name(), &label, *role == Role::View))
+            }
+            (ui::field_error(cx.error_of("roles")))
+        }
+        (cx.field("further", "Roles in one environment").example("edit@staging"))
+        div.fields {
+            (cx.field("environments", "Environments").example("All"))
+            (cx.field("prefix", "Flag key prefix").example("Any"))
+        }
+        (cx.field("days", "Expires after (days)").kind("number").example("Never"))
+    }
+}
+
+/// A token with the form's roles, scope and expiry.
+pub fn read_rights(cx: &Context) -> Result<v1::Token> {
     let plain = cx
         .form
         .all("role")
@@ -336,20 +292,84 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         .filter_map(|name| Role::from_str_name(name).map(ScopedRole::from));
 
     let all: Vec<_> = plain.chain(read_roles(cx, "further")?).collect();
+    if all.is_empty() {
+        return Err(invalid("roles", "Choose at least one role."));
+    }
     let rights = roles::token_with(&all, &cx.form.list("environments"))
         .map_err(|problem| invalid("roles", problem))?;
-    let roles: Vec<Role> = rights.roles().collect();
-    let token = v1::Token {
-        flag_prefix: cx.form.text("prefix"),
 
+    Ok(v1::Token {
+        flag_prefix: cx.form.text("prefix"),
         expire_time: cx.form.number("days")?.map(|days| {
             featureops_proto::timestamp(cx.now_ms.saturating_add((days * (DAY_MS as f64)) as i64))
         }),
-        description: if is_for_people(cx) { PERSON } else { "" }.to_owned(),
         ..rights
+    })
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    match cx.action() {
+        "revoke" => revoke(cx, "Token revoked").await,
+        "update" => update(cx, None, "Roles changed").await,
+        _ => {
+            let token = read_rights(cx)?;
+            let roles: Vec<Role> = token.roles().collect();
+            create(cx, &roles, token).await
+        }
+    }
+}
+
+/// `done` starts the notice.
+pub async fn revoke(cx: &Context, done: &str) -> Result<Outcome> {
+    let request = v1::RevokeTokenRequest {
+        name: cx.form.text("revoked"),
+        ..Default::default()
     };
 
-    create(cx, &roles, token).await
+    let revoked = cx.write(request).await?;
+    cx.done(&match dependents::warnings(&revoked.dependents).as_slice() {
+        [] => done.to_owned(),
+        [only] => format!("{done}, so {only}"),
+        [first, others @ ..] => format!("{done}, so {first}. {} more will fail too", others.len()),
+    })
+}
+
+/// Gives a token the `chosen` roles, or else those of [`roles_field`]. `done` starts the notice.
+pub async fn update(cx: &Context, chosen: Option<Vec<ScopedRole>>, done: &str) -> Result<Outcome> {
+    let new_roles = chosen.map_or_else(|| read_roles(cx, "new_roles"), Ok)?;
+    if new_roles.is_empty() {
+        return Err(invalid("new_roles", "Enter at least one role."));
+    }
+    let token =
+        roles::token_with(&new_roles, &cx.form.list("scope")).map_err(Status::invalid_argument)?;
+    let before = cx
+        .read(v1::GetTokenRequest {
+            name: cx.form.text("updated"),
+        })
+        .await?;
+
+    if cx
+        .form
+        .get("shown_rights")
+        .is_some_and(|shown| shown != rights_text(&before))
+    {
+        return Err(Status::failed_precondition(
+            "Someone else has changed these roles since you opened the page. Nothing was saved. Check them, and try again.",
+        ));
+    }
+
+    let notice = roles::widening_warning(&before, &token).map_or_else(
+        || done.to_owned(),
+        |warning| format!("{done}, and {warning}"),
+    );
+    let request = v1::UpdateTokenRequest {
+        token: Some(v1::Token {
+            name: before.name,
+            ..token
+        }),
+        ..Default::default()
+    };
+    cx.save(request, &notice).await
 }
 
 /// Creates a token that is named by the field `name`. The response has its secret.
@@ -358,21 +378,8 @@ pub async fn issue(
     roles: &[Role],
     token: v1::Token,
 ) -> Result<v1::CreateTokenResponse> {
-    let id = cx
-        .form
-        .text("name")
-        .replace('@', ":")
-        .replace([' ', '+'], "-");
-
-    featureops_proto::check_id(&id).map_err(|_| {
-        invalid(
-            "name",
-            "Use letters without accents, digits and . _ - @ only.",
-        )
-    })?;
-
     let token = v1::Token {
-        name: format!("tokens/{id}"),
+        name: format!("tokens/{}", new_token_id(cx, "name")?),
         client_flags_only: roles == [Role::Browser]
             && cx.caller.feature_level >= levels::STRICT_APPROVAL,
         roles: roles.iter().copied().map(i32::from).collect(),
@@ -396,24 +403,19 @@ pub async fn issue(
 
 /// As [`issue`], and shows the secret.
 pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Outcome> {
-    let v1::CreateTokenResponse {
-        secret, warnings, ..
-    } = issue(cx, roles, token).await?;
-
-    Ok(Outcome::Show(ui::banner(
-        Tone::Good,
-        "Copy this token now. It will not be shown again.",
-        html! {
-            (ui::secret("token", &secret))
-            @for warning in &warnings {
+    let created = issue(cx, roles, token).await?;
+    let content = html! {
+        div.stack {
+            (ui::secret("token", &created.secret))
+            @for warning in &created.warnings {
                 p { "Warning: " (warning) "." }
             }
-            @if is_for_people(cx) {
+            @if cx.key() == "people" {
                 p { "They sign in with it at " code { (cx.origin) "/console/" } "." }
             }
-            @if cx.path == "connect" {
-                p { "The code below reads it from the environment variable " code { "FEATUREOPS_TOKEN" } "." }
-            }
-        },
-    )))
+        }
+    };
+
+    let title = "Copy this token now. It will not be shown again.";
+    Ok(Outcome::Show(ui::banner(Tone::Good, title, content)))
 }
