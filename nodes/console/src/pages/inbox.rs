@@ -37,6 +37,18 @@ pub fn is_about_result(item: &Item) -> bool {
     item.reason.starts_with("result_")
 }
 
+fn is_restore_hold(item: &Item) -> bool {
+    item.reason == "restored"
+}
+
+fn title(item: &Item) -> &str {
+    if is_restore_hold(item) {
+        "Automation is on hold after a restore"
+    } else {
+        &item.summary
+    }
+}
+
 fn badge(item: &Item) -> Markup {
     let (tone, label) = match item.kind() {
         _ if item.progress() == Progress::CannotFinish => (Tone::Bad, "Cannot finish"),
@@ -76,7 +88,7 @@ pub async fn entry(cx: &Context, item: &Item) -> Result<Markup> {
         @if let Some((environment, path)) = place(item) {
             li {
                 div {
-                    a.key href=(url_in(environment, &path, &[])) { (item.summary) }
+                    a.key href=(url_in(environment, &path, &[])) { (title(item)) }
                     @if environment != cx.environment {
                         " " (ui::environment(environment))
                     }
@@ -169,7 +181,7 @@ async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
         article.card.item {
             div.heading {
                 div.title {
-                    h2 { a.key href=(item_context.url(&path)) { (item.summary) } }
+                    h2 { a.key href=(item_context.url(&path)) { (title(item)) } }
                     (exact_badge(cx, item, environment).await?)
                     (ui::environment(environment))
                     small { (cx.time(item.time)) }
@@ -297,6 +309,13 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
                 html! { a.button.primary href=(cx.url(&cx.path)) { "Open" } },
             )
         }
+        Kind::Freeze if is_restore_hold(item) => (
+            html! {
+                p { (ui::prose(&item.detail)) }
+                p { "Repeat the kill switches and cancellations that were made since the backup. Then remove the freeze, which lets overdue schedules run." }
+            },
+            html! { a.button.primary href={ (cx.url(&cx.path)) "#freezes" } { "Open the freeze" } },
+        ),
         Kind::Campaign
         | Kind::Experiment
         | Kind::Schedule

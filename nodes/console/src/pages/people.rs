@@ -6,7 +6,7 @@ use v1::sign_in_options::Passwords;
 
 use super::tokens::{self, PEOPLES_ROLES};
 use crate::pages::prelude::*;
-use crate::sign_in::new_token_id;
+use crate::sign_in::{first_admin_form, new_token_id};
 
 /// The description of a person's token.
 const PERSON: &str = "Console sign-in";
@@ -82,42 +82,26 @@ fn is_person(token: &v1::Token) -> bool {
     token.account.is_some() || (has_peoples_roles && looks_personal)
 }
 
-async fn sign_in_options(cx: &Context) -> Result<v1::SignInOptions> {
-    cx.read(v1::GetSignInOptionsRequest::default()).await
-}
-
-/// Empty unless this visitor can create the first admin.
-pub async fn first_admin_offer(cx: &Context) -> Result<Markup> {
-    if !cx.caller.id.is_empty() || !sign_in_options(cx).await?.may_create_first_account {
-        return Ok(html! {});
-    }
-
-    let url = cx.url_with("first-admin", &[("next", &cx.url(&cx.path))]);
-    Ok(html! {
-        section.banner.info {
-            div.heading {
-                div {
-                    h2 { "Nobody has to sign in yet" }
-                    p { "That is fine for a trial on this machine. To invite colleagues, create your own account first." }
-                }
-                a.button href=(url) { "Create the first admin" }
-            }
-        }
-    })
+fn first_admin(cx: &Context, options: &v1::SignInOptions) -> Markup {
+    let content = html! {
+        p.muted { "Nobody has to sign in yet, which is fine for a trial on this machine. To invite colleagues, create your own account first." }
+        (first_admin_form(cx, options, &cx.url(&cx.path)))
+    };
+    html! { div.account-form { (card("Create the first admin", content)) } }
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let page = |content: Markup| Page::new("People", content).summary("Who may sign in to this console.");
-    let offer = first_admin_offer(cx).await?;
-    if !offer.0.is_empty() {
-        return Ok(page(offer));
+    let options = cx.read(v1::GetSignInOptionsRequest::default()).await?;
+    if options.may_create_first_account {
+        return Ok(page(first_admin(cx, &options)));
     }
 
     let (people, next_page) = match list(cx).await {
         Ok(listed) => listed,
         Err(status) => return tokens::unlisted(status).map(page),
     };
-    let has_passwords = sign_in_options(cx).await?.passwords() == Passwords::On;
+    let has_passwords = options.passwords() == Passwords::On;
     let blank = tokens::blank_forms(cx).await?;
     let forms = blank.as_ref().unwrap_or(cx);
 
@@ -125,7 +109,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .iter()
         .map(|person| person_row(forms, person, has_passwords));
     let empty = if cx.caller.id.is_empty() {
-        tokens::authentication_off()
+        ui::empty(
+            "Authentication is off",
+            "Anyone on this machine can change anything. Adding the first person turns it on.",
+        )
     } else if has_passwords {
         ui::empty(
             "Nobody was invited yet",

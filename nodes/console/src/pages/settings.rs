@@ -51,7 +51,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 }
                 div.actions { (submit("limits", "Save limits", "primary")) }
             })))
-            (freezes(cx, &oversight))
+            div #freezes { (freezes(cx, &oversight)) }
         }
     };
 

@@ -5,7 +5,6 @@ use featureops_proto::internal::roles::{self, ScopedRole, Teams};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_text::internal::dependents;
 
-use super::people;
 use crate::pages::prelude::*;
 use crate::sign_in::new_token_id;
 
@@ -76,8 +75,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let rows = listed.tokens.iter().map(|token| token_row(forms, token));
     let headings = ["Name", "Roles", "Scope", "Expires", "#Actions"];
     let content = html! {
-        (people::first_admin_offer(cx).await?)
-        (card("", table(&headings, rows, authentication_off())))
+        (card("", table(&headings, rows, authentication_off(cx))))
         (cx.pager(&listed.next_page_token))
     };
     Ok(page(content).actions(create_dialog(forms)))
@@ -101,11 +99,13 @@ pub fn unlisted(status: Status) -> Result<Markup> {
     }
 }
 
-pub fn authentication_off() -> Markup {
-    ui::empty(
-        "Authentication is off",
-        "Anyone on this machine can change anything. Creating the first token turns it on.",
-    )
+fn authentication_off(cx: &Context) -> Markup {
+    let next_step = html! {
+        "Anyone on this machine can change anything. To turn it on, "
+        a href=(cx.url("settings/people")) { "create the first admin" }
+        " or the first token."
+    };
+    ui::empty("Authentication is off", next_step)
 }
 
 /// A context whose forms are empty, if this one's form has succeeded. The next dialog must not offer the same name again.

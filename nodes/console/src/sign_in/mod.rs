@@ -8,6 +8,7 @@ use axum::response::Response;
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
 use maud::{Markup, html};
+pub use password::first_admin_form;
 use tonic::{Code, Status};
 
 use crate::api::Api;

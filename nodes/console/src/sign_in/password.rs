@@ -119,7 +119,13 @@ pub async fn first_admin(cx: &Context, jar: &mut Jar<'_>, next: &str) -> Result<
 
     let options = cx.read(v1::GetSignInOptionsRequest::default()).await?;
     let content = if options.may_create_first_account {
-        first_admin_form(cx, &options, next, error.as_ref())
+        html! {
+            @if let Some(error) = &error {
+                (ui::error(error))
+            }
+            (first_admin_form(cx, &options, next))
+            a.button.quiet href=(next) { "Not now" }
+        }
     } else {
         let reason = match options.passwords() {
             Passwords::Off => "Passwords are turned off here.",
@@ -147,16 +153,9 @@ async fn create_first_admin(cx: &Context, jar: &mut Jar<'_>) -> Result<()> {
     set_password(cx, jar, request).await
 }
 
-fn first_admin_form(
-    cx: &Context,
-    options: &v1::SignInOptions,
-    next: &str,
-    error: Option<&Status>,
-) -> Markup {
+/// Leads to the address `next`, signed in.
+pub fn first_admin_form(cx: &Context, options: &v1::SignInOptions, next: &str) -> Markup {
     html! {
-        @if let Some(error) = error {
-            (ui::error(error))
-        }
         form.stack method="post" action="/console/first-admin" {
             (hidden("csrf", &cx.csrf))
             (hidden("next", next))
@@ -166,7 +165,6 @@ fn first_admin_form(
                 "From then on, people must sign in, and applications and the command line need a token. You can create tokens in the console."
             }
             button.primary { "Create admin" }
-            a.button.quiet href=(next) { "Not now" }
         }
     }
 }

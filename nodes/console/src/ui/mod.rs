@@ -380,6 +380,8 @@ impl Context {
             "tag",
             "sort",
             "person",
+            "kind",
+            "in",
             "from",
             "until",
             "period",

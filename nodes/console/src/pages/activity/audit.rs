@@ -21,6 +21,21 @@ const LINKED: [&str; 8] = [
     "changes",
 ];
 
+/// Actions or their groups, and what a reader calls them.
+const KINDS: [(&str, &str); 11] = [
+    ("", "Any"),
+    ("flag", "Flags"),
+    ("flag.trip flag.resume", "Kill switches"),
+    ("rollout schedule", "Rollouts and schedules"),
+    ("segment", "Segments"),
+    ("experiment campaign layer holdout metric", "Experiments and metrics"),
+    ("change", "Requests and approvals"),
+    ("decision", "Automatic decisions"),
+    ("token team", "People and tokens"),
+    ("environment oversight", "Environments and freezes"),
+    ("cluster clock", "Cluster and backups"),
+];
+
 /// The filters and the records.
 pub async fn list(cx: &Context) -> Result<Markup> {
     // A date without a time stands for its whole day, in UTC.
@@ -59,18 +74,6 @@ pub async fn list(cx: &Context) -> Result<Markup> {
         ]
     });
 
-    let filters = cx.query(html! {
-        div.fields {
-            (cx.field("q", "Flag or other key").kind("search"))
-            (cx.field("person", "Person"))
-            (cx.field("kind", "Action, such as flag.trip or cluster"))
-            (cx.field("in", "Only in environment"))
-            (cx.field("from", "From").kind("datetime-local"))
-            (cx.field("until", "Until").kind("datetime-local"))
-        }
-        div.actions { button { "Filter" } }
-    });
-
     let empty = if page.next_page_token.is_empty() {
         "No record matches."
     } else {
@@ -78,9 +81,32 @@ pub async fn list(cx: &Context) -> Result<Markup> {
     };
 
     Ok(html! {
-        (filters)
+        (filters(cx))
         (card("", table(&["What happened", "Environment", "Time", "#Number"], rows, empty)))
         (cx.pager(&page.next_page_token))
+    })
+}
+
+fn filters(cx: &Context) -> Markup {
+    let environments = cx.caller.environments.iter().map(|id| (id.as_str(), id.as_str()));
+    let environments = [("", "Any")].into_iter().chain(environments);
+    let has_more = ["in", "from", "until"].iter().any(|name| !cx.form.raw(name).is_empty());
+
+    cx.query(html! {
+        div.fields {
+            (cx.field("q", "Flag or other key").kind("search"))
+            (cx.field("person", "Person"))
+            (cx.field("kind", "Kind of change").select(KINDS))
+            div.beside-fields { button { "Filter" } }
+        }
+        details open[has_more] {
+            summary { "Filter by environment or time" }
+            div.fields {
+                (cx.field("in", "Only in environment").select(environments))
+                (cx.field("from", "From").kind("datetime-local"))
+                (cx.field("until", "Until").kind("datetime-local"))
+            }
+        }
     })
 }
 
