@@ -17,6 +17,8 @@ const INPUT: Record<string, string> = {
   element: "Signup button",
   current: "Sign up",
   user: "user-1",
+  password: "correct horse battery",
+  repeated: "correct horse battery",
   end: "2099-01-01T00:00",
   sheet: "test,metric,lift,se\nstars,purchase,0.05,0.02",
   document: '{"flags": {"imported": {"state": "ENABLED", "variants": {"on": true, "off": false}, "defaultVariant": "off"}}}',

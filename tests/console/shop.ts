@@ -13,7 +13,7 @@ export const PAGES = [
   new/metrics metrics/purchase changes changes/launch segments segments/staff new/segments environments import layers
   flags/new-checkout/environments environments/copy?env=staging&from=production&flag=new-checkout holdouts/year?metric=purchase
   experiments/button-text/explore?by=country experiments/dark-test experiments/dark-test/edit connect connect/events
-  models cluster audit settings settings/people settings/tokens settings/webhooks settings/history sign-in`.split(/\s+/),
+  models cluster audit settings settings/people settings/tokens settings/webhooks settings/history sign-in first-admin`.split(/\s+/),
 ];
 
 /** The pages whose main content is the result of a form: its fields and its button. */

@@ -1,4 +1,4 @@
-// Sign-in with a token, and through the oidc-provider server on loopback.
+// Sign-in with a token or a password, and through the oidc-provider server on loopback.
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { writeFileSync } from "node:fs";
@@ -12,6 +12,7 @@ import { Node, PRODUCTION, freePort } from "./node.js";
 const [node, browser] = await Promise.all([new Node().start(), launch()]);
 node.token = await node.createToken("root", "ADMIN");
 await node.setFlag("checkout");
+const invited = await node.call("AccountService/InvitePerson", { token: { name: "tokens/guest", roles: ["VIEW"] } });
 
 const [port, secret] = [await freePort(), randomUUID()];
 const provider = new Provider(`http://127.0.0.1:${port}`, {
@@ -47,15 +48,16 @@ const server = createServer(async (request, response) => {
 
 writeFileSync(join(node.folder, "secret"), `${secret}\n`);
 writeFileSync(join(node.folder, "token"), `${node.token}\n`);
-await node.stop();
-await node.start(
+const SINGLE_SIGN_ON = [
   `console.url=${node.url}`,
   `oidc.issuer=${provider.issuer}`,
   "oidc.client_id=featureops",
   "oidc.client_secret_file=secret",
   "oidc.token_file=token",
   "oidc.roles=group:sre=operate,group:dev=edit@staging,group:search=member,*@example.com=view",
-);
+];
+await node.stop();
+await node.start(...SINGLE_SIGN_ON);
 const tab = await Tab.open(browser, node.url);
 beforeEach(async () => {
   // The last test's live page could reload, and interrupt a navigation.
@@ -71,11 +73,12 @@ after(async () => {
 test("a viewer signs in, changes nothing, and is signed out by revocation", async () => {
   const token = await node.createToken("viewer", "VIEW", { environments: ["production"] });
   await tab.go("flags/checkout");
+  await tab.expand("Use an access token");
   await tab.fill({ "Access token": "fo_wrong" });
-  await tab.press("Sign in");
+  await tab.press("Sign in with token");
   await tab.see("unknown, expired or revoked");
   await tab.fill({ "Access token": token });
-  await tab.press("Sign in");
+  await tab.press("Sign in with token");
   await tab.see("first match wins");
   const [cookie] = await tab.page.context().cookies();
   assert(cookie.httpOnly && !cookie.value.includes(token));
@@ -165,4 +168,34 @@ test("a callback with the wrong state or nonce is rejected", async () => {
     await tab.page.goto(url.href);
     await tab.see(message);
   }
+});
+
+test("beside single sign-on, passwords work only while a setting turns them on", async () => {
+  const password = "correct horse battery";
+  const restart = async (...settings: string[]) => {
+    await tab.page.goto("about:blank");
+    await node.stop();
+    await node.start(...SINGLE_SIGN_ON, ...settings);
+  };
+  await tab.page.goto(node.url + invited.link);
+  await tab.see("This link does not work");
+
+  await restart("console.passwords=true");
+  await tab.page.goto(node.url + invited.link);
+  await tab.fill({ Password: password, "Repeat password": password });
+  await tab.press("Set password");
+  await tab.press("Sign out");
+  accountId = "operator";
+  await tab.follow("Continue with single sign-on");
+  await tab.press("Sign out");
+  await tab.fill({ "Email or name": "guest", Password: password });
+  await tab.press("Sign in");
+  await tab.press("Sign out");
+
+  await restart();
+  await tab.go("sign-in");
+  assert.equal(await tab.page.locator("[name=password]").count(), 0);
+  const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
+  const response = await tab.page.request.post(tab.page.url(), { form: { csrf, person: "guest", password } });
+  assert.equal(response.status(), 400);
 });

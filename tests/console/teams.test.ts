@@ -14,9 +14,9 @@ node.token = await node.createToken("root", "ADMIN");
 
 async function signIn(token: string): Promise<Tab> {
   const tab = await Tab.open(browser, node.url);
-  await tab.go("sign-in");
-  await tab.page.locator("input[type=password]").fill(token);
-  await tab.press("Sign in");
+  await tab.go("sign-in?with=token");
+  await tab.fill({ "Access token": token });
+  await tab.press("Sign in with token");
   return tab;
 }
 

@@ -35,20 +35,20 @@ const everyNodeServes = (flag: string, user: string, variant: string | undefined
     (await Promise.all(cluster.nodes.map(() => evaluate(flag, user)))).every((own) => own.variant === variant),
   );
 
-async function signIn(tab: Tab, token: string): Promise<void> {
-  await tab.go("sign-in");
-  await tab.fill({ "Access token": token });
-  await tab.press("Sign in");
-}
+const PASSWORDS = { Password: "a week of releases", "Repeat password": "a week of releases" };
 
-async function addPerson(address: string, role: string, further = ""): Promise<string> {
+/** The admin invites a person with a single role, who joins in their own tab. */
+async function addPerson(tab: Tab, address: string, role: string, further = ""): Promise<void> {
   await admin.go("settings/people");
-  await admin.press("Add person");
-  if (role) await admin.field(role).check();
-  if (further) await admin.fill({ "Roles in one": further });
-  await admin.fill({ "Email address": address });
-  await admin.press("Add person");
-  return admin.page.innerText(".secret");
+  await admin.press("Invite");
+  await admin.field("Custom").check();
+  await admin.field(`${role}:`).check();
+  await admin.fill({ "Email or name": address, "Roles in one": further });
+  await admin.press("Invite");
+
+  await tab.page.goto(await admin.page.innerText(".secret"));
+  await tab.fill(PASSWORDS);
+  await tab.press("Set password");
 }
 
 async function createFlag(key: string): Promise<void> {
@@ -73,11 +73,13 @@ async function approve(reason: string): Promise<void> {
 }
 
 test("the team signs in and requires approvals", async () => {
-  await signIn(admin, await addPerson("admin@example.com", ""));
+  await admin.go("settings/people");
+  await admin.fill({ "Email or name": "admin@example.com", ...PASSWORDS });
+  await admin.press("Create admin");
   await admin.go("environments");
   await admin.confirm("Create environment", { Key: "staging" });
-  await signIn(author, await addPerson("author@example.com", "Edit"));
-  await signIn(reviewer, await addPerson("reviewer@example.com", "Approve", "edit@staging"));
+  await addPerson(author, "author@example.com", "Edit");
+  await addPerson(reviewer, "reviewer@example.com", "Approve", "edit@staging");
   await admin.go("settings/history");
   await admin.field("Keep events").check();
   await admin.fill({ Location: join(cluster.nodes[0].folder, "shared-history") });
