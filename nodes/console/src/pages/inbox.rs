@@ -312,7 +312,9 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         Kind::Freeze if is_restore_hold(item) => (
             html! {
                 p { (ui::prose(&item.detail)) }
-                p { "Repeat the kill switches and cancellations that were made since the backup. Then remove the freeze, which lets overdue schedules run." }
+                p {
+                    "Repeat the kill switches and cancellations that were made since the backup. Then remove the freeze, which lets overdue schedules run."
+                }
             },
             html! { a.button.primary href={ (cx.url(&cx.path)) "#freezes" } { "Open the freeze" } },
         ),

@@ -48,7 +48,8 @@ impl Access {
     /// `None` if the token has other roles, or some only in one environment or for its teams.
     fn of(token: &v1::Token) -> Option<&'static Self> {
         let held = roles::roles_of(token);
-        let is_plain = |held: &ScopedRole| held.environment.is_none() && held.teams == Teams::Unstated;
+        let is_plain =
+            |held: &ScopedRole| held.environment.is_none() && held.teams == Teams::Unstated;
         if !held.iter().all(is_plain) {
             return None;
         }
@@ -59,7 +60,8 @@ impl Access {
         }
         // Every other role includes `view`.
         ACCESS.iter().find(|access| {
-            let includes = |held: &ScopedRole| held.role == Role::View || access.roles.contains(&held.role);
+            let includes =
+                |held: &ScopedRole| held.role == Role::View || access.roles.contains(&held.role);
             access.roles.iter().all(has) && held.iter().all(includes)
         })
     }
@@ -84,14 +86,17 @@ fn is_person(token: &v1::Token) -> bool {
 
 fn first_admin(cx: &Context, options: &v1::SignInOptions) -> Markup {
     let content = html! {
-        p.muted { "Nobody has to sign in yet, which is fine for a trial on this machine. To invite colleagues, create your own account first." }
+        p.muted {
+            "Nobody has to sign in yet, which is fine for a trial on this machine. To invite colleagues, create your own account first."
+        }
         (first_admin_form(cx, options, &cx.url(&cx.path)))
     };
     html! { div.account-form { (card("Create the first admin", content)) } }
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let page = |content: Markup| Page::new("People", content).summary("Who may sign in to this console.");
+    let page =
+        |content: Markup| Page::new("People", content).summary("Who may sign in to this console.");
     let options = cx.read(v1::GetSignInOptionsRequest::default()).await?;
     if options.may_create_first_account {
         return Ok(page(first_admin(cx, &options)));
@@ -167,10 +172,9 @@ fn name_of(token: &v1::Token) -> String {
 fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Markup> {
     let is_caller = key_of(&person.name) == cx.caller.id;
     let can_get_link = has_passwords && !person.single_sign_on && !person.expired;
-    let has_link = person
-        .account
-        .as_ref()
-        .is_some_and(|account| account.invitation_expire_time.is_some() && !account.invitation_expired);
+    let has_link = person.account.as_ref().is_some_and(|account| {
+        account.invitation_expire_time.is_some() && !account.invitation_expired
+    });
 
     let actions = html! {
         div.actions.end {
@@ -297,7 +301,8 @@ fn link_dialog(cx: &Context, person: &v1::Token, is_caller: bool) -> Markup {
     let (label, effect) = match (is_caller, has_password) {
         (true, true) => (
             "Change password",
-            "You choose a new password on the next page. That signs you out in other browsers.".to_owned(),
+            "You choose a new password on the next page. That signs you out in other browsers."
+                .to_owned(),
         ),
         (true, false) => (
             "Set a password",
@@ -305,11 +310,15 @@ fn link_dialog(cx: &Context, person: &v1::Token, is_caller: bool) -> Markup {
         ),
         (false, true) => (
             "Reset password",
-            format!("The password of {name} stops working at once, and they are signed out. You get a link with which they choose a new one."),
+            format!(
+                "The password of {name} stops working at once, and they are signed out. You get a link with which they choose a new one."
+            ),
         ),
         (false, false) => (
             "New link",
-            format!("You get a link with which {name} chooses a password. Any earlier link stops working."),
+            format!(
+                "You get a link with which {name} chooses a password. Any earlier link stops working."
+            ),
         ),
     };
     let content = html! { (hidden("person", &person.name)) p { (effect) } };
@@ -399,15 +408,24 @@ async fn invite(cx: &Context, token: v1::Token) -> Result<Outcome> {
         });
     }
 
-    let origin = if origin.is_empty() { cx.origin.as_str() } else { origin };
+    let origin = if origin.is_empty() {
+        cx.origin.as_str()
+    } else {
+        origin
+    };
     let account = invited.token.and_then(|token| token.account);
     let expire_time = account.and_then(|account| account.invitation_expire_time);
     let content = html! {
         div.stack {
-            p { "It lets them choose a password, works once, and expires " (cx.time(expire_time)) ". featureops sends no email, and will not show the link again." }
+            p {
+                "It lets them choose a password, works once, and expires " (cx.time(expire_time))
+                ". featureops sends no email, and will not show the link again."
+            }
             (ui::secret("link", &format!("{origin}/console/{path}")))
             @if is_loopback(origin) {
-                p { "This address works only on this machine. For colleagues elsewhere, the node needs an address that they can reach." }
+                p {
+                    "This address works only on this machine. For colleagues elsewhere, the node needs an address that they can reach."
+                }
             }
         }
     };
@@ -439,7 +457,8 @@ mod tests {
             ("view edit@staging", None),
             ("member edit operate", None),
         ] {
-            let scoped: Vec<ScopedRole> = held.split(' ').map(|role| role.parse().unwrap()).collect();
+            let scoped: Vec<ScopedRole> =
+                held.split(' ').map(|role| role.parse().unwrap()).collect();
             let token = roles::token_with(&scoped, &[]).unwrap();
             assert_eq!(Access::of(&token).map(|access| access.name), name, "{held}");
         }

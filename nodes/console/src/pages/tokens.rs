@@ -157,7 +157,10 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
         html! {
             div.actions.end {
                 @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-                    (cx.confirm("update", "Change roles", "", html! { (roles_field(token)) (update_fields(token)) }))
+                    (cx.confirm("update", "Change roles", "", html! {
+                        (roles_field(token))
+                        (update_fields(token))
+                    }))
                 }
                 (cx.confirm("revoke", "Revoke", "danger", revocation(token)))
             }
@@ -327,11 +330,15 @@ pub async fn revoke(cx: &Context, done: &str) -> Result<Outcome> {
     };
 
     let revoked = cx.write(request).await?;
-    cx.done(&match dependents::warnings(&revoked.dependents).as_slice() {
-        [] => done.to_owned(),
-        [only] => format!("{done}, so {only}"),
-        [first, others @ ..] => format!("{done}, so {first}. {} more will fail too", others.len()),
-    })
+    cx.done(
+        &match dependents::warnings(&revoked.dependents).as_slice() {
+            [] => done.to_owned(),
+            [only] => format!("{done}, so {only}"),
+            [first, others @ ..] => {
+                format!("{done}, so {first}. {} more will fail too", others.len())
+            }
+        },
+    )
 }
 
 /// Gives a token the `chosen` roles, or else those of [`roles_field`]. `done` starts the notice.

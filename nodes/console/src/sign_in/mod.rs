@@ -155,7 +155,11 @@ async fn page(console: &Console, cx: &Context, next: &str, error: Option<&Status
 
 fn token_form(cx: &Context, next: &str, is_primary: bool) -> Markup {
     // Beside a password's field, a password manager must not take this one for it.
-    let autocomplete = if is_primary { "current-password" } else { "off" };
+    let autocomplete = if is_primary {
+        "current-password"
+    } else {
+        "off"
+    };
     html! {
         form.stack method="post" action="/console/sign-in" {
             (ui::hidden("csrf", &cx.csrf))

@@ -227,7 +227,8 @@ async fn invitation_page(cx: &Context, jar: &mut Jar<'_>, invitation: &str) -> R
         }
         @if let Some(id) = &other_person {
             p.banner.warning {
-                "You are signed in as " (text::person(id)) ". If you set this password, you use up the link and continue as its owner."
+                "You are signed in as " (text::person(id))
+                ". If you set this password, you use up the link and continue as its owner."
             }
         }
         (join_form(cx, &options, invitation))

@@ -28,7 +28,10 @@ const KINDS: [(&str, &str); 11] = [
     ("flag.trip flag.resume", "Kill switches"),
     ("rollout schedule", "Rollouts and schedules"),
     ("segment", "Segments"),
-    ("experiment campaign layer holdout metric", "Experiments and metrics"),
+    (
+        "experiment campaign layer holdout metric",
+        "Experiments and metrics",
+    ),
     ("change", "Requests and approvals"),
     ("decision", "Automatic decisions"),
     ("token team", "People and tokens"),
@@ -88,9 +91,15 @@ pub async fn list(cx: &Context) -> Result<Markup> {
 }
 
 fn filters(cx: &Context) -> Markup {
-    let environments = cx.caller.environments.iter().map(|id| (id.as_str(), id.as_str()));
+    let environments = cx
+        .caller
+        .environments
+        .iter()
+        .map(|id| (id.as_str(), id.as_str()));
     let environments = [("", "Any")].into_iter().chain(environments);
-    let has_more = ["in", "from", "until"].iter().any(|name| !cx.form.raw(name).is_empty());
+    let has_more = ["in", "from", "until"]
+        .iter()
+        .any(|name| !cx.form.raw(name).is_empty());
 
     cx.query(html! {
         div.fields {
