@@ -155,6 +155,7 @@ impl State {
             frozen_position: frozen.position,
             metric_names: Default::default(),
             variant_names: Default::default(),
+            metric_units: Default::default(),
             digest: strata_digest(&strata),
             log_time_ms: frozen.log_time_ms,
             metrics: self.judged_metrics(record),
