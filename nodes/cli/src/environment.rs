@@ -1,6 +1,7 @@
 //! `environment get|list|set|promote|delete`.
 
 mod promote;
+mod start;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,8 +13,10 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{Session, WriteArgs, verb};
+use featureops_terminal::settings::Output;
 use featureops_terminal::{failure, render, session};
 use featureops_text::format::key_of;
+use featureops_text::internal::everywhere::not_copied_text;
 use featureops_text::span::moment_text;
 use featureops_text::three_way::Item;
 
@@ -69,6 +72,7 @@ impl Generation {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   featureops environment set --source flags.json --metadata flagSetId=shop --fractional 3
+  featureops environment set staging --copy-flags-from production
   featureops environment set staging --evaluators evaluators.json
   featureops environment set --evaluator staff=staff.json --dry-run
   featureops environment get -o yaml > environment.yaml && featureops environment set --file environment.yaml")]
@@ -104,6 +108,10 @@ pub struct SetArgs {
     no_evaluators: bool,
     #[arg(long)]
     description: Option<String>,
+    /// Also copy the flags that it has never had from this environment, turned off, with their segments and shared rules.
+    /// Experiments, rollouts and user overrides stay behind.
+    #[arg(long, value_name = "ID")]
+    copy_flags_from: Option<String>,
     /// Fail if the environment changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
@@ -297,6 +305,11 @@ fn describe(page: &mut Page, environment: &v1::Environment) {
 
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let name = name(session, args.id.as_deref())?;
+    let source = match &args.copy_flags_from {
+        Some(from) => Some(start::Source::open(session, from, &name, &args.write).await?),
+        None => None,
+    };
+
     let environment = match &args.file {
         Some(path) => {
             let environment: v1::Environment = render::read_message(path)?;
@@ -306,7 +319,17 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
                 ..environment
             }
         }
-        None => changed(fetch(session, &name).await?, &args)?,
+        None => {
+            let mut present = fetch(session, &name).await?;
+
+            // Copied splits then choose the same users. An environment that has flags keeps its users where they are.
+            if let Some(source) = &source
+                && is_new(session, &name).await?
+            {
+                present.fractional = source.environment.fractional;
+            }
+            changed(present, &args)?
+        }
     };
 
     // What was read, from the node or from the file, is what is changed: nobody else's change is lost in between.
@@ -322,16 +345,32 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let key = key_of(&environment.name);
     let version = environment.environment_version;
     let etag = &environment.etag;
-    session.show_done(
-        &environment,
-        format!("{verb} environment {key}, version {version}, etag {etag}"),
-    )
+    let done = format!("{verb} environment {key}, version {version}, etag {etag}");
+    let Some(source) = source else {
+        return session.show_done(&environment, done);
+    };
+
+    let started = source.copy(key, &args.write).await?;
+    if session.settings.output != Output::Table {
+        for entry in &started.not_copied {
+            session::progress(&format!("note: not copied: {}", not_copied_text(entry)));
+        }
+    }
+    session.show(&environment, |page| {
+        page.line(Tone::Good, done);
+        source.describe(page, &started, &args.write);
+    })
+}
+
+async fn is_new(session: &Session, name: &str) -> Result<bool, Failure> {
+    let known = session.read(v1::GetCallerRequest {}).await?.environments;
+    Ok(known.iter().all(|id| id != key_of(name)))
 }
 
 /// The environment with what the options name.
 fn changed(mut environment: v1::Environment, args: &SetArgs) -> Result<v1::Environment, Failure> {
     let before = environment.clone();
-    let mut named = args.no_metadata || args.no_evaluators;
+    let mut named = args.no_metadata || args.no_evaluators || args.copy_flags_from.is_some();
     if let Some(source) = &args.source {
         environment.source.clone_from(source);
         named = true;

@@ -5,6 +5,7 @@ pub(crate) mod definition;
 mod definitions;
 mod document;
 pub mod everyday;
+pub(crate) mod everywhere;
 mod filters;
 mod forced;
 mod lint;
@@ -26,11 +27,13 @@ use featureops_terminal::session::{Session, WriteArgs, principal_text, verb};
 use featureops_terminal::surroundings::now_ms;
 use featureops_text::format;
 use featureops_text::format::{key_of, value_of_json, value_text, word_of};
+use featureops_text::internal::everywhere::Edit;
 use featureops_text::internal::serving;
 use featureops_text::json::quote_long_ids;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
+use self::everywhere::{EverywhereArgs, Run};
 use super::listing::{MAX_LISTED, note_older, note_older_changes, parse_limit, read_pages};
 
 #[derive(Debug, Subcommand)]
@@ -55,9 +58,11 @@ pub enum FlagCommand {
     /// Archive a flag. It evaluates as not found, and its history is kept.
     Archive {
         key: String,
-        /// In a terminal, do not ask before archiving a flag that is in use.
+        /// In a terminal, do not ask before archiving a flag that is in use. With --everywhere, a script needs it for such a flag.
         #[arg(long, short)]
         yes: bool,
+        #[command(flatten)]
+        scope: EverywhereArgs,
         /// Fail if the flag changed since this etag was read.
         #[arg(long)]
         etag: Option<String>,
@@ -77,9 +82,16 @@ pub enum FlagCommand {
     /// Restore an earlier version of a flag, as a new version.
     Revert {
         key: String,
-        /// The version to return to.
-        #[arg(long, value_name = "VERSION")]
-        to: u64,
+        /// The version to return to. Without it, --everywhere restores the flag wherever it is archived.
+        #[arg(
+            long,
+            value_name = "VERSION",
+            required_unless_present = "everywhere",
+            conflicts_with = "everywhere"
+        )]
+        to: Option<u64>,
+        #[command(flatten)]
+        scope: EverywhereArgs,
         /// Fail if the flag changed since this etag was read.
         #[arg(long)]
         etag: Option<String>,
@@ -141,9 +153,26 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Set(args) => definition::set(session, *args).await,
         FlagCommand::Archive {
             key,
+            yes,
+            scope,
+            write,
+            ..
+        } if scope.everywhere => {
+            let run = Run {
+                key: &key,
+                edit: Edit::Archive,
+                args: &scope,
+                yes,
+                write: &write,
+            };
+            Box::pin(run.run(session)).await
+        }
+        FlagCommand::Archive {
+            key,
             etag,
             yes,
             write,
+            ..
         } => {
             archive::confirm(session, &key, yes || write.dry_run).await?;
             let unasked = session.without_questions();
@@ -171,9 +200,26 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::History { key, limit } => history(session, &key, limit).await,
         FlagCommand::Revert {
             key,
-            to,
+            to: None,
+            scope,
+            write,
+            ..
+        } => {
+            let run = Run {
+                key: &key,
+                edit: Edit::Restore,
+                args: &scope,
+                yes: false,
+                write: &write,
+            };
+            Box::pin(run.run(session)).await
+        }
+        FlagCommand::Revert {
+            key,
+            to: Some(to),
             etag,
             write,
+            ..
         } => {
             let writer = session.writer(&write)?;
             let request = v1::RevertFlagRequest {

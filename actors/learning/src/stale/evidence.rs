@@ -350,7 +350,18 @@ impl<'a> Evidence<'a> {
         let flag = self.flag;
         let is_on = flag.fixed_variant.is_some() && !flag.disabled && !flag.serves_false;
         let is_finished = is_on && self.has_settled() && flag.flag_type != FlagType::Operational;
-        !flag.running_experiment && !self.is_kept() && (self.is_gone() || is_finished)
+        let is_stale = self.is_gone() || is_finished || self.is_abandoned();
+        !flag.running_experiment && !self.is_kept() && is_stale
+    }
+
+    /// Whether it has been off, and nothing has evaluated it, for longer than new code takes to be written.
+    fn is_abandoned(&self) -> bool {
+        let flag = self.flag;
+        (flag.disabled || flag.serves_false)
+            && flag.flag_type != FlagType::Operational
+            && self.unchanged_days() >= PLANNING_DAYS
+            && !self.evaluated()
+            && !self.seasonal
     }
 
     /// What was seen that makes the flag a candidate for removal.

@@ -17,8 +17,8 @@ use crate::as_code;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Copies variants, rules, targeting, prerequisites and descriptive fields. User overrides, trips, experiments
-and autonomy levels are not copied. The change is atomic. A dry run shows what each audience gets before and after.
+    after_help = "Copies variants, rules, targeting, prerequisites and descriptive fields. Trips, experiments and autonomy levels
+are not copied, and user overrides only with --with-overrides. The change is atomic. A dry run shows what each audience gets before and after.
 
 Examples:
   featureops environment promote --from dev --to prod --dry-run
@@ -44,6 +44,9 @@ pub struct PromoteArgs {
     /// Keep the description, owner, tags, purpose and visibility to browsers that a flag has in the target.
     #[arg(long)]
     keep_labels: bool,
+    /// Also copy user overrides. A user who has one only in the target keeps it.
+    #[arg(long)]
+    with_overrides: bool,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -57,6 +60,7 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         prune: args.prune,
         replace_segments: args.replace_segments,
         keep_labels: args.keep_labels,
+        with_overrides: args.with_overrides,
         ..Default::default()
     };
 

@@ -13,10 +13,12 @@ use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_terminal::{calls, render};
 use featureops_text::format::value_of_json;
+use featureops_text::internal::everywhere::{Edit, Labels};
 use featureops_text::rule::parse_named_rule;
 use featureops_text::span::parse_span;
 
 use self::items::ItemArgs;
+use super::everywhere::{EverywhereArgs, Run};
 use super::show_written;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -63,6 +65,7 @@ impl Purpose {
     --default off --safe off --rule 'country = \"DE\" -> on' \\
     --rule 'plan in [\"pro\",\"team\"] and age >= 18 -> split on=25%,off=75%'
   featureops flag set checkout --update --disabled
+  featureops flag set checkout --update --everywhere --owner payments --add-tag web
   featureops flag get checkout -o yaml > flag.yaml && featureops flag set checkout --file flag.yaml
 
 Rules: conditions joined by 'and', an arrow, and a variant, a split in percent (or basis points), or a ramp:
@@ -87,6 +90,8 @@ pub struct SetArgs {
     update: bool,
     #[command(flatten)]
     items: ItemArgs,
+    #[command(flatten)]
+    scope: EverywhereArgs,
     /// Fail if the flag changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
@@ -156,7 +161,37 @@ pub struct Fields {
     stale_after: Option<std::time::Duration>,
 }
 
+/// The labels that the options name. What a flag serves belongs to one environment.
+fn labels(args: &SetArgs) -> Result<Labels, Failure> {
+    let allowed = "--everywhere changes only labels: --display-name, --description, --owner, --purpose, --tag, --add-tag and --remove-tag";
+    if !args.update {
+        return Err(Failure::usage("--everywhere needs --update").note(allowed));
+    }
+    let (values, paths) = definition(args, String::new())?;
+    let tags = args.items.only_tags();
+    let Some(tags) = tags.filter(|_| paths.iter().all(|path| Labels::is_label(path))) else {
+        return Err(Failure::usage(allowed)
+            .note("to copy what a flag serves, use 'featureops environment promote'"));
+    };
+    Ok(Labels {
+        values,
+        paths,
+        added_tags: tags.add_tag.clone(),
+        removed_tags: tags.remove_tag.clone(),
+    })
+}
+
 pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
+    if args.scope.everywhere {
+        let run = Run {
+            key: &args.key,
+            edit: Edit::Labels(Box::new(labels(&args)?)),
+            args: &args.scope,
+            yes: false,
+            write: &args.write,
+        };
+        return Box::pin(run.run(session)).await;
+    }
     if !(args.update || args.items.is_empty()) {
         return Err(Failure::usage(
             "the --put-*, --add-tag and --remove-tag options need --update",

@@ -6,6 +6,7 @@ pub mod consequences;
 pub mod cut;
 pub mod dependents;
 pub mod effects;
+pub mod everywhere;
 pub mod outcome;
 pub mod overlap;
 pub mod pages;

@@ -30,10 +30,10 @@ pub struct ItemArgs {
 pub struct TagArgs {
     /// Add this tag, and keep the others. Repeatable.
     #[arg(long, value_name = "TAG", conflicts_with = "tag")]
-    add_tag: Vec<String>,
+    pub(super) add_tag: Vec<String>,
     /// Remove this tag, and keep the others. Repeatable.
     #[arg(long, value_name = "TAG", conflicts_with = "tag")]
-    remove_tag: Vec<String>,
+    pub(super) remove_tag: Vec<String>,
 }
 
 impl TagArgs {
@@ -58,10 +58,15 @@ impl TagArgs {
 
 impl ItemArgs {
     pub fn is_empty(&self) -> bool {
-        self.put_variant.is_empty()
+        self.only_tags().is_some_and(TagArgs::is_empty)
+    }
+
+    /// `None` if another list is edited.
+    pub(super) fn only_tags(&self) -> Option<&TagArgs> {
+        let has_only_tags = self.put_variant.is_empty()
             && self.put_prerequisite.is_empty()
-            && self.put_metadata.is_empty()
-            && self.tags.is_empty()
+            && self.put_metadata.is_empty();
+        has_only_tags.then_some(&self.tags)
     }
 
     /// Gives `flag` the lists of `before` with these edits, and adds their paths to `mask`.

@@ -1,0 +1,348 @@
+//! Changes a flag in several environments, for the console and the command line.
+//!
+//! Each environment gets its own change request, so its rights, teams, freezes and approvals apply as to any other. [`plan`]
+//! says what would happen in one, and [`apply`] what did. One environment's refusal never stops another.
+
+mod edit;
+mod start;
+
+pub use edit::{Edit, Labels};
+use featureops_proto::internal::{Rpc, WriteRpc, levels, names};
+use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::change_request::State;
+use featureops_proto::v1::{self, ChangeRequest, Flag};
+pub use start::{Started, not_copied_text, start};
+
+use crate::format::{key_of, plural};
+
+const USAGE_DAYS: u32 = 7;
+
+/// Follows every answer to a caller who may not see all environments.
+pub const LIMITED_ACCESS: &str = "Environments outside your access were not checked or changed.";
+
+/// The API as one caller.
+pub trait Node: Sync {
+    fn read<R: Rpc + Default>(
+        &self,
+        request: R,
+    ) -> impl Future<Output = Result<R::Response, Problem>> + Send;
+
+    fn preview(
+        &self,
+        request: v1::SubmitChangeRequest,
+    ) -> impl Future<Output = Result<ChangeRequest, Problem>> + Send;
+
+    /// Derives the request id from the request, so that a repeated command or form takes effect once.
+    fn write<R: WriteRpc + Default>(
+        &self,
+        request: R,
+    ) -> impl Future<Output = Result<R::Response, Problem>> + Send;
+}
+
+/// A failed call, with its reason in the caller's words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Problem {
+    NotFound(String),
+    Refused(String),
+    /// A write may have taken effect.
+    Unanswered(String),
+}
+
+impl Problem {
+    #[must_use]
+    pub fn reason(self) -> String {
+        match self {
+            Self::NotFound(reason) | Self::Refused(reason) | Self::Unanswered(reason) => reason,
+        }
+    }
+}
+
+/// What became of one environment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    Done,
+    Scheduled,
+    /// With the id of the change request.
+    Requested(String),
+    Refused(String),
+    Unknown(String),
+    /// The person left this environment out.
+    Skipped,
+    /// It has none of the flags.
+    Absent,
+    /// Its flags are archived, and so keep their labels.
+    Archived,
+    /// Its flags are as wanted already.
+    Unchanged,
+}
+
+impl Outcome {
+    /// For scripts.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Scheduled => "scheduled",
+            Self::Requested(_) => "requested",
+            Self::Refused(_) => "refused",
+            Self::Unknown(_) => "unknown",
+            Self::Skipped => "skipped",
+            Self::Absent => "absent",
+            Self::Archived | Self::Unchanged => "unchanged",
+        }
+    }
+
+    #[must_use]
+    pub fn reason(&self, edit: &Edit) -> &str {
+        match (self, edit) {
+            (Self::Refused(reason) | Self::Unknown(reason), _) => reason,
+            (Self::Done | Self::Scheduled, _) => "",
+            (Self::Requested(_), _) => "Nothing changes until another person approves.",
+            (Self::Skipped, _) => "Left as it is.",
+            (Self::Absent, _) => "Not there.",
+            (Self::Archived, _) => "Archived there, so its labels stay.",
+            (Self::Unchanged, Edit::Archive) => "Archived already.",
+            (Self::Unchanged, Edit::Restore) => "Not archived.",
+            (Self::Unchanged, Edit::Labels(_)) => "Has these labels already.",
+        }
+    }
+}
+
+/// Why archiving a flag may affect users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Use {
+    pub flag: String,
+    pub kind: UseKind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UseKind {
+    Evaluations(u64),
+    Experiment,
+    Rollout,
+    /// Its usage could not be read.
+    Unknown,
+}
+
+impl Use {
+    #[must_use]
+    pub fn text(&self) -> String {
+        let flag = &self.flag;
+        match self.kind {
+            UseKind::Evaluations(count) => format!(
+                "{flag} had {} in the last {USAGE_DAYS} days.",
+                plural(count, "evaluation")
+            ),
+            UseKind::Experiment => format!("{flag} is in an experiment."),
+            UseKind::Rollout => format!("{flag} is being rolled out."),
+            UseKind::Unknown => format!("It is not known whether {flag} is still evaluated."),
+        }
+    }
+}
+
+/// A change that its environment would accept.
+#[derive(Debug, Clone, Default)]
+pub struct Ready {
+    operations: Vec<Operation>,
+    /// The keys of the flags that it changes.
+    pub flags: Vec<String>,
+    pub needs_approval: bool,
+    pub review: v1::ChangeReview,
+    pub uses: Vec<Use>,
+    /// Some clients read all flags at once, so `uses` may miss them.
+    pub has_uncounted_clients: bool,
+}
+
+impl Ready {
+    /// Whether a person must choose this environment, because its flags are in use or the change destroys something.
+    #[must_use]
+    pub fn needs_consent(&self) -> bool {
+        let mut findings = self.review.consequences.iter().flat_map(|all| &all.findings);
+        !self.uses.is_empty() || findings.any(|finding| finding.destructive)
+    }
+
+    /// What to read before it applies.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let uses = self.uses.iter().map(Use::text);
+        uses.chain(self.review.warnings.iter().cloned()).collect()
+    }
+}
+
+/// What would happen in one environment. The error is its outcome if there is nothing to apply.
+pub type Plan = Result<Ready, Outcome>;
+
+/// The current environment first, and then the others that the caller may see.
+#[must_use]
+pub fn environments(caller: &v1::Caller, current: &str) -> Vec<String> {
+    let mut all = caller.environments.clone();
+    all.sort_by_key(|id| id != current);
+    all
+}
+
+fn refused(problem: Problem) -> Outcome {
+    Outcome::Refused(problem.reason())
+}
+
+/// `change` has the id as its name.
+fn request_of(
+    environment: &str,
+    operations: &[Operation],
+    change: ChangeRequest,
+) -> v1::SubmitChangeRequest {
+    let step = |operation: &Operation| v1::AskStep {
+        description: String::new(),
+        request: Some(operation.clone()),
+    };
+    v1::SubmitChangeRequest {
+        change: Some(ChangeRequest {
+            name: names::resource(environment, "changes", &change.name),
+            operations: operations.iter().map(step).collect(),
+            ..change
+        }),
+        ..Default::default()
+    }
+}
+
+/// Reads the flags of one environment, and has it review the edit. Writes nothing.
+pub async fn plan(node: &impl Node, environment: &str, keys: &[String], edit: &Edit) -> Plan {
+    let mut flags = Vec::new();
+    for key in keys {
+        let name = names::resource(environment, "flags", key);
+        match node.read(v1::GetFlagRequest { name }).await {
+            Ok(flag) => flags.push(flag),
+            Err(Problem::NotFound(_)) => {}
+            Err(problem) => return Err(refused(problem)),
+        }
+    }
+
+    let mut ready = Ready::default();
+    for (flag, operation) in edit.operations(flags)? {
+        if matches!(edit, Edit::Archive) {
+            add_uses(node, &flag, &mut ready).await;
+        }
+        ready.flags.push(key_of(&flag.name).to_owned());
+        ready.operations.push(operation);
+    }
+
+    let change = ChangeRequest {
+        name: "plan".to_owned(),
+        ..Default::default()
+    };
+    let request = request_of(environment, &ready.operations, change);
+    let preview = node.preview(request).await.map_err(refused)?;
+    ready.needs_approval = preview.needs_approval;
+    ready.review = preview.review.unwrap_or_default();
+    Ok(ready)
+}
+
+async fn add_uses(node: &impl Node, flag: &Flag, ready: &mut Ready) {
+    let request = v1::GetFlagUsageRequest {
+        name: flag.name.clone(),
+        days: USAGE_DAYS,
+    };
+    let evaluated = match node.read(request).await {
+        Ok(usage) => {
+            ready.has_uncounted_clients |= usage.hidden_clients;
+            (usage.evaluations > 0).then_some(UseKind::Evaluations(usage.evaluations))
+        }
+        Err(_) => Some(UseKind::Unknown),
+    };
+
+    let kinds = [
+        evaluated,
+        flag.allocation.is_some().then_some(UseKind::Experiment),
+        flag.rollout_basis_points.map(|_| UseKind::Rollout),
+    ];
+    ready.uses.extend(kinds.into_iter().flatten().map(|kind| Use {
+        flag: key_of(&flag.name).to_owned(),
+        kind,
+    }));
+}
+
+/// What the change requests of all environments share.
+#[derive(Debug, Clone, Default)]
+pub struct Submission {
+    /// The same when a command or a form is repeated.
+    pub id: String,
+    pub reason: String,
+    pub apply_time: Option<prost_types::Timestamp>,
+    pub request_approval: bool,
+    pub feature_level: u32,
+}
+
+/// Applies one environment's change, or asks for its approval.
+pub async fn apply(
+    node: &impl Node,
+    environment: &str,
+    ready: &Ready,
+    edit: &Edit,
+    submission: &Submission,
+) -> Outcome {
+    let written = if submission.feature_level >= levels::CHANGE_REQUESTS {
+        submit(node, environment, ready, edit, submission).await
+    } else {
+        write_directly(node, &ready.operations).await
+    };
+    match written {
+        Ok(outcome) => outcome,
+        Err(Problem::Unanswered(reason)) => Outcome::Unknown(reason),
+        Err(problem) => refused(problem),
+    }
+}
+
+async fn submit(
+    node: &impl Node,
+    environment: &str,
+    ready: &Ready,
+    edit: &Edit,
+    submission: &Submission,
+) -> Result<Outcome, Problem> {
+    let mut change = ChangeRequest {
+        name: submission.id.clone(),
+        reason: submission.reason.clone(),
+        apply_time: submission.apply_time,
+        request_approval: submission.request_approval,
+        ..Default::default()
+    };
+
+    // An approver needs a reason, and nobody should have to give one for an environment that they did not think of.
+    let may_wait = ready.needs_approval || change.request_approval || change.apply_time.is_some();
+    if may_wait && change.reason.is_empty() {
+        change.reason = format!("{} across environments", edit.title());
+    }
+
+    let stored = node
+        .write(request_of(environment, &ready.operations, change))
+        .await?;
+    Ok(match stored.state() {
+        State::Applied => Outcome::Done,
+        State::Scheduled => Outcome::Scheduled,
+        State::Pending => Outcome::Requested(key_of(&stored.name).to_owned()),
+        State::Rejected | State::Cancelled | State::Failed | State::Unspecified => {
+            Outcome::Refused("The same request was made before, and was not applied.".to_owned())
+        }
+    })
+}
+
+/// For a cluster whose feature level has no change requests.
+async fn write_directly(node: &impl Node, operations: &[Operation]) -> Result<Outcome, Problem> {
+    for (done, operation) in operations.iter().cloned().enumerate() {
+        let written = match operation {
+            Operation::ArchiveFlag(request) => node.write(request).await,
+            Operation::RevertFlag(request) => node.write(request).await,
+            Operation::SetFlag(request) => node.write(request).await,
+            _ => Err(Problem::Refused("It is no edit of a flag.".to_owned())),
+        };
+        match written {
+            Ok(_) => {}
+            Err(problem) if done == 0 => return Err(problem),
+            Err(problem) => {
+                let changed = plural(done as u64, "flag");
+                let reason = format!("It stopped after {changed}. {}", problem.reason());
+                return Ok(Outcome::Unknown(reason));
+            }
+        }
+    }
+    Ok(Outcome::Done)
+}
