@@ -65,7 +65,8 @@ impl Source {
             ),
         );
         for segment in &started.differing_segments {
-            let text = format!("the segment {segment} was there already, and keeps its other users");
+            let text =
+                format!("the segment {segment} was there already, and keeps its other users");
             page.line(Tone::Warn, text);
         }
         if !started.not_copied.is_empty() {

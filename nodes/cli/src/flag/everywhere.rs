@@ -59,7 +59,10 @@ impl Node for Calls {
         Box::pin(self.session.read(request)).await.map_err(problem)
     }
 
-    async fn preview(&self, request: v1::SubmitChangeRequest) -> Result<v1::ChangeRequest, Problem> {
+    async fn preview(
+        &self,
+        request: v1::SubmitChangeRequest,
+    ) -> Result<v1::ChangeRequest, Problem> {
         let call = |channel, request| async move {
             ChangeServiceClient::new(channel)
                 .preview_change(request)
@@ -152,7 +155,10 @@ impl Run<'_> {
         is_limited: bool,
     ) -> Result<(), Failure> {
         let key = key_of(self.key);
-        if outcomes.iter().all(|(_, outcome)| *outcome == Outcome::Absent) {
+        if outcomes
+            .iter()
+            .all(|(_, outcome)| *outcome == Outcome::Absent)
+        {
             let message = format!("no environment that you may see has the flag {key}");
             return Err(Failure::new(Exit::NotFound, message)
                 .note("'featureops flag list' shows the flags"));
@@ -179,7 +185,9 @@ impl Run<'_> {
         session.show_value(&json, |page| self.describe(page, outcomes, is_limited))?;
 
         let places = |code: &str| {
-            let found = outcomes.iter().filter(|(_, outcome)| outcome.code() == code);
+            let found = outcomes
+                .iter()
+                .filter(|(_, outcome)| outcome.code() == code);
             let ids: Vec<&str> = found.map(|(id, _)| id.as_str()).collect();
             (!ids.is_empty()).then(|| ids.join(", "))
         };

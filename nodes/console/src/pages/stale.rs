@@ -17,35 +17,97 @@ pub fn category(flag: &v1::StaleAssessment) -> Markup {
     }
 }
 
-pub async fn list(cx: &Context) -> Result<Page> {
-    let (mut report, empty) = if cx.form.choice("filter") == WEEKLY {
-        let saved = cx
-            .optional(v1::GetWeeklyStaleReportRequest {
-                parent: cx.parent(),
-            })
-            .await?;
+/// Whether it is known that nothing has evaluated the flag in 30 days.
+fn is_unused(flag: &v1::StaleAssessment) -> bool {
+    flag.usage
+        .as_ref()
+        .is_some_and(|usage| usage.evaluations == 0 && !usage.hidden_clients)
+}
 
-        (
-            saved.unwrap_or_default(),
-            ui::empty(
-                "Nothing reported this week",
-                "A report over all flags is saved every Monday.",
-            ),
-        )
-    } else {
-        let request = cx.current_page::<v1::GetStaleReportRequest>(ASSESSED_PER_PAGE);
-        (
-            cx.read(request).await?,
-            ui::empty(
-                "No flags to assess",
-                super::create_button(cx, "flags", "Create flag"),
-            ),
-        )
+/// The report, and what to show if it has no flags.
+async fn report(cx: &Context, is_weekly: bool) -> Result<(v1::StaleReport, Markup)> {
+    if is_weekly {
+        let request = v1::GetWeeklyStaleReportRequest {
+            parent: cx.parent(),
+        };
+        let empty = ui::empty(
+            "Nothing reported this week",
+            "A report over all flags is saved every Monday.",
+        );
+        return Ok((cx.read_or_empty(request).await?, empty));
+    }
+
+    let owner = cx.form.text("owner");
+    let request = v1::GetStaleReportRequest {
+        owner: owner.clone(),
+        ..cx.current_page(ASSESSED_PER_PAGE)
+    };
+    let mut report = cx.read(request).await?;
+    if owner.is_empty() {
+        let create = super::create_button(cx, "flags", "Create flag");
+        return Ok((report, ui::empty("No flags to assess", create)));
+    }
+
+    // Keys that no flag has belong to no owner.
+    report.unknown_keys.clear();
+    let all = html! { a href=(cx.url("stale")) { "Show every owner's flags" } };
+    Ok((report, ui::empty("This owner has no flags", all)))
+}
+
+async fn owner_filter(cx: &Context) -> Result<Markup> {
+    let request: v1::ListFlagMatchesRequest = cx.first_page(1);
+    let owners = cx.read(request).await?.owners;
+    let chosen = cx.form.raw("owner");
+    let choices = [("", "Any owner")]
+        .into_iter()
+        .chain(owners.iter().map(|owner| (owner.as_str(), owner.as_str())));
+
+    Ok(html! {
+        @if !owners.is_empty() || !chosen.is_empty() {
+            form.actions data-instant action="/console/stale" {
+                (hidden("env", &cx.environment))
+                select name="owner" aria-label="Owner" { (ui::options(choices, chosen)) }
+                button { "Filter" }
+            }
+        }
+    })
+}
+
+fn flag_row(cx: &Context, flag: &v1::StaleAssessment, may_select: bool) -> Vec<Markup> {
+    let reason = ui::prose(flag.reasons.first().map_or("", String::as_str));
+    let name = html! {
+        div.selectable {
+            @if may_select {
+                label.check {
+                    input type="checkbox" name=(flags::bulk::SELECTED) value=(flag.flag) aria-label={ "Select " (flag.flag) };
+                }
+            }
+            div { (ui::titled(cx.link("stale", &flag.flag), reason)) }
+        }
     };
 
+    // A safety rule may keep a flag, whatever the model says.
+    let chance = if flag.category() <= v1::stale_assessment::Category::Review {
+        chart::meter(flag.probability, &text::probability(flag.probability))
+    } else {
+        html! { (text::MISSING) }
+    };
+    let uses = match &flag.usage {
+        _ if is_unused(flag) => ui::badge(Tone::Neutral, "Unused"),
+        Some(usage) if usage.evaluations == 0 => html! { span.muted { "None counted" } },
+        Some(usage) => html! { (text::count(usage.evaluations)) },
+        None => html! { (text::MISSING) },
+    };
+    row![name, category(flag), chance, flag.owner, uses]
+}
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let is_weekly = cx.form.choice("filter") == WEEKLY;
+    let (mut report, empty) = report(cx, is_weekly).await?;
     report.flags.sort_by(|a, b| {
         a.category
             .cmp(&b.category)
+            .then(is_unused(b).cmp(&is_unused(a)))
             .then(b.probability.total_cmp(&a.probability))
     });
 
@@ -60,18 +122,11 @@ pub async fn list(cx: &Context) -> Result<Page> {
         )
     };
 
-    let rows = report.flags.iter().map(|flag| {
-        row![
-            ui::titled(
-                cx.link("stale", &flag.flag),
-                ui::prose(flag.reasons.first().map_or("", String::as_str))
-            ),
-            category(flag),
-            chart::meter(flag.probability, &text::probability(flag.probability)),
-            flag.owner,
-            text::count(flag.usage.as_ref().map_or(0, |usage| usage.evaluations)),
-        ]
-    });
+    let may_select = cx.may_request(&cx.environment);
+    let rows = report
+        .flags
+        .iter()
+        .map(|flag| flag_row(cx, flag, may_select));
 
     let unknown = report.unknown_keys.iter().map(|key| {
         row![
@@ -87,11 +142,20 @@ pub async fn list(cx: &Context) -> Result<Page> {
     });
 
     let content = html! {
+        @if !is_weekly {
+            (owner_filter(cx).await?)
+        }
         (ui::stats(&[("Safe to remove", total("SAFE_TO_REMOVE")), ("To review", total("REVIEW")), ("Healthy", total("HEALTHY")), ("Exempt", total("EXEMPT"))]))
         @if !report.next_page_token.is_empty() || !cx.page_token().is_empty() {
             p.muted { "These counts cover this page. The weekly report covers all flags." }
         }
-        (card("", table(&["Flag", "Status", "Chance that removal is safe", "Owner", "#Uses in 30 days"], rows, empty)))
+        form.stack data-sheet action="/console/bulk/flags" {
+            (hidden("env", &cx.environment))
+            (card("", table(&["Flag", "Status", "Chance that removal is safe", "Owner", "#Uses in 30 days"], rows, empty)))
+            @if may_select {
+                div.bulk { button.danger name="do" value="archive" { "Archive" } }
+            }
+        }
         (cx.pager(&report.next_page_token))
         @if !report.unknown_keys.is_empty() {
             (card("Requested by clients, but missing", table(&["Key", "Status", "Last request", "#Requests"], unknown, "")))
@@ -99,26 +163,34 @@ pub async fn list(cx: &Context) -> Result<Page> {
         div.muted { (ui::bullets(&report.notes)) }
     };
 
+    let archived = (v1::list_flag_matches_request::Filter::Archived as i32).to_string();
     Ok(Page::new("Stale flags", content)
+        .actions(html! { a.button href=(cx.url_with("flags", &[("filter", &archived)])) { "Archived flags" } })
         .summary("Flags that have done their job, judged by usage, age and code references.")
         .tabs(cx.filters(&[(0, "Now"), (WEEKLY, "Weekly report")])))
 }
 
-pub async fn show(cx: &Context) -> Result<Page> {
-    let flag = cx
-        .read(v1::ExplainStaleFlagRequest {
-            name: cx.name("flags", cx.key()),
-        })
-        .await?;
+/// Archiving returns to the page of the assessment, which an archived flag no longer has.
+fn archived(cx: &Context, flag: &v1::Flag) -> Page {
+    let content = ui::banner(
+        Tone::Neutral,
+        "This flag is archived",
+        "Applications get the fallback value in their code.",
+    );
+    Page::new(names::of_flag(flag), content).actions(html! {
+        a.button href=(cx.url("stale")) { "Back to stale flags" }
+        (flags::archive::restore_button(cx, flag))
+    })
+}
 
-    let flag_page = cx
-        .embed(&cx.environment, &format!("flags/{}", cx.key()))
-        .await?;
-    let stored = cx
-        .read(v1::GetFlagRequest {
-            name: flag_page.resource(),
-        })
-        .await?;
+pub async fn show(cx: &Context) -> Result<Page> {
+    let name = cx.name("flags", cx.key());
+    let stored = cx.read(v1::GetFlagRequest { name: name.clone() }).await?;
+    if stored.archived {
+        return Ok(archived(cx, &stored));
+    }
+
+    let flag = cx.read(v1::ExplainStaleFlagRequest { name }).await?;
     let references = flag.code.as_ref().map_or(0, |code| code.count);
     let is_removable = flag.category() == v1::stale_assessment::Category::SafeToRemove;
 
@@ -151,12 +223,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }
     };
 
+    let archive_style = if is_removable && references == 0 {
+        "primary"
+    } else {
+        ""
+    };
     let actions = html! {
         @if cx.may(Role::Edit) {
             (cx.confirm("keep", "Keep for 90 days", "", html! { (cx.field("reason", "Reason").required()) }))
         }
         a.button href=(cx.url_of("flags", cx.key())) { "Open the flag" }
-        (flags::archive::button(&Context { back: cx.url("stale"), ..flag_page }, &stored, if is_removable && references == 0 { "primary" } else { "" }).await?)
+        (flags::archive::button(cx, &stored, archive_style))
     };
 
     Ok(Page::new(names::of_flag(&stored), content)

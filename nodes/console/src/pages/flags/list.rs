@@ -174,9 +174,8 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
     let schedules = changes::schedules(cx, "").await?;
     let requests = changes::pending(cx, "").await?;
     let environments = crate::pages::environments::shown(cx, ENVIRONMENTS_MAX);
-    let may_select = cx.has_changes()
-        && cx.may(Role::Edit)
-        && cx.form.choice("filter") != Filter::Archived as i32;
+    let may_select = cx.has_changes() && cx.may(Role::Edit);
+    let are_archived = cx.form.choice("filter") == Filter::Archived as i32;
     let coming = |key: &str| {
         html! {
             @if let Some(next) = schedules.iter().find(|schedule| schedule.flag == key) {
@@ -220,10 +219,14 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
             @if may_select {
                 div.bulk {
                     button.quiet type="button" data-select-all data-needs-script hidden { "Select all" }
-                    input name="tags" aria-label="Tag to add or remove" placeholder="Tag" autocomplete="off";
-                    button name="do" value="tag" { "Add tag" }
-                    button name="do" value="untag" { "Remove tag" }
-                    button.danger name="do" value="archive" { "Archive" }
+                    @if are_archived {
+                        button name="do" value="restore" { "Restore" }
+                    } @else {
+                        input name="tags" aria-label="Tag to add or remove" placeholder="Tag" autocomplete="off";
+                        button name="do" value="tag" { "Add tag" }
+                        button name="do" value="untag" { "Remove tag" }
+                        button.danger name="do" value="archive" { "Archive" }
+                    }
                 }
             }
         }

@@ -4,6 +4,7 @@ pub mod archive;
 pub mod bulk;
 mod copy_and_rename;
 pub mod create;
+mod everywhere;
 mod exceptions;
 mod explain;
 mod history;
@@ -133,15 +134,6 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     match (cx.segment(2), cx.action()) {
         (_, "trip") => Box::pin(kill_switch::turn_on(cx)),
         (_, "resume") => Box::pin(kill_switch::undo(cx)),
-        (_, "archive") => {
-            let archive = Operation::ArchiveFlag(v1::ArchiveFlagRequest {
-                name,
-                etag,
-                ..Default::default()
-            });
-
-            Box::pin(change::one(cx, archive, "Flag archived"))
-        }
         (_, "revert") => {
             let to_version = cx.form.raw("version").parse().unwrap_or_default();
             let revert = Operation::RevertFlag(v1::RevertFlagRequest {
@@ -174,7 +166,6 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         }),
         (_, "duplicate") => Box::pin(copy_and_rename::duplicate(cx)),
         (_, "rename") => Box::pin(copy_and_rename::rename(cx)),
-        (_, "labels") => Box::pin(settings::copy_labels(cx)),
         (_, "autonomy") => Box::pin(async move {
             let autonomy = Some(settings::edited_autonomy(cx).await?);
             let set = Operation::SetFlagAutonomy(v1::SetFlagAutonomyRequest {
@@ -190,7 +181,7 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         }
         ("explain", _) => Box::pin(explain::act(cx)),
         ("guardrails", _) => Box::pin(guardrails::act(cx)),
-        ("settings", _) => Box::pin(review::act(cx, settings::edit)),
+        ("settings", _) => Box::pin(settings::act(cx)),
         ("", _) => Box::pin(review::act(cx, targeting::edit)),
         _ => Box::pin(std::future::ready(unknown_action())),
     }
@@ -230,7 +221,7 @@ pub fn badge(status: &v1::FlagStatus) -> Markup {
 /// At most one of them is primary.
 async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     if flag.archived {
-        return archive::restore_button(cx, flag).await;
+        return Ok(archive::restore_button(cx, flag));
     }
 
     let is_under_way = flag.allocation.is_some() || flag.rollout_basis_points.is_some();

@@ -247,6 +247,7 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
     let opened_etag = cx.form.message::<v1::Flag>("base")?.etag;
     let more = html! {
         (hidden("reviewed_etag", &current.etag))
+        (Box::pin(super::settings::other_environments(cx)).await)
         @if opened_etag != current.etag {
             @if opened_etag.is_empty() {
                 (ui::banner(Tone::Warning, "This flag may have changed since your request", "The form shows your request as you made it. Saving replaces the lines marked -, so add the ones that you want to keep and review again."))

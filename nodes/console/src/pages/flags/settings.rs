@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::flag::{FIELDS, Kind as Field, definition, has_whole_floats};
+use featureops_proto::internal::flag::has_whole_floats;
 use featureops_proto::internal::levels;
-use featureops_proto::internal::names as resource_names;
+use featureops_text::internal::everywhere::{Edit, Labels};
 use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
 
+use super::everywhere::Plans;
 use super::variant_rows::{self, submitted as submitted_variants};
 use super::{review, variant_choices};
 use crate::form::{self, Form};
+use crate::pages::changes::amend;
 use crate::pages::prelude::*;
 
 pub const PURPOSES: [(i32, &str); 5] = [
@@ -152,14 +154,6 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         div.columns.with-aside {
             div.columns {
                 (crate::pages::teams::card_of(cx, flag).await?)
-                @if cx.may(Role::Edit) && cx.caller.environments.len() > 1 {
-                    (card("Other environments", cx.post(html! {
-                        p.muted {
-                            "Each environment has its own display name, description, owner, tags and purpose."
-                        }
-                        div.actions { (submit("labels", "Use the saved ones everywhere", "")) }
-                    })))
-                }
                 (super::copy_and_rename::show(cx, flag))
                 (card("Autonomy", cx.post(html! {
                     fieldset.stack disabled[!cx.may(Role::Operate)] {
@@ -176,7 +170,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                             "Remove the flag from your code first. "
                             a href=(cx.url_of("stale", cx.key())) { "Check whether it is still used." }
                         }
-                        div.actions { (super::archive::button(cx, flag, "danger").await?) }
+                        div.actions { (super::archive::button(cx, flag, "danger")) }
                     }))
                 }
             }
@@ -195,75 +189,52 @@ pub async fn edited_autonomy(cx: &Context) -> Result<v1::AutonomyLevels> {
     })
 }
 
-/// Writes the flag's labels to the other environments that have it.
-pub async fn copy_labels(cx: &Context) -> Result<Outcome> {
-    let flag = cx
-        .read(v1::GetFlagRequest {
-            name: cx.resource(),
-        })
-        .await?;
-
-    let paths: Vec<String> = FIELDS
-        .iter()
-        .filter(|(_, kind)| *kind == Field::Label)
-        .map(|(path, _)| (*path).to_owned())
-        .collect();
-
-    let mut written = Vec::new();
-    let mut left = Vec::new();
-    for id in cx
-        .caller
-        .environments
-        .iter()
-        .filter(|id| **id != cx.environment)
-    {
-        let name = resource_names::resource(id, "flags", cx.key());
-        if cx
-            .optional(v1::GetFlagRequest { name: name.clone() })
-            .await?
-            .is_none_or(|stored_flag| stored_flag.archived)
-        {
-            continue;
-        }
-
-        let update_mask = Some(prost_types::FieldMask {
-            paths: paths.clone(),
-        });
-        let request = v1::SetFlagRequest {
-            flag: Some(v1::Flag {
-                name,
-                ..definition(&flag)
-            }),
-            update_mask,
-            ..Default::default()
-        };
-
-        if cx.write(request).await.is_ok() {
-            &mut written
-        } else {
-            &mut left
-        }
-        .push(id.as_str());
+/// What the form's edited labels would do in the other environments. `None` if it is no edit for them.
+async fn plans(cx: &Context) -> Option<Plans> {
+    // A request that is amended belongs to its environment.
+    if cx.segment(2) != "settings" || cx.form.get(amend::PARAMETER).is_some() {
+        return None;
+    }
+    let opened: v1::Flag = cx.form.message("base").ok()?;
+    let labels = Labels::between(&opened, &edit(cx, opened.clone()).ok()?);
+    if labels.names().is_empty() {
+        return None;
     }
 
-    if !left.is_empty() {
-        let done = if written.is_empty() {
-            String::new()
-        } else {
-            format!(" They were saved in {}.", written.join(", "))
-        };
+    let keys = [cx.key().to_owned()];
+    let plans = Plans::elsewhere(cx, &keys, Edit::Labels(Box::new(labels))).await;
+    (plans.has_flags() || cx.caller.limited_to_environments).then_some(plans)
+}
 
-        return Err(Status::failed_precondition(format!(
-            "They could not be saved in {}, where you may lack the right to edit.{done}",
-            left.join(", ")
-        )));
+/// The part of the review in which the user chooses where else the labels change.
+pub async fn other_environments(cx: &Context) -> Markup {
+    html! {
+        @if let Some(plans) = plans(cx).await {
+            h3 { "Also in other environments" }
+            (plans.list(cx))
+        }
     }
+}
 
-    cx.done(&if written.is_empty() {
-        "No other environment has this flag".to_owned()
+/// Saves the form here, and then its edited labels in the environments that were left ticked.
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let mut outcome = Box::pin(review::act(cx, edit)).await?;
+    let Outcome::Done { notice, .. } = &mut outcome else {
+        return Ok(outcome);
+    };
+    let Some(plans) = Box::pin(plans(cx)).await else {
+        return Ok(outcome);
+    };
+
+    let elsewhere = if cx.form.raw("end_time").is_empty() {
+        Box::pin(plans.apply(cx)).await?.notice("Labels saved")
     } else {
-        format!("Saved in {}", written.join(", "))
-    })
+        "Other environments stay as they are, because this change has an end".to_owned()
+    };
+    if !elsewhere.is_empty() {
+        *notice = format!("{notice} in {}. {elsewhere}", cx.environment);
+    }
+    Ok(outcome)
 }
 
 fn fields(cx: &Context, flag: &v1::Flag) -> Markup {

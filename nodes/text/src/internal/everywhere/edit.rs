@@ -78,7 +78,8 @@ impl Labels {
         for path in &paths {
             copy(&mut written, &edited, path);
         }
-        (!paths.is_empty()).then(|| Operation::SetFlag(set_fields(written, paths, flag.etag.clone())))
+        (!paths.is_empty())
+            .then(|| Operation::SetFlag(set_fields(written, paths, flag.etag.clone())))
     }
 }
 

@@ -157,7 +157,11 @@ impl Ready {
     /// Whether a person must choose this environment, because its flags are in use or the change destroys something.
     #[must_use]
     pub fn needs_consent(&self) -> bool {
-        let mut findings = self.review.consequences.iter().flat_map(|all| &all.findings);
+        let mut findings = self
+            .review
+            .consequences
+            .iter()
+            .flat_map(|all| &all.findings);
         !self.uses.is_empty() || findings.any(|finding| finding.destructive)
     }
 
@@ -254,10 +258,12 @@ async fn add_uses(node: &impl Node, flag: &Flag, ready: &mut Ready) {
         flag.allocation.is_some().then_some(UseKind::Experiment),
         flag.rollout_basis_points.map(|_| UseKind::Rollout),
     ];
-    ready.uses.extend(kinds.into_iter().flatten().map(|kind| Use {
-        flag: key_of(&flag.name).to_owned(),
-        kind,
-    }));
+    ready
+        .uses
+        .extend(kinds.into_iter().flatten().map(|kind| Use {
+            flag: key_of(&flag.name).to_owned(),
+            kind,
+        }));
 }
 
 /// What the change requests of all environments share.

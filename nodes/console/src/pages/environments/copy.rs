@@ -1,0 +1,162 @@
+//! Copying a flag from another environment, or all flags that this one lacks.
+
+use featureops_proto::internal::names as resource_names;
+
+use crate::pages::changes::submit::{self as change, Change};
+use crate::pages::prelude::*;
+
+const REPLACE_SEGMENTS: &str = "replace_segments";
+const WITHOUT_USERS: &str = "without_users";
+
+/// What the address asks for.
+#[derive(Clone)]
+struct Copying {
+    from: String,
+    /// Empty: every missing flag, turned off.
+    flag: String,
+    replaces_segments: bool,
+    brings_users: bool,
+}
+
+impl Copying {
+    async fn of(cx: &Context) -> Result<Self> {
+        let mut copying = Self {
+            from: cx.form.key("from")?,
+            flag: String::new(),
+            replaces_segments: !cx.form.raw(REPLACE_SEGMENTS).is_empty(),
+            brings_users: false,
+        };
+        if !cx.form.raw("flag").is_empty() {
+            copying.flag = cx.form.key("flag")?;
+            copying.brings_users =
+                cx.form.raw(WITHOUT_USERS).is_empty() && copying.new_users(cx).await? > 0;
+        }
+        Ok(copying)
+    }
+
+    /// The number of named users whose variant a copy can bring along.
+    async fn new_users(&self, cx: &Context) -> Result<usize> {
+        let level = featureops_proto::internal::levels::REQUESTED_COPIES;
+        if self.flag.is_empty() || cx.caller.feature_level < level {
+            return Ok(0);
+        }
+        let source = super::flag_in(cx, &self.from, &self.flag).await?;
+        let here = super::flag_in(cx, &cx.environment, &self.flag).await?;
+        let present = here.unwrap_or_default().forced;
+        let users = source.unwrap_or_default().forced.into_iter();
+        Ok(users
+            .filter(|(user, variant)| present.get(user) != Some(variant))
+            .count())
+    }
+
+    fn change(&self, cx: &Context) -> Result<Change> {
+        let request = v1::PromoteFlagsRequest {
+            from: resource_names::environment(&self.from),
+            to: cx.parent(),
+            flags: Vec::from_iter(Some(self.flag.clone()).filter(|key| !key.is_empty())),
+            start_off: self.flag.is_empty(),
+            replace_segments: self.replaces_segments,
+            with_overrides: self.brings_users,
+            keep_labels: true,
+            ..Default::default()
+        };
+        Change::new(cx, [Operation::PromoteFlags(request)])
+    }
+
+    fn fields(&self) -> [(&str, &str); 4] {
+        let checkbox = |is_set: bool| if is_set { "on" } else { "" };
+        [
+            ("from", self.from.as_str()),
+            ("flag", self.flag.as_str()),
+            (REPLACE_SEGMENTS, checkbox(self.replaces_segments)),
+            (WITHOUT_USERS, checkbox(!self.brings_users)),
+        ]
+    }
+
+    fn url(&self, cx: &Context) -> String {
+        cx.url_with("environments/copy", &self.fields())
+    }
+
+    /// The same copy with the segments too, if one that the flag needs has other users here.
+    async fn with_segments(&self, cx: &Context, plain: &v1::ChangeRequest) -> Option<Self> {
+        if self.replaces_segments || self.flag.is_empty() {
+            return None;
+        }
+        let replacing = Self {
+            replaces_segments: true,
+            ..self.clone()
+        };
+        let preview = replacing.change(cx).ok()?.preview(cx).await.ok()?;
+        let summary = |change: &v1::ChangeRequest| {
+            change.review.as_ref().map(|review| review.summary.clone())
+        };
+        (summary(&preview) != summary(plain)).then_some(replacing)
+    }
+
+    /// Says whether the named users come along, beside the link that changes that.
+    fn users_choice(&self, cx: &Context, count: usize) -> Markup {
+        let other = Self {
+            brings_users: !self.brings_users,
+            ..self.clone()
+        };
+        let (state, link) = if self.brings_users {
+            ("Also copied: ", "Leave named users behind")
+        } else {
+            ("Not copied: ", "Copy named users too")
+        };
+        html! {
+            @if count > 0 {
+                p {
+                    (state) strong { (text::plural(count as u64, "named user")) } " of " (self.from) ". "
+                    a href=(other.url(cx)) { (link) }
+                }
+            }
+        }
+    }
+}
+
+async fn review(cx: &Context) -> Result<Markup> {
+    let copying = Copying::of(cx).await?;
+    let preview = copying.change(cx)?.preview(cx).await?;
+    let with_segments = copying.with_segments(cx, &preview).await;
+    let users = copying.users_choice(cx, copying.new_users(cx).await?);
+    let note = if copying.flag.is_empty() {
+        "The flags arrive turned off. Experiments, rollouts, guardrails and named users are not copied, and archived flags stay archived."
+    } else {
+        "Experiments, guardrails and the kill switch are not copied."
+    };
+
+    Ok(cx.post(html! {
+        @for (name, value) in copying.fields() {
+            (hidden(name, value))
+        }
+        @if let Some(replacing) = with_segments {
+            p { a.button href=(replacing.url(cx)) { "Copy its segments too" } }
+        }
+        (change::panel(cx, &preview, false, html! {
+            (users)
+            p.muted { (note) }
+        }))
+    }))
+}
+
+pub async fn show_copy(cx: &Context) -> Result<Page> {
+    let content = review(cx).await.unwrap_or_else(|error| ui::error(&error));
+    let title = match cx.form.raw("flag") {
+        "" => "Copy missing flags".to_owned(),
+        key => format!("Copy {key}"),
+    };
+    let from = cx.form.raw("from");
+    Ok(Page::new(&title, html! { div.narrow { (content) } })
+        .summary(format!("From {from} to {}.", cx.environment)))
+}
+
+pub async fn copy(cx: &Context) -> Result<Outcome> {
+    let copying = Copying::of(cx).await?;
+    let (path, notice) = match copying.flag.as_str() {
+        "" => ("environments".to_owned(), "Flags copied"),
+        key => (format!("flags/{key}"), "Flag copied"),
+    };
+    let done = copying.change(cx)?.confirmed(cx, &path, notice).await?;
+    Ok(done.unwrap_or_else(|_| change::outdated()))
+}
