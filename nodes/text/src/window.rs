@@ -131,6 +131,7 @@ pub fn add_wait(check: &mut ExperimentCheck, experiment: &Experiment, metric: &M
         id: ChecklistPoint::Window.as_str().to_owned(),
         open,
         text,
+        hint: String::new(),
     });
 }
 

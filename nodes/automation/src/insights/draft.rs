@@ -94,6 +94,7 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
                 id: point.id.to_owned(),
                 open: point.open,
                 text: point.text,
+                hint: String::new(),
             })
             .collect(),
         units: needed.map_or(0, |needed| needed.ceil() as u64),

@@ -199,6 +199,7 @@ pub fn points_with(core: &Core, gathered: &Gathered, environment: &str, id: &str
         id: ChecklistPoint::Flag.as_str().to_owned(),
         open,
         text,
+        hint: String::new(),
     };
 
     let mut points: Vec<Point> = obstacles
@@ -253,6 +254,7 @@ fn ship_point(variant: &str, open: bool, text: String) -> Point {
         id: featureops_text::check::ship_point_id(variant),
         open,
         text,
+        hint: String::new(),
     }
 }
 
