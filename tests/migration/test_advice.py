@@ -60,7 +60,7 @@ class Advice(MovingTest):
         self.client.run("flag set switch --update --purpose operational")
         self.client.run("trip harmful --reason test")
         reasons = {"split": "another value in asia", "timed": "scheduled", "switch": "operational"}
-        for key, reason in {**reasons, "harmful": "tripped"}.items():
+        for key, reason in {**reasons, "harmful": "kill switch"}.items():
             ended = self.client.attempt(f"stale remove {self.folder} --flag {key}")
             self.assertEqual((ended.returncode, reason in ended.stderr, ended.stdout), (4, True, ""))
             self.assertIn(

@@ -36,7 +36,7 @@ impl Obstacle {
         let no_users = |cause: &str| format!("{cause}, so no user would enter the experiment");
         match self {
             Self::Archived => no_users("is archived"),
-            Self::Tripped => no_users("is tripped"),
+            Self::Tripped => no_users("is stopped by the kill switch or a rollback"),
             Self::Off => no_users("is off"),
             Self::Rule(id) => no_users(&format!("serves everyone by its rule {id}")),
             Self::Targeting => no_users("serves everyone by its JsonLogic targeting"),

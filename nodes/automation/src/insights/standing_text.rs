@@ -166,7 +166,7 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
         ),
         Reason::AuthorLacksRights => "its author no longer has the right to make it".to_owned(),
         Reason::CannotArchive => format!(
-            "{flag} cannot be archived while it is tripped, in an experiment or required by another flag"
+            "{flag} cannot be archived while it is stopped by the kill switch or a rollback, in an experiment or required by another flag"
         ),
         Reason::Outdated { changed } => format!("{changed} has changed since it was reviewed"),
         Reason::EndPassed { end_ms } => {

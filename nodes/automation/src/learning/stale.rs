@@ -293,7 +293,7 @@ impl<'a> Evidence<'a> {
                 there
                     .trip
                     .is_some()
-                    .then(|| format!("it is tripped in {other}")),
+                    .then(|| format!("it is stopped by the kill switch or a rollback in {other}")),
             );
 
             if !state.schedules(&other, "", 1, key, false).is_empty() {

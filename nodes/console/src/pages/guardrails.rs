@@ -33,7 +33,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     });
     let empty = ui::empty(
         "No guarded flags yet",
-        html! { a href=(cx.url("flags")) { "Open a flag" } " and add a metric on its Guardrails tab." },
+        html! { a href=(cx.url("flags")) { "Open a flag" } " and add a metric under Monitoring, Guardrails." },
     );
     let content = html! {
         (card("", table(&["Flag", "Status", "Metrics"], rows, empty)))

@@ -62,6 +62,7 @@ static SECTIONS: [Section; 8] = [
         first: ("connect", "Connect an app"),
         icon: "M7 2v4M13 2v4M4.5 6h11v3a5.5 5.5 0 01-11 0zM10 14.5V18",
         further: &[
+            ("connect/applications", "Connected apps"),
             ("settings/tokens", "Tokens"),
             ("connect/events", "Incoming data"),
         ],

@@ -773,7 +773,7 @@ fn conflicts(
     warnings.extend(
         new.trip
             .as_ref()
-            .map(|_| format!("{key} is tripped, so everyone keeps its safe variant until it is resumed. The shares apply from then on.")),
+            .map(|_| format!("{key} is stopped by the kill switch or a rollback, so everyone keeps its safe variant until it is resumed. The shares apply from then on.")),
     );
 
     warnings

@@ -418,7 +418,7 @@ fn why_no_stage(key: &str, variant: &str, present: u32, is_tripped: bool) -> Str
     let share = share_text(present);
     if is_tripped {
         format!(
-            "{key} is tripped, and its rules give {variant} to {share} of these users; to release it gradually, turn it off and resume it first"
+            "{key} is stopped by the kill switch or a rollback, and its rules give {variant} to {share} of these users; to release it gradually, turn it off and resume it first"
         )
     } else {
         format!("{share} of these users already get {variant} of {key}, so no stage is left")

@@ -213,7 +213,7 @@ async fn what_takes_everyone_is_named_before_the_start_and_without_traffic() {
     fixture.administration().trip_flag(trip).await.unwrap();
     assert_says(
         &findings(&fixture, "flag_obstacle").await,
-        &["tripped", "resume"],
+        &["kill switch", "resume"],
     );
 
     assert_says(

@@ -17,7 +17,7 @@ pub(super) fn no_users(flag: &Flag, obstacle: &Obstacle) -> String {
     let key = key_of(&flag.name);
     let what = match &obstacle.cause {
         Cause::Trip => format!(
-            "flag `{key}` is tripped and serves `{}`",
+            "flag `{key}` is stopped by the kill switch or a rollback, and serves `{}`",
             flag.safe_variant()
         ),
         Cause::Disabled => format!("flag `{key}` is disabled"),

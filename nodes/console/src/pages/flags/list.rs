@@ -19,8 +19,9 @@ const ELSEWHERE_MAX: usize = 20;
 const ANY_TEAM: &str = "*";
 const MY_TEAMS: &str = "*mine";
 const NO_TEAM: &str = "*none";
-const FILTERS: [(Filter, &str); 6] = [
+const FILTERS: [(Filter, &str); 7] = [
     (Filter::Unspecified, "All"),
+    (Filter::PartlyReleased, "Partly released"),
     (Filter::RollingOut, "Rolling out"),
     (Filter::InExperiment, "In an experiment"),
     (Filter::Tripped, ui::KILL_SWITCH_OR_ROLLBACK),

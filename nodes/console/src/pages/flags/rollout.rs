@@ -14,7 +14,7 @@ use crate::pages::{guardrails, metrics};
 /// Of the gate's checks, which come with those that have not passed first.
 const CHECKS_MAX: usize = 4;
 
-/// Of the guardrails' charts. The Guardrails tab has the others.
+/// Of the guardrails' charts. The tab Monitoring has the others.
 const CHARTS_MAX: usize = 2;
 
 const FIELDS: [&str; 6] = [
