@@ -64,6 +64,13 @@ export class Tab {
     await this.page.waitForLoadState();
   }
 
+  /** The editor offers no review, and one that is asked for anyway, as by the Enter key, finds nothing to save. */
+  async seeUnedited(): Promise<void> {
+    await this.page.getByRole("button", { name: "Review changes" }).waitFor({ state: "hidden" });
+    await this.page.locator(".editor button[hidden][value=review]").dispatchEvent("click");
+    await this.see("There are no changes to save");
+  }
+
   /** Opens the last closed rule or section whose line has this text. */
   async expand(text: string | RegExp): Promise<void> {
     await this.page.locator("details:not([open]) > summary:visible", { hasText: text }).last().click();

@@ -238,8 +238,7 @@ test("times are shown and entered in the viewer's zone", async () => {
   await tokyo.go("flags/flag-005");
   await tokyo.expand(/from 1% to 100%/);
   assert.equal(await tokyo.field("Start").inputValue(), `${year}-01-01T09:00`);
-  await tokyo.press("Review changes");
-  await tokyo.see("There are no changes to save");
+  await tokyo.seeUnedited();
 });
 
 test("the inbox has every environment's items, each with its evidence and its buttons", async () => {

@@ -65,12 +65,11 @@ test("form: an experiment is sized, started and shipped", async () => {
 
 test("form: invalid input and a lost connection keep the edit", async () => {
   await tab.go("flags/new-checkout");
-  await tab.press("Review changes");
-  await tab.see("There are no changes");
+  await tab.seeUnedited();
   await tab.expand(/country is/);
   await tab.fill({ "on ": "101" });
   await tab.press("Review changes");
-  await tab.see("add up to 176%");
+  await tab.see("add up to 101%");
   await tab.fill({ "on ": "100" });
   await node.stop();
   await tab.press("Review changes");

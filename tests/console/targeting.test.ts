@@ -34,8 +34,7 @@ for (const [attribute, operator, values, chip, matching, other] of [
     await save();
     assert.equal(await node.variant(attribute, { [attribute]: matching }), "on");
     assert.equal(await node.variant(attribute, { [attribute]: other }), "off");
-    await tab.press("Review changes");
-    await tab.see("There are no changes to save");
+    await tab.seeUnedited();
   });
 }
 
@@ -51,10 +50,10 @@ test("an unreachable rule is marked, and off keeps the rules", async () => {
   await tab.see("Never matches");
   await tab.follow("Discard");
   await tab.review("Turn off", "Turn off");
-  await tab.see("The flag is turned off");
+  await tab.see("Gets, once turned on");
   assert.equal(await node.variant("ordered", { staff: true }), "off");
   await tab.review("Turn on", "Turn on");
-  await tab.page.getByText("The flag is turned off").waitFor({ state: "detached" });
+  await tab.page.getByText("Gets, once turned on").waitFor({ state: "detached" });
   assert.equal(await node.variant("ordered", { staff: true }), "on");
 });
 
@@ -88,7 +87,7 @@ test("a scheduled change shows on its flag until it is cancelled", async () => {
   await tab.fill({ "Apply on": new Date(Date.now() + 86_400_000).toISOString().slice(0, 16) });
   await tab.press("Save changes");
   await tab.see("Timeline");
-  await tab.press("Review changes");
+  await tab.press("Schedule a return to this state");
   await tab.expand("Schedule");
   await tab.fill({ "Apply on": new Date(Date.now() + 2 * 86_400_000).toISOString().slice(0, 16) });
   await tab.press("Save changes");

@@ -131,8 +131,8 @@ test("a segment from a file gets the flag once a second person approves", async 
 
   await author.go("flags/countdown");
   await author.press("+ Add rule");
-  await author.fill({ Operator: "is in segment" });
-  await author.press("+ testers");
+  await author.press("+ Add segment");
+  await author.fill({ Segment: "testers" });
   await author.press("+ Add percentage");
   await author.fill({ "on ": "10" });
   await author.press("Review changes");
