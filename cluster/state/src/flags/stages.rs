@@ -113,6 +113,28 @@ pub(crate) fn widens(old: &Flag, change: &ScheduledChange, safe: &str, now_ms: i
     !is_narrower
 }
 
+/// Whether an end brings back rules or exceptions that its edit removed, reordered or gave to other users, or lifts what the edit
+/// required. Shares do not show whom that reaches. Only ends from feature level 10 have a named base, and can do this.
+fn restores_audiences(earlier: &Flag, end: &ScheduledChange, safe: &str) -> bool {
+    let Some(edited) = end.base.as_ref().filter(|base| !base.name.is_empty()) else {
+        return false;
+    };
+
+    let mut kept = edited.rules.iter();
+    let keeps_rules = earlier.rules.iter().all(|rule| {
+        kept.any(|kept_rule| kept_rule.id == rule.id && kept_rule.conditions == rule.conditions)
+    });
+    let keeps_exceptions = earlier
+        .forced
+        .iter()
+        .all(|(user, variant)| variant == safe || edited.forced.get(user) == Some(variant));
+    let gates = ["prerequisites", "targeting", "safe_variant", "for_clients"];
+
+    writes(end, "rules") && !keeps_rules
+        || writes(end, "forced") && !keeps_exceptions
+        || gates.iter().any(|field| writes(end, field))
+}
+
 /// Whether taking an edit back gives users a variant again that the edit took from them.
 fn gives_back(now: &Flag, end: &ScheduledChange, now_ms: i64) -> bool {
     let (Some(earlier), Some(safe)) = (&end.flag, off_variant(now)) else {
@@ -120,6 +142,9 @@ fn gives_back(now: &Flag, end: &ScheduledChange, now_ms: i64) -> bool {
     };
     if writes(end, "disabled") {
         return !earlier.disabled;
+    }
+    if restores_audiences(earlier, end, safe) {
+        return true;
     }
     let reach = |rule: &Rule| reach(now, rule, safe, [now_ms; 2]);
     let has_safe_default = earlier

@@ -7,6 +7,7 @@ use featureops_core::targeting::share::same_conditions;
 use featureops_core::targeting::{edit, intent};
 use featureops_core::{definition, rebase, refusal, request};
 use featureops_proto::internal::flag::set_fields;
+use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::{edits, is_launch};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
@@ -210,6 +211,14 @@ fn end_of_write(
     key: &str,
     time: Timestamp,
 ) -> Result<Schedule, Status> {
+    if state.feature_level() < levels::MERGED_LISTS {
+        return Err(refusal::invalid(
+            "end_time",
+            "",
+            "needs feature level 10 to take back a SetFlag",
+        ));
+    }
+
     let is_of_flag = |name: &str| key_of(name) == key;
     let operations = change.operations.iter().flat_map(|step| &step.request);
     let mut writes = Vec::new();

@@ -1,5 +1,6 @@
 //! Changes that start, advance or end by themselves.
 
+use featureops_proto::v1;
 use featureops_simulation::story::{DAY, HOUR, MINUTE, Person, Story};
 
 use super::{assert_says, users_in_country_with, users_with};
@@ -37,6 +38,69 @@ fn an_approved_end_outlasts_a_freeze_and_its_authors_rights() {
         assert_eq!(users_with(&admin, "trial", USERS), 0);
         assert_eq!(users_with(&admin, "paused", USERS), 0);
     });
+}
+
+/// Replaces the flag's rules for a day, as the console's editor does.
+fn set_rules_for_a_day(story: &Story, key: &str, rules: Vec<v1::Rule>) {
+    use v1::ask_step::Request;
+
+    let name = format!("environments/production/flags/{key}");
+    let flag = v1::Flag {
+        name: name.clone(),
+        rules,
+        ..Default::default()
+    };
+    let paths = vec!["rules".to_owned()];
+    let write = featureops_proto::internal::flag::set_fields(flag, paths, String::new());
+    let end = v1::EditFlagRequest {
+        name,
+        edit: None,
+        end_time: Some(featureops_proto::timestamp(story.now_ms() + 86_400_000)),
+    };
+
+    let step = |request| v1::AskStep {
+        description: String::new(),
+        request: Some(request),
+    };
+    let change = v1::ChangeRequest {
+        name: format!("environments/production/changes/{key}"),
+        operations: vec![step(Request::SetFlag(write)), step(Request::EditFlag(end))],
+        ..Default::default()
+    };
+    let request = v1::SubmitChangeRequest {
+        change: Some(change),
+        ..Default::default()
+    };
+    story.operator().call(request).unwrap();
+}
+
+#[test]
+fn the_end_of_an_edit_restores_the_rules_unless_that_gives_users_the_flag_in_a_freeze() {
+    for is_frozen in [false, true] {
+        Story::play(1, |story| {
+            let operator = story.operator();
+            let has_flag = |key: &str| users_with(&operator, key, USERS) == USERS;
+            operator.run("flag create added");
+            operator.run("flag create removed");
+            operator.run("flag set removed --update --rule 'all: always -> on'");
+
+            let everyone = v1::Rule {
+                id: "all".to_owned(),
+                serve: Some(v1::rule::Serve::Variant("on".to_owned())),
+                ..Default::default()
+            };
+            set_rules_for_a_day(story, "added", vec![everyone]);
+            set_rules_for_a_day(story, "removed", Vec::new());
+            assert!(has_flag("added") && !has_flag("removed"));
+
+            if is_frozen {
+                operator.run("freeze add --for 30d --reason holidays");
+            }
+            story.skip(DAY + MINUTE);
+            assert!(!has_flag("added"));
+            assert_eq!(has_flag("removed"), !is_frozen);
+        });
+    }
 }
 
 #[test]
