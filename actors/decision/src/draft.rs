@@ -210,8 +210,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             ChecklistPoint::History.as_str(),
             true,
             format!(
-                "no earlier experiment measured {}, so the sample size cannot be estimated; see \
-             `featureops design sample-size`",
+                "no earlier experiment measured {}, so the sample size cannot be estimated",
                 draft.metric
             ),
         )),
@@ -227,8 +226,8 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             ChecklistPoint::Size.as_str(),
             true,
             format!(
-                "a lift of {lift}% needs {} units for 80% power, but {} are planned; raise \
-                 --planned-units, accept a larger lift, or add a covariate",
+                "a lift of {lift}% needs {} users for 80% power, but {} are planned; raise \
+                 the planned number of users, accept a larger lift, or add a covariate",
                 whole(needed),
                 draft.planned
             ),

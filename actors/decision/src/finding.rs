@@ -27,7 +27,7 @@ pub(crate) fn of_blocks(inputs: &v1::DecisionInputs) -> Vec<Finding> {
                 "check that every variant's exposures are sent",
             ),
             Block::Unrecorded { .. } | Block::UnequalMarks { .. } => {
-                (FindingId::Unrecorded.as_str(), "see 'featureops doctor'")
+                (FindingId::Unrecorded.as_str(), "check the cluster's health")
             }
             Block::Crossed { .. } => (FindingId::UnitsInTwoArms.as_str(), "start a new experiment"),
         };

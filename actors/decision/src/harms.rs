@@ -200,10 +200,13 @@ impl Guardrail<'_> {
             0.0
         };
 
-        let text = format!(
-            "{} is {:.4} on {} and {:.4} on control.",
-            judged.metric, contrast.mean, judged.variant, contrast.control
-        );
+        let text = self.named_means(judged).unwrap_or_else(|| {
+            // Decisions record this sentence, so it cannot change.
+            format!(
+                "{} is {:.4} on {} and {:.4} on control.",
+                judged.metric, contrast.mean, judged.variant, contrast.control
+            )
+        });
 
         self.finding(
             judged.arm,
@@ -212,6 +215,28 @@ impl Guardrail<'_> {
             ln_penalty,
             text,
         )
+    }
+
+    /// The two means as a result states them, with names and units. `None` for a decision, whose inputs have no names.
+    fn named_means(&self, judged: &Judgement) -> Option<String> {
+        use crate::result::text::amount;
+
+        let name = self.inputs.metric_names.get(&self.metric.metric)?;
+        let unit = self.inputs.metric_units.get(&self.metric.metric);
+        let in_unit = |mean: f64| match unit.filter(|unit| !unit.is_empty()) {
+            _ if self.metric.kind() == v1::metric::Kind::Proportion => {
+                format!("{}%", amount(100.0 * mean))
+            }
+            Some(unit) => format!("{} {unit}", amount(mean)),
+            None => amount(mean),
+        };
+
+        Some(format!(
+            "{name} is {} for '{}', and {} for control.",
+            in_unit(judged.contrast.mean),
+            crate::inputs::variant_name(self.inputs, judged.arm),
+            in_unit(judged.contrast.control)
+        ))
     }
 
     /// `groups` count the users of `side`: the arm when events are bad, control when they are good.
@@ -239,7 +264,7 @@ impl Guardrail<'_> {
             "{:.0} of {:.0} users with {when}{} events saw {side}; {:.1} would be expected without harm.",
             sum(|group| group.hits),
             sum(|group| group.users),
-            self.metric.metric,
+            crate::inputs::metric_name(self.inputs, &self.metric.metric),
             sum(|group| group.users * group.share)
         );
 

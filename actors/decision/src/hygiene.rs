@@ -117,7 +117,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
         say(FindingId::Diluted.as_str(), false, text);
     } else if evidence.inputs.optimizer.is_some() && switched > CROSSED_SHARE_MAX {
         let text = format!(
-            "{:.1}% of users saw more than one variant (ramp steps, step-downs, --no-sticky or in-process clients). \
+            "{:.1}% of users saw more than one variant (ramp steps, traffic reductions, assignment that is not sticky, or in-process clients). \
              They count for their first variant, so results stay valid but understate the effect",
             switched * 100.0
         );
@@ -139,7 +139,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
         > AFTER_STOP_SHARE_MAX * evidence.inputs.exposed_units as f64 + AFTER_STOP_MIN
     {
         let text = format!(
-            "{after_stop} reads of the flag from before the stop or trip arrived after it, and their users are missing from the result. \
+            "{after_stop} reads of the flag from before the stop or rollback arrived after it, and their users are missing from the result. \
              If they came from one region or service, the result does not speak for its users"
         );
 
@@ -189,7 +189,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
         sums::of_result(inputs)
             .iter()
             .flatten()
-            .filter_map(|metric_sums| dominated(&variants, metric_sums)),
+            .filter_map(|metric_sums| dominated(&variants, &inputs.metric_names, metric_sums)),
     );
 
     found.sort_by_key(|finding| !finding.blocks);
@@ -209,7 +209,7 @@ pub fn peeking(units: f64, horizon: f64) -> Option<Finding> {
         id: "peeking",
         text: format!(
             "a fixed-horizon test is valid only at its planned size of {} units, and there are {}; wait, \
-             or use --method sequential",
+             or use the sequential method",
             ten_digits(horizon),
             ten_digits(units)
         ),
@@ -269,7 +269,7 @@ fn no_outcomes(inputs: &v1::DecisionInputs) -> Option<String> {
     (units >= SILENT_UNITS && all().all(silent)).then(|| {
         format!(
             "{units} units but no events for {}; check that the metric is being sent",
-            metric.metric
+            crate::inputs::metric_name(inputs, &metric.metric)
         )
     })
 }

@@ -10,6 +10,17 @@ pub(crate) fn variant(inputs: &v1::DecisionInputs, arm: usize) -> &str {
     inputs.arms.get(arm).map_or("", |arm| &arm.variant)
 }
 
+/// What a sentence calls a variant. The inputs of a recorded decision have no names, so its sentences have keys.
+pub(crate) fn variant_name(inputs: &v1::DecisionInputs, arm: usize) -> &str {
+    let key = variant(inputs, arm);
+    inputs.variant_names.get(key).map_or(key, String::as_str)
+}
+
+/// As [`variant_name`], for a metric.
+pub(crate) fn metric_name<'a>(inputs: &'a v1::DecisionInputs, key: &'a str) -> &'a str {
+    inputs.metric_names.get(key).map_or(key, String::as_str)
+}
+
 /// Users of the smaller of control and this arm.
 pub(crate) fn fewest_users(inputs: &v1::DecisionInputs, arm: usize) -> u64 {
     let users = |arm: usize| {

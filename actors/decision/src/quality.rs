@@ -141,7 +141,7 @@ pub(crate) fn findings(
         (of("OUTSIDE_WINDOW"), of("OUTSIDE_WINDOW") + counted),
         OUTSIDE_WINDOW_SHARE,
         "came after their user's attribution window and were not counted, so an effect that appears later is not \
-         measured; to see it, use a metric with a longer --window, or --window experiment",
+         measured; to see it, use a metric with a longer window",
     );
 
     say(
@@ -171,7 +171,8 @@ fn unmatched(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Option<F
     let text = format!(
         "some {} events came with a receipt that was issued to another user key, and were not counted ({}). This \
          happens when the key changes at sign-in; send the earlier key as the attribute anonymousId",
-        primary.metric, by_arm
+        crate::inputs::metric_name(inputs, &primary.metric),
+        by_arm
     );
     (most > UNMATCHED_SHARE).then(|| finding(FindingId::Unmatched.as_str(), blocks, text))
 }
@@ -185,7 +186,7 @@ fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding>
     if counts.lost_links > 0 {
         let text = format!(
             "{} links found no room, so their users' events may not count; \
-             raise 'featureops budget set --experiment-links', and start a new phase",
+             have an operator raise the budget for links, and start a new phase",
             counts.lost_links
         );
 
@@ -223,7 +224,7 @@ fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding>
         let text = format!(
             "some {} events came under a user id that was seen in several arms or on a shared device ({by_arm}), so \
              their arm is uncertain; send the anonymousId or the randomization attribute with them",
-            primary.metric
+            crate::inputs::metric_name(inputs, &primary.metric)
         );
 
         found.push(finding(FindingId::LinkConflicts.as_str(), differs, text));
@@ -298,8 +299,8 @@ fn per_event(
             && change < limit
     });
 
-    let name = &metric.metric;
-    let fix = "To compare events, use a metric with --kind event-mean; to confirm that totals are meant, give it a --cap";
+    let name = crate::inputs::metric_name(inputs, &metric.metric);
+    let fix = "To compare events, use a metric that averages over events; to confirm that totals are meant, give it a cap";
     match conflict {
         Some((arm, arm_totals)) => {
             let why = if arm_totals.events < EVENTS_MIN {
@@ -364,7 +365,7 @@ fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
     let text = format!(
         "the guardrail {} has had no events on any variant, so it cannot show harm; check that its events \
          are sent",
-        silent.metric
+        crate::inputs::metric_name(inputs, &silent.metric)
     );
 
     Some(finding(FindingId::SilentGuardrail.as_str(), false, text))
@@ -381,8 +382,7 @@ fn without_values(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Opti
     (metric.kind() == Kind::Mean && is_constant).then(|| {
         let text = format!(
             "the events of {} are worth 1 each, as events without a value are, so this compares their number; send \
-             each event's value, or use a metric of --kind count",
-            metric.metric
+             each event's value, or use a metric that counts events", crate::inputs::metric_name(inputs, &metric.metric)
         );
         finding(FindingId::NoValues.as_str(), false, text)
     })

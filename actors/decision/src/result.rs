@@ -140,6 +140,9 @@ pub(crate) fn judge(
         test,
     );
 
+    board.variant_names.clone_from(&inputs.variant_names);
+    board.metric_names.clone_from(&inputs.metric_names);
+
     // The ledger has finer times of enrollment than the history's sums.
     let enrolled = sums::of_ledger(
         inputs,
@@ -172,7 +175,7 @@ pub(crate) fn judge(
     });
 
     result.data_time = timestamp_if_set(read_ms);
-    result.notes.extend(coverage::notes(&sums));
+    result.notes.extend(coverage::notes(inputs, &sums));
     result.notes.splice(..0, excluded::notes(inputs));
     result.excluded_segments = crate::exclusions::applied(inputs).to_vec();
     result.last_look_time = last_look(inputs).map(|look| timestamp(look.time_ms));
@@ -210,7 +213,7 @@ pub(crate) fn judge(
         .map(|winner| board.doubtful(&sums, winner.arm))
         .unwrap_or_default();
 
-    result.notes.extend(text::doubt(&doubtful));
+    result.notes.extend(text::doubt(&board, &doubtful));
     let doubtful = doubtful.into_iter().map(|doubt| doubt.metric).collect();
     for (row, sums) in result.metrics.iter_mut().zip(&sums) {
         if let Some(early) = board.reading_before_loads(sums, row) {
@@ -286,7 +289,7 @@ pub fn exploratory(
     result.set_source(Source::History);
     result.warnings = metrics
         .iter()
-        .filter_map(|metric_sums| dominated(variants, metric_sums))
+        .filter_map(|metric_sums| dominated(variants, &Default::default(), metric_sums))
         .map(findings::note)
         .collect();
 

@@ -449,8 +449,7 @@ fn refuse_unknown_account(audience: &[Token]) -> Result<(), String> {
 
     if let Some(token) = audience.iter().find(is_account) {
         return Err(format!(
-            "Which attribute identifies {}? I do not see one such as accountId. Write the condition with \
-                 `featureops flag on` or `flag off` and --for, or say \"user\" if it is the targeting key.",
+            "Which attribute identifies {}? I do not see one such as accountId. Write the condition yourself, or say \"user\" if it is the targeting key.",
             token.raw
         ));
     }

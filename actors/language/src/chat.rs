@@ -309,7 +309,7 @@ impl Parser {
             let is_experiment = |key: &&String| names.experiments.contains_key(*key) && !self.catalog.flags.contains_key(*key);
             match tokens.iter().map(|token| &token.raw).find(is_experiment).filter(|_| back.is_wording && back.question != crate::NEGATED) {
                 Some(key) => wording(format!(
-                    "{key} is an experiment. I can show its results, or start, pause, stop or ship it now. For anything else, use the console or `featureops experiment`."
+                    "{key} is an experiment. I can show its results, or start, pause, stop or ship it now. Anything else must be done on the experiment itself."
                 )),
                 None => back,
             }

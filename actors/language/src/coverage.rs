@@ -218,10 +218,10 @@ impl Parser {
             .find(|token| token.kind == Kind::Word && token.is_key() && !token.is("answers_any"));
 
         let question = match unknown {
-            _ if tokens.has("ask_later") => Some("I answer now, and cannot tell you later. `featureops webhook create` sets up notifications.".to_owned()),
+            _ if tokens.has("ask_later") => Some("I answer now, and cannot tell you later. A webhook can notify you.".to_owned()),
             _ if tokens.has("ask_supposing") => Some("Which change do you mean? Ask as in \"how many users would be affected if we turned on FLAG in Germany?\"".to_owned()),
             _ if tokens.has("ask_event_count") && (is_about_flag || rule == "answers_history") && !tokens.has("change_word") => {
-                Some("I do not count events by period. `featureops event list` has their totals.".to_owned())
+                Some("I do not count events by period. The list of events has their totals.".to_owned())
             }
             _ if tokens.has("ask_started_by") && rule == "answers_recall" => {
                 Some("To select experiments by person, ask as in \"which experiments did NAME start?\"".to_owned())
@@ -233,7 +233,7 @@ impl Parser {
                 Some("That sounds like a change, but I did not understand all of it. Send the instruction alone.".to_owned())
             }
             _ if is_about_flag && unused.iter().any(|phrase| phrase.has("ask_impact")) => {
-                Some(format!("I do not estimate risks. `featureops impact assess {}` does.", first.intent.flag))
+                Some(format!("I do not estimate risks. An impact assessment of {} does.", first.intent.flag))
             }
             // An answer that leaves out a time, an amount or a name is the answer to another question. The list of all changes includes it.
             _ if !lists_all_changes && unused.iter().any(|phrase| phrase.has("ask_essential")) => {

@@ -152,7 +152,7 @@ impl Parser {
         }
         if let Some(audience) = tokens.iter().find(|token| token.condition().is_some()) {
             return Err(format!(
-                "I cannot limit an experiment to \"{}\". `featureops experiment run {flag} --for CONDITION` does.",
+                "I cannot limit an experiment to \"{}\". Set up the experiment on {flag} yourself, with that audience.",
                 audience.raw
             ));
         }

@@ -202,7 +202,7 @@ impl Parser {
                 let current = &self.catalog.environment;
                 if matches!(&token.kind, Kind::Environment(name) if name != current) {
                     return Err(format!(
-                        "This request goes to the environment {current}. Select {} first, for example with --environment.",
+                        "This request goes to the environment {current}. Select {} first.",
                         token.raw
                     ));
                 }

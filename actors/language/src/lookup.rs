@@ -331,9 +331,9 @@ impl Parser {
             ([metric], name) if !name.is_empty() => Ok((*metric).clone()),
             ([], "error") => Ok("error_rate".to_owned()),
             ([], name @ ("latency" | "conversion")) => Ok(name.to_owned()),
-            _ if metrics.is_empty() => Err(format!(
-                "There is no metric \"{phrase}\". Define it with `featureops metric set`."
-            )),
+            _ if metrics.is_empty() => {
+                Err(format!("There is no metric \"{phrase}\". Create it first."))
+            }
             _ => {
                 let names: Vec<&str> = metrics
                     .iter()

@@ -103,7 +103,7 @@ impl Parser {
 
             if let Some(limit) = take(&mut tokens, "constraint") {
                 intent.notes.push(format!(
-                    "\"{}\" was not applied; `featureops variation generate` takes constraints.",
+                    "\"{}\" was not applied; generate the variations yourself to give constraints.",
                     limit.text()
                 ));
             }

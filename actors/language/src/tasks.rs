@@ -143,7 +143,7 @@ impl Parser {
         }
 
         if is_review || (plain.has("task_elsewhere") && flag.is_empty()) {
-            return Err("A person does that after reading it: open it in the console, or use `featureops change`, `decision`, `incident` or `campaign`.".to_owned());
+            return Err("A person does that after reading it: open the change, decision, incident or campaign.".to_owned());
         }
         Ok(None)
     }

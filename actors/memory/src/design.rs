@@ -106,9 +106,7 @@ fn check(request: &DesignExperimentRequest, metrics: &[Metric]) -> Result<(), Er
         .filter(|name| !name.is_empty());
 
     match named.find(|name| metrics.iter().all(|metric| key(metric) != *name)) {
-        Some(name) => Err(Error(format!(
-            "there is no metric '{name:.128}'; see `featureops metric list`"
-        ))),
+        Some(name) => Err(Error(format!("there is no metric '{name:.128}'"))),
         None => Ok(()),
     }
 }
@@ -580,7 +578,7 @@ fn no_idea_note(plan: &Plan) -> String {
     };
 
     format!(
-        "Your data suggests no change for this goal: {reason}. A language model can propose ideas; set llm.model."
+        "Your data suggests no change for this goal: {reason}. A language model can propose ideas, if an operator connects one."
     )
 }
 
@@ -603,7 +601,7 @@ fn stated_baseline(
 
     require(
         request.standard_deviation > 0.0,
-        "the metric is not a proportion, so the baseline needs a standard deviation (--sd)",
+        "the metric is not a proportion, so the baseline needs a standard deviation",
     )?;
 
     Ok(Some((mean, request.standard_deviation.powi(2))))
@@ -781,11 +779,16 @@ pub fn design_with_ideas(
     }
 
     let mut notes = plan.notes(&hypotheses);
+    let mut hints = Vec::from_iter(plan.memory.history_hint());
+    let has_one_idea = hypotheses.len() == 1 && ideas.is_empty() && request.limit != 1;
+    if has_no_idea || has_one_idea {
+        hints.push("To connect a language model, set llm.model.".to_owned());
+    }
     if has_no_idea {
         notes.insert(0, no_idea_note(&plan));
-    } else if hypotheses.len() == 1 && ideas.is_empty() && request.limit != 1 {
+    } else if has_one_idea {
         notes.push(
-            "Your data supports only this idea. A language model can propose more; set llm.model."
+            "Your data supports only this idea. A language model can propose more, if an operator connects one."
                 .to_owned(),
         );
     }
@@ -810,6 +813,7 @@ pub fn design_with_ideas(
         new_metric: existing.is_none().then(|| proposed.clone()),
         hypotheses,
         notes,
+        hints,
         ..GoalDesign::default()
     })
 }

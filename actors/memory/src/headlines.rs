@@ -16,7 +16,7 @@ pub const SOURCE_NOTE: &str = "The built-in model of headlines learned from Engl
 
 /// Shown instead of a forecast while the embedding model is missing. On words alone, the model does not beat chance.
 pub const NEEDS_MODEL_NOTE: &str = "The built-in forecast for headlines needs the built-in model for search by meaning. \
-    An administrator can add it with `featureops memory search-by-meaning on`.";
+    An admin can add it.";
 
 /// One model for each way of reading a text. A model that did not beat chance is absent.
 #[derive(Default, Serialize, Deserialize)]

@@ -226,9 +226,17 @@ impl Memory {
         self.primary.is_none().then(|| {
             format!(
                 "There is {state}: priors and chances of success need {MIN_HISTORY} ended experiments with complete results. \
-                 `featureops memory import` adds results from another system."
+                 Results from another system can be imported."
             )
         })
+    }
+
+    /// How to follow [`Self::history_note`] on the command line.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn history_hint(&self) -> Option<String> {
+        let hint = "`featureops memory import` adds results from another system.";
+        self.primary.is_none().then(|| hint.to_owned())
     }
 
     pub(crate) fn prior(&self, metric: &str) -> Option<&Prior> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_core::refusal;
+use featureops_core::refusal::Hinted as _;
 use featureops_proto::internal::levels;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{self};
@@ -17,9 +18,9 @@ pub async fn prepare(
     experiment: &mut v1::Experiment,
 ) -> Result<(), Status> {
     if automation.replica.read(|state| state.feature_level()) < levels::BANDIT_POLICIES {
-        let message = "this policy needs feature level 4; see: featureops upgrade plan";
+        let message = "this policy needs feature level 4; upgrade the cluster first";
         return experiment.bandit.as_ref().map_or(Ok(()), |_| {
-            Err(refusal::invalid("experiment.bandit", "", message))
+            Err(refusal::invalid("experiment.bandit", "", message).hint(refusal::UPGRADE_HINT))
         });
     }
 

@@ -228,6 +228,7 @@ fn describe(page: &mut Page, response: &v1::AskResponse) {
         .notes
         .iter()
         .for_each(|note| page.line(Tone::Warn, format!("note: {note}")));
+    page.lines(Tone::Plain, &response.hints);
 
     if let Some(plan) = response
         .plan

@@ -463,7 +463,10 @@ pub fn describe_effect(page: &mut Page, review: &v1::ChangeReview) {
 
     describe_timeline(page, &review.timeline);
     page.lines(Tone::Plain, &review.notes);
-    page.lines(Tone::Warn, &review.warnings);
+    page.lines(
+        Tone::Warn,
+        featureops_text::internal::hints::review_warnings(review),
+    );
 }
 
 pub fn describe_timeline(page: &mut Page, timeline: &[v1::TimelineStep]) {

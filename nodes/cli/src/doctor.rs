@@ -275,7 +275,11 @@ fn list_checks(page: &mut Page, health: &NodeHealth, rows: &[Row<'_>], shows_all
 
         let mut cells = vec![Cell::new(&row.check.name), Cell::new(word).tone(tone)];
         cells.extend(has_nodes.then(|| Cell::new(nodes_text(&row.nodes))));
-        cells.push(Cell::new(&row.check.detail));
+        cells.push(if row.check.ok && !row.check.remedy.is_empty() {
+            Cell::new(format!("{} ({})", row.check.detail, row.check.remedy))
+        } else {
+            Cell::new(&row.check.detail)
+        });
         cells
     };
 

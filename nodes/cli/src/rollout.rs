@@ -458,8 +458,8 @@ async fn submit(
     change
         .review
         .iter()
-        .flat_map(|review| &review.warnings)
-        .for_each(|warning| session.client.warnings().print(warning));
+        .flat_map(featureops_text::internal::hints::review_warnings)
+        .for_each(|warning| session.client.warnings().print(&warning));
 
     Ok(())
 }

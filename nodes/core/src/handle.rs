@@ -555,7 +555,7 @@ impl Core {
         if self.replica.read(State::feature_level) >= level {
             return Ok(());
         }
-        let message = format!("{what} feature level {level}; see 'featureops upgrade plan'");
+        let message = format!("{what} feature level {level}; upgrade the cluster first");
         Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message))
     }
 

@@ -17,6 +17,12 @@ use crate::replication::unit_key::Standing;
 
 /// The domain of every `ErrorInfo`.
 pub const DOMAIN: &str = "featureops";
+/// The key in an `ErrorInfo`'s metadata that says how to follow the message on the command line.
+#[doc(hidden)]
+pub const HINT: &str = "hint";
+/// The hint of a refusal for a feature level that is too low.
+#[doc(hidden)]
+pub const UPGRADE_HINT: &str = "see 'featureops upgrade plan'";
 /// Maximum characters of a caller's value echoed in an error.
 const SHOWN_CHARACTERS: usize = 80;
 /// Characters of a field's path, which may hold a caller's names too.
@@ -125,6 +131,33 @@ impl From<Failure> for Status {
     }
 }
 
+/// Adds how to follow a refusal on the command line. The message itself names no command or option, because the console shows it.
+#[doc(hidden)]
+pub trait Hinted {
+    #[must_use]
+    fn hint(self, hint: impl ToString) -> Self;
+}
+
+impl Hinted for Status {
+    fn hint(self, hint: impl ToString) -> Self {
+        let mut details = self.get_error_details();
+        let info = details.error_info();
+        let reason = info.map(|info| info.reason.clone()).unwrap_or_default();
+        let mut metadata = info.map(|info| info.metadata.clone()).unwrap_or_default();
+
+        let hint = shortened(&hint.to_string(), MESSAGE_CHARACTERS / 2);
+        metadata.insert(HINT.to_owned(), hint);
+        details.set_error_info(reason, DOMAIN, metadata);
+        Self::with_error_details(self.code(), self.message(), details)
+    }
+}
+
+impl<T> Hinted for Result<T, Status> {
+    fn hint(self, hint: impl ToString) -> Self {
+        self.map_err(|status| status.hint(hint))
+    }
+}
+
 /// The request is not allowed in the current state. `why` gives the reason and the fix.
 pub fn not_now(why: impl Into<String>) -> Status {
     with_reason(
@@ -220,7 +253,11 @@ pub fn not_found(field: &str, name: &str) -> Status {
 
 /// A refusal with one of the API's codes.
 pub fn coded(code: ErrorCode, message: impl ToString) -> Status {
-    with_reason(status_code(code), code.as_str(), message.to_string(), &[])
+    let status = with_reason(status_code(code), code.as_str(), message.to_string(), &[]);
+    match code {
+        ErrorCode::FeatureLevelTooLow => status.hint(UPGRADE_HINT),
+        _ => status,
+    }
 }
 
 /// The node does not have the cluster's state yet, and is waiting for `what`. Clients keep their data and try
@@ -345,6 +382,14 @@ pub fn failed_precondition(reason: &str, message: &str) -> Status {
 
 /// Converts a state machine rejection.
 pub fn refused(refusal: &Refusal) -> Status {
+    let status = displayed(refusal);
+    match featureops_text::stored::hint(&refusal.message) {
+        Some(hint) => status.hint(hint),
+        None => status,
+    }
+}
+
+fn displayed(refusal: &Refusal) -> Status {
     let said = shortened(
         &featureops_text::stored::display(&refusal.message),
         MESSAGE_CHARACTERS,
@@ -451,6 +496,24 @@ mod tests {
     }
 
     #[test]
+    fn a_stored_refusal_has_its_command_beside_its_message() {
+        let stored = "has no rollout in progress; start one with 'featureops rollout start cart'";
+        let status = refused(&Refusal::new(ErrorCode::WrongState, "flag", "cart", stored));
+        let info = status.get_details_error_info().unwrap();
+
+        assert_eq!(
+            status.message(),
+            "flag: has no rollout in progress; start one first"
+        );
+        assert_eq!(info.reason, "WRONG_STATE");
+        assert_eq!(info.metadata["value"], "cart");
+        assert_eq!(
+            info.metadata[HINT],
+            "start one with 'featureops rollout start cart'"
+        );
+    }
+
+    #[test]
     fn every_error_fits_into_headers() {
         for text in ["x".repeat(20_000), "é".repeat(20_000)] {
             let rejection = Refusal {
@@ -467,7 +530,7 @@ mod tests {
                     &text,
                     "numbers are finite",
                 ),
-                invalid("flag", "", &text),
+                invalid("flag", "", &text).hint(&text),
                 refused(&rejection),
                 refused(&Refusal {
                     code: "WRONG_STATE".into(),

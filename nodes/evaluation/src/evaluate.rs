@@ -353,7 +353,13 @@ pub(crate) fn before_prerequisites<'s>(
             ));
         }
         State::Tripped => {
-            trace.step(|| step("trip", "tripped: all users get the safe variant", true));
+            trace.step(|| {
+                step(
+                    "trip",
+                    "stopped by the kill switch or a rollback: all users get the safe variant",
+                    true,
+                )
+            });
             return Some(serve(flag, flag.safe, Reason::Tripped, trace));
         }
         State::Disabled | State::Off | State::Serving => {}

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use featureops_proto::v1::Consequences;
-use featureops_text::internal::consequences::{METADATA, warnings};
+use featureops_text::internal::consequences::{METADATA, hinted_warnings};
 use prost::Message as _;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
@@ -124,7 +124,7 @@ fn add_consequences(reply: &mut Value, metadata: &MetadataMap) -> Result<(), Str
         .ok_or("the node accepted the request, but its consequences cannot be read")?;
 
     if let Value::Array(all) = fields.entry("warnings").or_insert(Value::Array(Vec::new())) {
-        all.extend(warnings(&found).into_iter().map(Value::from));
+        all.extend(hinted_warnings(&found).into_iter().map(Value::from));
     }
     Ok(())
 }

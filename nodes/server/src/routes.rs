@@ -286,7 +286,10 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
         )
         .add_service(alive(host, health));
 
-    let consequences = axum::middleware::from_fn(crate::consequences::add_to_response);
+    let consequences = axum::middleware::from_fn_with_state(
+        Arc::clone(host),
+        crate::consequences::add_to_response,
+    );
     let services = Routes::from(services.into_axum_router().layer(consequences));
 
     let plain = Router::new()

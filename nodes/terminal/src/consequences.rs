@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_proto::v1::Consequences;
-use featureops_text::internal::consequences::{METADATA, warnings};
+use featureops_text::internal::consequences::{METADATA, hinted_warnings, warnings};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
@@ -29,9 +29,11 @@ impl Warnings {
     }
 
     pub fn print_all(&self, consequences: &Consequences) {
-        for warning in warnings(consequences) {
+        for warning in hinted_warnings(consequences) {
             self.print(&warning);
         }
+        // A review has the same sentences without their hints.
+        self.printed.lock().extend(warnings(consequences));
     }
 
     /// Prints why a node has held a write back, and returns whether the person wants it all the same.

@@ -4,7 +4,7 @@ use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{self, MetricSums};
 
 use super::table::Row;
-use super::text::harm_text;
+use super::text::named_harm_text;
 use super::users::{least_minutes, tuned_users};
 use crate::error::InputError;
 use crate::estimator::interval::Test;
@@ -86,7 +86,11 @@ fn breaches(inputs: &v1::DecisionInputs, alpha: f64) -> Vec<Harm> {
                 limit,
                 ln_evidence,
                 ln_threshold,
-                text: harm_text(&row.result, arm),
+                text: named_harm_text(
+                    &row.result,
+                    crate::inputs::metric_name(inputs, &row.metric.metric),
+                    arm,
+                ),
             })
         }));
     }

@@ -8,9 +8,10 @@ use featureops_proto::v1::load_coverage::Basis;
 use featureops_proto::v1::load_gap::Cause;
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{
-    HistorySums, LoadCoverage, LoadGap, MetricCell, MetricSums, ResultNote,
+    DecisionInputs, HistorySums, LoadCoverage, LoadGap, MetricCell, MetricSums, ResultNote,
 };
 
+use crate::inputs::metric_name;
 use crate::loads::has_gaps;
 
 /// Whether a metric lacks rows, columns or corrections that a load could bring.
@@ -48,7 +49,7 @@ pub fn gap_text(gap: &LoadGap) -> String {
 }
 
 /// The warnings about one metric's loads.
-pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
+pub(super) fn warnings(inputs: &DecisionInputs, sums: &MetricSums) -> Vec<ResultNote> {
     let (Some(coverage), Some(metric)) = (&sums.coverage, &sums.metric) else {
         return Vec::new();
     };
@@ -59,15 +60,15 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
             Cause::Unsettled => FindingId::UnsettledRows.as_str(),
         };
 
-        let command = if gap.event.is_empty() {
-            "exposure"
+        let rows = if gap.event.is_empty() {
+            "exposures"
         } else {
-            "event"
+            "events"
         };
 
         let or_declare = if gap.end_ms <= coverage.start_ms && !gap.event.is_empty() {
             format!(
-                " If the table had no rows yet, repeat its first load with --from {}.",
+                " If the table had no rows yet, repeat its first load from {}.",
                 minute_text(gap.start_ms)
             )
         } else {
@@ -75,8 +76,8 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
         };
 
         let text = format!(
-            "The metric {} cannot be computed, because {}. Load that period with 'featureops {command} load --replace'.{or_declare}",
-            metric.metric,
+            "The metric {} cannot be computed, because {}. Load the {rows} of that period.{or_declare}",
+            metric_name(inputs, &metric.metric),
             gap_text(gap)
         );
 
@@ -90,8 +91,9 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
     let mut warnings: Vec<ResultNote> = coverage.gaps.iter().map(warning).collect();
     if warnings.is_empty() && has_gaps(sums) {
         let text = format!(
-            "The metric {} cannot be computed, because {}. Load that period with 'featureops event load --replace'.",
-            metric.metric, sums.unavailable
+            "The metric {} cannot be computed, because {}. Load the events of that period.",
+            metric_name(inputs, &metric.metric),
+            sums.unavailable
         );
 
         warnings.push(ResultNote {
@@ -104,7 +106,7 @@ pub(super) fn warnings(sums: &MetricSums) -> Vec<ResultNote> {
     if !coverage.event_with_short_period.is_empty() {
         let text = format!(
             "Rows of '{}' still change when they leave the period that your job replaces, so later changes are lost and automatic \
-             decisions wait. Replace a longer period, or state when rows are final with --settles.",
+             decisions wait. Replace a longer period, or state when rows are final.",
             coverage.event_with_short_period
         );
 
@@ -137,7 +139,7 @@ fn coverage_text(coverage: &LoadCoverage) -> String {
     let settling = match coverage.basis() {
         Basis::Unspecified if coverage.settling_ms > 0 => format!(
             "Verdicts leave out the last {age}, until two regular loads have shown how long rows change. If they are final \
-             sooner, load them with --settles."
+             sooner, say so when you load them."
         ),
         Basis::Unspecified => {
             "Rows are taken as final, because no two regular loads have been compared yet."
@@ -162,15 +164,17 @@ fn coverage_text(coverage: &LoadCoverage) -> String {
 }
 
 /// The periods that loads cover, with one note for all metrics that share theirs.
-pub(super) fn notes(all: &[MetricSums]) -> Vec<ResultNote> {
+pub(super) fn notes(inputs: &DecisionInputs, all: &[MetricSums]) -> Vec<ResultNote> {
     let mut shared: Vec<(&LoadCoverage, Vec<&str>)> = Vec::new();
     for sums in all.iter().filter(|sums| !has_gaps(sums)) {
         let (Some(coverage), Some(metric)) = (&sums.coverage, &sums.metric) else {
             continue;
         };
         match shared.iter_mut().find(|(other, _)| *other == coverage) {
-            Some((_, metrics)) => metrics.push(&metric.metric),
-            None if coverage.end_ms != 0 => shared.push((coverage, vec![&metric.metric])),
+            Some((_, metrics)) => metrics.push(metric_name(inputs, &metric.metric)),
+            None if coverage.end_ms != 0 => {
+                shared.push((coverage, vec![metric_name(inputs, &metric.metric)]))
+            }
             None => {}
         }
     }

@@ -92,7 +92,7 @@ pub(super) fn warnings(
         Some(history) if !history.gap.is_empty() => {
             let text = format!(
                 "The event history has a gap ({}), so this phase now uses the ledger, without late events, users' past \
-                 or added metrics. See 'featureops history status' before the next experiment.",
+                 or added metrics. Check the history before the next experiment.",
                 history.gap
             );
 
@@ -118,7 +118,10 @@ pub(super) fn warnings(
         say("restored", false, text);
     }
 
-    for warning in sums.iter().flat_map(coverage::warnings) {
+    for warning in sums
+        .iter()
+        .flat_map(|metric_sums| coverage::warnings(inputs, metric_sums))
+    {
         if !found.contains(&warning) {
             found.push(warning);
         }
@@ -136,7 +139,7 @@ pub(super) fn warnings(
     let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
     found.extend(
         sums.iter()
-            .filter_map(|metric_sums| dominated(&variants, metric_sums))
+            .filter_map(|metric_sums| dominated(&variants, &inputs.metric_names, metric_sums))
             .map(note),
     );
 
@@ -180,12 +183,12 @@ fn warn_of_metrics(
         .iter()
         .filter_map(|metric_sums| Some((metric_sums, metric_sums.metric.as_ref()?)))
     {
-        let name = &metric.metric;
+        let name = crate::inputs::metric_name(inputs, &metric.metric);
         let is_judged = metric.role() != Role::Secondary;
         if has_stopped_load(inputs, metric_sums) {
             let text = format!(
-                "The events of {name} were loaded only up to {}, and users count as followed until then. Run \
-                 'featureops event load' again, with --backfill if they now arrive live.",
+                "The events of {name} were loaded only up to {}, and users count as followed until then. Load \
+                 them again.",
                 featureops_proto::timestamp(metric_sums.loaded_ms / 60_000 * 60_000)
             );
 
@@ -203,7 +206,7 @@ fn warn_of_metrics(
                 .map(|ms| featureops_proto::timestamp(ms / 1_000 * 1_000));
             let text = format!(
                 "No load has covered the events of {name} from {from} until {until}, so that period counts as if it had none. \
-                 Load it with 'featureops event load --replace'."
+                 Load that period."
             );
 
             say(FindingId::SkippedLoad.as_str(), false, text);
@@ -226,7 +229,7 @@ fn warn_of_metrics(
         {
             let text = format!(
                 "The metric {name} is not capped, because a cap at a percentile needs the event history. Turn that on, or \
-                 use a fixed --cap, for the next experiment."
+                 use a fixed cap, for the next experiment."
             );
 
             say("uncapped", false, text);
@@ -296,7 +299,11 @@ pub(super) fn contradiction(
 }
 
 /// A few users, such as bots or one chargeback, make up most of a variant's variance.
-pub(crate) fn dominated(variants: &[String], sums: &MetricSums) -> Option<Finding> {
+pub(crate) fn dominated(
+    variants: &[String],
+    metric_names: &std::collections::BTreeMap<String, String>,
+    sums: &MetricSums,
+) -> Option<Finding> {
     let metric = sums
         .metric
         .as_ref()
@@ -352,8 +359,8 @@ pub(crate) fn dominated(variants: &[String], sums: &MetricSums) -> Option<Findin
 
     let text = format!(
         "a few users dominate {} on {name}, which can hide any effect: the most extreme has a total {total}, against a \
-         mean of {}. If that is a bot, remove it with 'featureops unit erase'; otherwise use a metric with a --cap",
-        metric.metric,
+         mean of {}. If that is a bot, have an admin erase it; otherwise use a metric with a cap",
+        metric_names.get(&metric.metric).unwrap_or(&metric.metric),
         amount(arm_sums.mean(0)),
     );
 

@@ -16,7 +16,7 @@ const USERS_MIN: f64 = 100.0;
 pub fn piled_text(events: u64) -> String {
     format!(
         "{} events lie in the hours just before their users' first exposure, far more than a day earlier, and do not count. \
-         If the times are local ones, load them again with --replace and --time-zone",
+         If the times are local ones, load them again with their time zone",
         count(events)
     )
 }
@@ -83,7 +83,7 @@ fn unequal(inputs: &v1::DecisionInputs, sums: &MetricSums) -> Option<ResultNote>
         .into_iter()
         .find(|(.., (_, z))| z.abs() > UNEQUAL_Z)?;
     let what = if column + inputs.covariates.len() < columns {
-        &metric.metric
+        crate::inputs::metric_name(inputs, &metric.metric)
     } else {
         "a covariate"
     };
@@ -91,7 +91,7 @@ fn unequal(inputs: &v1::DecisionInputs, sums: &MetricSums) -> Option<ResultNote>
     let text = format!(
         "The users of '{}' differed from control's before their exposure, in {what}: {} against {}. Chance hardly explains \
          that, so check how users were assigned, and that the times of events and exposures have the right zone.",
-        crate::inputs::variant(inputs, arm),
+        crate::inputs::variant_name(inputs, arm),
         amount(treated),
         amount(control)
     );
@@ -110,7 +110,7 @@ pub(super) fn warnings(inputs: &v1::DecisionInputs, all: &[MetricSums]) -> Vec<R
         .find_map(|sums| {
             let text = format!(
                 "{}: {}.",
-                sums.metric.as_ref()?.metric,
+                crate::inputs::metric_name(inputs, &sums.metric.as_ref()?.metric),
                 piled_text(sums.piled_events)
             );
 

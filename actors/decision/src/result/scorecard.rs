@@ -1,5 +1,7 @@
 //! The numbers of a result: one row for each metric, among the users who count.
 
+use std::collections::BTreeMap;
+
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{MetricResult, MetricSums};
@@ -25,6 +27,9 @@ pub(super) struct Doubt {
 #[derive(Debug, Clone)]
 pub(super) struct Scorecard {
     pub variants: Vec<String>,
+    /// What sentences call variants and metrics, by key. The others go by their keys.
+    pub variant_names: BTreeMap<String, String>,
+    pub metric_names: BTreeMap<String, String>,
     /// The primary metric's, from the source.
     pub primary: MetricSums,
     /// The primary metric first.
@@ -100,6 +105,8 @@ impl Scorecard {
         table::correct_over(rows.get_mut(1..).unwrap_or_default(), variants.len());
         Self {
             variants,
+            variant_names: BTreeMap::new(),
+            metric_names: BTreeMap::new(),
             primary,
             rows,
             after_stop: Vec::new(),
@@ -109,6 +116,15 @@ impl Scorecard {
             test,
             primary_test,
         }
+    }
+
+    pub fn variant_name(&self, arm: usize) -> &str {
+        let key = self.variants.get(arm).map_or("", String::as_str);
+        self.variant_names.get(key).map_or(key, String::as_str)
+    }
+
+    pub fn metric_name<'a>(&'a self, key: &'a str) -> &'a str {
+        self.metric_names.get(key).map_or(key, String::as_str)
     }
 
     /// The other metrics that look worse under a variant, among the users who count or among everyone.

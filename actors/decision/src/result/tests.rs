@@ -628,7 +628,7 @@ fn an_extreme_user_is_found_in_either_direction() {
             ..Default::default()
         };
 
-        dominated(&names(), &sums).is_some()
+        dominated(&names(), &Default::default(), &sums).is_some()
     };
 
     assert!(finds(&[50_000.0]) && finds(&[50_000.0, -5.0]) && finds(&[-20_000.0]));

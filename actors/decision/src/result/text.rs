@@ -67,12 +67,11 @@ fn change(form: Form, cell: &MetricCell, alpha: f64) -> String {
 }
 
 /// `purchase changes by +12.3% (...)`; `None` without a comparison.
-fn movement(row: &MetricResult, arm: usize, alpha: f64) -> Option<String> {
+fn movement(row: &MetricResult, name: &str, arm: usize, alpha: f64) -> Option<String> {
     let metric = row.metric.as_ref()?;
     let cell = row.cells.get(arm).filter(|cell| cell.p_value.is_some())?;
     Some(format!(
-        "{} changes by {}",
-        metric.metric,
+        "{name} changes by {}",
         change(metric.form(), cell, alpha)
     ))
 }
@@ -80,7 +79,13 @@ fn movement(row: &MetricResult, arm: usize, alpha: f64) -> Option<String> {
 /// One metric's change under a variant, as a sentence.
 #[must_use]
 pub fn harm_text(row: &MetricResult, arm: usize) -> String {
-    movement(row, arm, ALPHA)
+    let key = row.metric.as_ref().map_or("", |metric| &metric.metric);
+    named_harm_text(row, key, arm)
+}
+
+/// As [`harm_text`], with what to call the metric.
+pub(super) fn named_harm_text(row: &MetricResult, name: &str, arm: usize) -> String {
+    movement(row, name, arm, ALPHA)
         .map(|text| format!("{text}."))
         .unwrap_or_default()
 }
@@ -93,24 +98,32 @@ pub(super) fn variant(
     suspicion: Option<&Harm>,
     is_over: bool,
 ) -> String {
-    let name_of = |arm: usize| board.variants.get(arm).map_or("", String::as_str);
-    let name = name_of(arm);
-    let control = name_of(0);
+    let name = board.variant_name(arm);
+    let control = board.variant_name(0);
+    let moves = |row: &Row| {
+        movement(
+            &row.result,
+            board.metric_name(&row.metric.metric),
+            arm,
+            board.test.alpha,
+        )
+    };
     let primary = board.rows.first();
-    let metric = primary.map_or("", |row| &row.metric.metric);
-    let moved = primary.and_then(|row| movement(&row.result, arm, board.test.alpha));
+    let metric = primary.map_or("", |row| board.metric_name(&row.metric.metric));
+    let moved = primary.and_then(moves);
     let change = moved.as_deref().unwrap_or_default();
     let better = format!("'{name}' is better than '{control}': {change}.");
     let harms = harmed
         .iter()
-        .filter_map(|row| movement(&row.result, arm, board.test.alpha))
+        .copied()
+        .filter_map(moves)
         .collect::<Vec<_>>()
         .join("; ");
 
     let yet = if is_over { "" } else { " yet" };
     let mut text = match ruling {
         Ruling::Harmful(harm) => format!("'{name}' harms a guardrail: {}", harm.text),
-        Ruling::Tripped => format!("'{name}' tripped a guardrail."),
+        Ruling::Tripped => format!("'{name}' was rolled back by a guardrail."),
         Ruling::Retired => format!("'{name}' harmed a guardrail and was retired."),
         Ruling::Blocked(block) => format!("The data cannot be trusted. {}", block.text),
         Ruling::Early | Ruling::Unmeasured if !board.primary.unavailable.is_empty() => {
@@ -162,12 +175,10 @@ pub(super) fn variant(
         }
         Ruling::NeedsDirection => {
             let moved = board.rows.iter().filter(|row| row.needs_direction(arm));
-            let moves: Vec<String> = moved
-                .filter_map(|row| movement(&row.result, arm, board.test.alpha))
-                .collect();
+            let changes: Vec<String> = moved.filter_map(moves).collect();
             format!(
                 "'{name}' improves {metric} but may do harm: {change}; {}.",
-                moves.join("; ")
+                changes.join("; ")
             )
         }
         Ruling::Suspected(_) | Ruling::Ship => better,
@@ -295,7 +306,7 @@ fn duration(board: &Scorecard) -> Option<String> {
 }
 
 /// About metrics that look worse under the winner.
-pub(super) fn doubt(metrics: &[Doubt]) -> Option<ResultNote> {
+pub(super) fn doubt(board: &Scorecard, metrics: &[Doubt]) -> Option<ResultNote> {
     let sentence = |doubt: &Doubt| {
         let lift = doubt
             .lift
@@ -306,7 +317,10 @@ pub(super) fn doubt(metrics: &[Doubt]) -> Option<ResultNote> {
         } else {
             ", though that is not significant"
         };
-        format!("The winner may harm {}{lift}{evidence}.", doubt.metric)
+        format!(
+            "The winner may harm {}{lift}{evidence}.",
+            board.metric_name(&doubt.metric)
+        )
     };
     let text = metrics.iter().map(sentence).collect::<Vec<_>>().join(" ");
     (!metrics.is_empty()).then(|| ResultNote {
@@ -338,7 +352,7 @@ pub(super) fn notes(board: &Scorecard) -> Vec<ResultNote> {
             .rows
             .iter()
             .filter(|row| holds(row))
-            .map(|row| row.metric.metric.as_str());
+            .map(|row| board.metric_name(&row.metric.metric));
 
         Some(rows.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
     };

@@ -317,7 +317,7 @@ pub(super) fn decide(
 
         let harmed_row = harmed_rows(arm).next().and_then(|at| board.rows.get(at));
         if let Some(row) = harmed_row.filter(|_| oversight.holds(ruling)) {
-            holds.push(hold_for(row, arm));
+            holds.push(hold_for(row, board.metric_name(&row.metric.metric), arm));
         }
 
         let ln_evidence = primary
@@ -391,7 +391,7 @@ fn withhold_readings(result: &mut ExperimentResult, arm: usize, reading: Reading
 }
 
 /// The harm that keeps a variant from gaining traffic, because it is worse on this metric.
-fn hold_for(row: &Row, arm: usize) -> Harm {
+fn hold_for(row: &Row, name: &str, arm: usize) -> Harm {
     let lift = row
         .result
         .cells
@@ -405,6 +405,6 @@ fn hold_for(row: &Row, arm: usize) -> Harm {
         limit: row.metric.limit,
         ln_evidence: f64::NEG_INFINITY,
         ln_threshold: f64::INFINITY,
-        text: text::harm_text(&row.result, arm),
+        text: text::named_harm_text(&row.result, name, arm),
     }
 }

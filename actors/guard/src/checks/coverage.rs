@@ -112,14 +112,14 @@ pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation
         Some(periods) => Detail::cause(format!("{name} has had no events for {periods} periods")),
         None if events < enough => {
             Detail::with_fix(format!(
-                "{name} has {events:.0} of the {enough:.0} events needed; raise its share or the guardrail's --window"
+                "{name} has {events:.0} of the {enough:.0} events needed; raise its share or the guardrail's window"
             ))
         }
         None => few_users(rule, side, situation).map(|needed| {
             if !situation.unit_attribute.is_empty() {
                 return format!("the events of {name} have fewer than {needed} values of '{}'; raise its share", situation.unit_attribute);
             }
-            format!("the events of {name} come from fewer than {needed} users; raise its share or the guardrail's --window, or check that each user has a targeting key of their own")
+            format!("the events of {name} come from fewer than {needed} users; raise its share or the guardrail's window, or check that each user has a targeting key of their own")
         }).map(Detail::with_fix)?,
     };
 

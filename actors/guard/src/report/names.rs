@@ -19,6 +19,8 @@ pub fn rule(rule: &GuardRule) -> String {
         _ if rule.per_user => format!("{} per user", rule.metric),
         _ if !rule.per.is_empty() => format!("{} per {}", rule.metric, rule.per),
         "" => rule.metric.clone(),
+        // Only a display name has a space.
+        "rate" if rule.metric.ends_with(" rate") => rule.metric.clone(),
         "rate" => format!("{} rate", rule.metric),
         statistic => format!("{statistic} {}", rule.metric),
     };

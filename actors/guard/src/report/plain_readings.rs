@@ -1,7 +1,9 @@
 //! Readings in the words of those who run a service: "45% of GET /cart failed, against 0%".
 
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{GateCheck, GuardEvidence, GuardReading, GuardRule};
+use featureops_proto::v1::{
+    GateCheck, GuardCoverage, GuardEvidence, GuardReading, GuardRule, Incident,
+};
 
 use crate::data::compare::sign;
 use crate::quantile_of;
@@ -244,6 +246,59 @@ pub fn finding(reading: &GuardReading) -> String {
         left_out.unwrap_or_default(),
         forecast.unwrap_or_default()
     )
+}
+
+/// A metric's name in a sentence whose figures have no unit of their own, as `Order value (EUR)`.
+#[must_use]
+pub fn with_unit(name: &str, unit: &str) -> String {
+    if unit.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{name} ({unit})")
+    }
+}
+
+/// A copy with names in place of the keys of its metrics, for the functions that write sentences. No decision records it.
+#[must_use]
+pub fn named_rule(rule: &GuardRule, name_of: &dyn Fn(&str) -> String) -> GuardRule {
+    let mut named = rule.clone();
+    if rule.source() == Source::Outcomes {
+        named.metric = name_of(&rule.metric);
+        if !rule.per.is_empty() {
+            named.per = name_of(&rule.per);
+        }
+    }
+    named
+}
+
+/// As [`named_rule`].
+#[must_use]
+pub fn named_reading(reading: &GuardReading, name_of: &dyn Fn(&str) -> String) -> GuardReading {
+    GuardReading {
+        rule: reading.rule.as_ref().map(|rule| named_rule(rule, name_of)),
+        ..reading.clone()
+    }
+}
+
+/// As [`named_rule`].
+#[must_use]
+pub fn named_problem(coverage: &GuardCoverage, name_of: &dyn Fn(&str) -> String) -> GuardCoverage {
+    GuardCoverage {
+        rule: coverage.rule.as_ref().map(|rule| named_rule(rule, name_of)),
+        ..coverage.clone()
+    }
+}
+
+/// As [`named_rule`].
+#[must_use]
+pub fn named_incident(incident: &Incident, name_of: &dyn Fn(&str) -> String) -> Incident {
+    let findings = incident.findings.iter();
+    Incident {
+        findings: findings
+            .map(|finding| named_reading(finding, name_of))
+            .collect(),
+        ..incident.clone()
+    }
 }
 
 /// A command to copy, such as `featureops rollout status checkout --environment staging`.

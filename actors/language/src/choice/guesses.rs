@@ -77,7 +77,7 @@ impl Guess {
             Self::Direction => "Should the flag be turned on or off, and for whom?".to_owned(),
             Self::Pace => "Should users get the flag at once, or gradually?".to_owned(),
             Self::Archiving => "Should the flag be turned off, or archived? Applications no longer get an archived flag.".to_owned(),
-            Self::Environment => "Which environment do you mean? Name it, or select it with --environment.".to_owned(),
+            Self::Environment => "Which environment do you mean? Name it, or select it first.".to_owned(),
         }
     }
 }

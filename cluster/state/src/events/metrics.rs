@@ -27,6 +27,17 @@ impl State {
             .map(|record| message(record))
     }
 
+    /// What sentences call a metric: its display name, or else its key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn metric_name(&self, environment: &str, key: &str) -> String {
+        let name = self
+            .metric(environment, key)
+            .map(|metric| metric.display_name);
+        name.filter(|name| !name.is_empty())
+            .unwrap_or_else(|| key.to_owned())
+    }
+
     /// Metrics of an environment whose id is above `after`, by id.
     #[must_use]
     pub fn metrics(&self, environment: &str, after: &str, limit: usize) -> Vec<Metric> {

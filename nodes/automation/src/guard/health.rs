@@ -40,6 +40,16 @@ pub fn summary(health: &GuardHealth) -> Option<String> {
     health.problems.first().map(featureops_guard::text::problem)
 }
 
+/// As [`summary`], with the metric's display name.
+pub(crate) fn named_summary(
+    state: &State,
+    environment: &str,
+    health: &GuardHealth,
+) -> Option<String> {
+    let named = super::names::Names::new(state, environment).problem(health.problems.first()?);
+    Some(featureops_guard::text::problem(&named))
+}
+
 /// The id of the user whom a problem is about, while spans still carry it. It is never stored with the problem.
 fn dominant_user(
     state: &State,
@@ -215,7 +225,7 @@ fn telemetry_hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> String {
     let environment = plan.environment.as_str();
     let flag = plan.flag.as_str();
     if let Some(dropped) = dropped_telemetry(state, environment) {
-        return format!("{dropped}; see 'featureops telemetry show'");
+        return dropped;
     }
     let since_ms = state.log_time_ms() - 4 * HORIZON * state.telemetry_period_ms();
     let is_received = |flag: &str| {
@@ -233,8 +243,17 @@ fn telemetry_hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> String {
             .to_owned();
     }
 
+    match other_series(state, plan) {
+        Some(other) => format!("other series carry this flag, such as {}", other.metric),
+        None => format!("check its name, and add the attribute feature_flag.{flag}"),
+    }
+}
+
+/// A guardrail on telemetry that carries the flag, and that no guardrail reads yet.
+fn other_series(state: &State, plan: &GuardPlan) -> Option<GuardRule> {
+    let since_ms = state.log_time_ms() - 4 * HORIZON * state.telemetry_period_ms();
     let names: BTreeSet<&str> = state
-        .metric_points(&TOTALS, &[environment, flag], since_ms)
+        .metric_points(&TOTALS, &[&plan.environment, &plan.flag], since_ms)
         .iter()
         .map(|point| point.metric)
         .collect();
@@ -252,15 +271,45 @@ fn telemetry_hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> String {
             .all(|guarded| guarded.metric != suggestion.metric)
     };
 
-    match suggested.iter().find(is_new) {
-        Some(first) => format!(
-            "other series carry this flag, as in: featureops guardrail set {flag} --metric '{}'",
-            rules::option_text(first)
-        ),
-        None => format!(
-            "check its name with 'featureops telemetry show', and add the attribute feature_flag.{flag}"
-        ),
+    suggested.iter().find(is_new).cloned()
+}
+
+/// The commands that help with a guardrail's missing data.
+pub(super) fn commands(state: &State, plan: &GuardPlan, coverage: &GuardCoverage) -> Vec<String> {
+    let Some(rule) = coverage
+        .rule
+        .as_ref()
+        .filter(|_| coverage.problem() == Problem::NoData)
+    else {
+        return Vec::new();
+    };
+    let flag = &plan.flag;
+    let command = |words: &str| featureops_guard::wording::command_line(&plan.environment, words);
+
+    if !rule.query.is_empty() {
+        return vec![format!(
+            "To name or check the server: {}",
+            command("guardrail prometheus URL")
+        )];
     }
+    let mut lines = vec![format!(
+        "To count more events: {}",
+        command(&format!("guardrail set {flag} --window DURATION"))
+    )];
+    if rule.source() != Source::Outcomes {
+        lines.push(format!(
+            "To see what arrives: {}",
+            command("telemetry show")
+        ));
+        lines.extend(other_series(state, plan).map(|other| {
+            let set = format!(
+                "guardrail set {flag} --metric '{}'",
+                rules::option_text(&other)
+            );
+            format!("To guard another series: {}", command(&set))
+        }));
+    }
+    lines
 }
 
 /// Adds the likely fix to a problem of missing data.

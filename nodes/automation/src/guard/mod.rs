@@ -11,6 +11,8 @@ pub mod incidents;
 mod inputs;
 mod interruptions;
 mod like_for_like;
+#[doc(hidden)]
+pub mod names;
 pub mod outcomes;
 mod owner;
 mod per_user;

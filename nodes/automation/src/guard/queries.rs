@@ -45,7 +45,7 @@ enum NoValue {
 const HINTS: [(NoValue, &str); 8] = [
     (
         NoValue::Unreachable,
-        "the Prometheus server cannot be reached; check 'featureops guardrail prometheus'",
+        "the Prometheus server cannot be reached; check its address",
     ),
     (
         NoValue::Slow,
@@ -98,7 +98,7 @@ pub(super) fn hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> &'stati
 
     let otherwise = match state.guard_settings(&plan.environment).prometheus {
         Some(_) => "it has not been answered yet",
-        None => "name a server with 'featureops guardrail prometheus URL'",
+        None => "no Prometheus server is connected",
     };
 
     HINTS

@@ -16,6 +16,7 @@ use featureops_state::standing::{Reason, Subject};
 use featureops_text::format::{key_of, share_text};
 
 use super::inputs::Assessed;
+use super::names::Names;
 use super::read::Window;
 use super::{health, incidents, status};
 use crate::insights::standing_text;
@@ -131,7 +132,8 @@ fn rollback_cause(state: &State, rollout: &Rollout) -> Option<String> {
         }
     };
 
-    (!trip.reason.is_empty()).then(|| format!("{}{records}", trip.reason))
+    let reason = Names::new(state, environment).trip_reason(&trip);
+    (!reason.is_empty()).then(|| format!("{reason}{records}"))
 }
 
 /// What the guardrail found when it last reduced the variant's traffic.
@@ -142,7 +144,8 @@ fn reduction_cause(state: &State, plan: &GuardPlan) -> Option<String> {
             .guard
             .as_ref()
             .filter(|guard| guard.action() > GuardAction::Hold)?;
-        let finding = wording::finding(wording::leading(&guard.findings)?);
+        let finding =
+            Names::new(state, &plan.environment).finding(wording::leading(&guard.findings)?);
         Some(format!(
             ", by decision {}: {finding}",
             key_of(&decision.name)
@@ -288,12 +291,7 @@ fn for_course(inputs: &GuardInputs) -> Option<Waiting> {
 }
 
 /// The wait for a check of the gate that has not passed yet.
-fn for_evidence(inputs: &GuardInputs, obstacle: &GuardCoverage) -> Waiting {
-    let name = obstacle
-        .rule
-        .as_ref()
-        .map(wording::name)
-        .unwrap_or_default();
+fn for_evidence(inputs: &GuardInputs, obstacle: &GuardCoverage, name: &str) -> Waiting {
     let detail = &obstacle.detail;
 
     let (reason, periods) = match inputs
@@ -323,19 +321,16 @@ fn for_evidence(inputs: &GuardInputs, obstacle: &GuardCoverage) -> Waiting {
     }
 }
 
-fn for_problem(inputs: &GuardInputs, obstacle: &GuardCoverage) -> Waiting {
-    let problem = text::problem(obstacle);
-    let name = obstacle
-        .rule
-        .as_ref()
-        .map(wording::name)
-        .unwrap_or_default();
+fn for_problem(names: Names<'_>, inputs: &GuardInputs, obstacle: &GuardCoverage) -> Waiting {
+    let named = names.problem(obstacle);
+    let problem = text::problem(&named);
+    let name = named.rule.as_ref().map(wording::name).unwrap_or_default();
     let needs_person =
         |reason: &str| Waiting::new(Wait::Person, format!("It cannot go on by itself: {reason}"));
     let checked = "If the variant looks healthy to you, advance the rollout";
 
     match obstacle.problem() {
-        Problem::Unproven => for_evidence(inputs, obstacle),
+        Problem::Unproven => for_evidence(inputs, obstacle, &name),
         Problem::RouteMix => needs_person(&problem).advising(
             Advice::Advance,
             "If that is intended, advance the rollout. It asks only once",
@@ -399,6 +394,7 @@ fn for_guardrails(state: &State, plan: &GuardPlan, assessed: &Assessed) -> Optio
         inputs, assessment, ..
     } = assessed;
 
+    let names = Names::new(state, &plan.environment);
     if inputs.proposal_pending {
         return Some(for_proposal(state, plan));
     }
@@ -408,12 +404,12 @@ fn for_guardrails(state: &State, plan: &GuardPlan, assessed: &Assessed) -> Optio
     if let Some(harm) = protect::harm(assessment) {
         let reason = format!(
             "Increases are paused while this lasts: {}",
-            wording::finding(harm)
+            names.finding(harm)
         );
         return Some(Waiting::new(Wait::Guardrail, reason));
     }
     if let Some(obstacle) = protect::obstacle(inputs) {
-        return Some(for_problem(inputs, obstacle));
+        return Some(for_problem(names, inputs, obstacle));
     }
 
     let reason = if inputs.scope.is_some() && assessment.is_rising() {
@@ -438,7 +434,7 @@ pub fn stalled(state: &State, environment: &str, flag: &str) -> Option<String> {
     let problem = || {
         let mut health = health::of_flag(state, &plan)?.value;
         health::name_users(state, (environment, flag), &mut health.problems);
-        health::summary(&health)
+        health::named_summary(state, environment, &health)
     };
 
     for_person(state, &rollout, &plan)
@@ -500,7 +496,11 @@ fn with_inbox(state: &State, rollout: &Rollout, plan: &GuardPlan, waiting: Waiti
     let mut problems = health.iter().flat_map(|stored| &stored.value.problems);
 
     match problems.find(|coverage| coverage.problem() != Problem::NoData) {
-        Some(problem) => for_problem(&GuardInputs::default(), problem),
+        Some(problem) => for_problem(
+            Names::new(state, &plan.environment),
+            &GuardInputs::default(),
+            problem,
+        ),
         None => waiting,
     }
 }
@@ -537,7 +537,7 @@ pub fn measure(
             .read(|state| state.flag(environment, flag))?
             .trip?;
         let reason = format!(
-            "The flag is tripped ({}), so everyone gets its safe variant",
+            "The kill switch or a rollback has stopped the flag ({}), so everyone gets its safe variant",
             trip.reason
         );
         let waiting = Waiting::new(Wait::Person, reason)

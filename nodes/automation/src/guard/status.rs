@@ -17,6 +17,7 @@ use featureops_state::guards::{EVIDENCE_LEVEL, GuardPlan};
 use featureops_state::store::{ABSENT, record_name};
 
 use super::inputs::Assessed;
+use super::names::Names;
 use super::read::Window;
 use super::{baselines, health, inputs, like_for_like};
 
@@ -53,13 +54,7 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str, problems: &[GuardCover
     };
 
     match (name, proposal(state, plan)) {
-        ("rolled_back", _) => {
-            let command = featureops_guard::wording::command_line(
-                &plan.environment,
-                &format!("resume {flag} --reason TEXT"),
-            );
-            format!("A person must resume the flag: {command}")
-        }
+        ("rolled_back", _) => "A person must resume the flag".to_owned(),
         (_, Some((number, _))) => {
             let grows = if plan.grows && plan.progress.held_ms == 0 {
                 ". The rollout keeps growing until then"
@@ -78,10 +73,10 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str, problems: &[GuardCover
             )
         }
         ("no_data", _) => format!(
-            "{growth} when data arrives. To do without a guardrail's data, set it again with missing=ignore"
+            "{growth} when data arrives. To do without a guardrail's data, let it ignore missing data"
         ),
         ("sample_mismatch", _) => format!(
-            "{growth} when the events match the split. To go on anyway, set the guardrail again with missing=ignore"
+            "{growth} when the events match the split. To go on anyway, let the guardrail ignore missing data"
         ),
         ("dominant_user" | "undecided", _) => format!(
             "{growth} when the data rule out serious harm. To go on anyway, change the flag's share or the guardrail"
@@ -89,10 +84,7 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str, problems: &[GuardCover
         ("untagged", _) => format!(
             "Its events do not name the flag, so harm to a small share can pass. Add OpenFeature's OpenTelemetry hook, or the attribute feature_flag.{flag}"
         ),
-        ("observing", _) => {
-            "Its autonomy lets it neither act nor propose; see 'featureops autonomy --help'"
-                .to_owned()
-        }
+        ("observing", _) => "Its autonomy lets it neither act nor propose".to_owned(),
         ("collecting", _) => "It can act once enough events have arrived".to_owned(),
         ("held", _) if plan.progress.held_ms != 0 => {
             format!(
@@ -107,6 +99,32 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str, problems: &[GuardCover
         }
         _ => String::new(),
     }
+}
+
+/// How to follow the next step and the notes on the command line.
+fn hints(state: &State, plan: &GuardPlan, name: &str, problems: &[GuardCoverage]) -> Vec<String> {
+    let resume = format!("resume {} --reason TEXT", plan.flag);
+    let mut hints = match name {
+        "rolled_back" => {
+            let command = wording::command_line(&plan.environment, &resume);
+            return vec![format!("To resume the flag: {command}")];
+        }
+        "observing" => vec!["See 'featureops autonomy --help'.".to_owned()],
+        "no_data" | "sample_mismatch" if !health::has_lost(problems) => {
+            vec!["To do without a guardrail's data, set it again with missing=ignore.".to_owned()]
+        }
+        _ => Vec::new(),
+    };
+
+    for hint in problems
+        .iter()
+        .flat_map(|problem| health::commands(state, plan, problem))
+    {
+        if !hints.contains(&hint) {
+            hints.push(hint);
+        }
+    }
+    hints
 }
 
 /// The state of a guard without a recorded problem, as far as the presence of events tells it.
@@ -170,7 +188,11 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
     let status = GuardStatus {
         state: name.to_owned(),
         next_step: next_step(state, &plan, name, &problems),
-        notes: problems.iter().map(note).collect(),
+        notes: problems
+            .iter()
+            .map(|problem| note(&Names::new(state, environment).problem(problem)))
+            .collect(),
+        hints: hints(state, plan, name, &problems),
         coverage: problems,
         owner_node,
         owner_epoch,
@@ -201,11 +223,11 @@ fn missing(plan: &GuardPlan, rule: &GuardRule) -> String {
             "Only events of enrolled users count.".to_owned()
         }
         (true, Source::Outcomes) => {
-            "Outcomes need the targeting key, and the attributes that the flag's rules read."
+            "Events need the targeting key, and the attributes that the flag's rules read."
                 .to_owned()
         }
         (true, _) => format!(
-            "Telemetry needs the attribute feature_flag.{}, and a counter needs per=METRIC.",
+            "Telemetry needs the attribute feature_flag.{}, and a counter needs a second metric to divide by.",
             plan.flag
         ),
     };
@@ -320,12 +342,13 @@ pub(super) fn measure_evidence(
     let is_shown = |coverage: &&GuardCoverage| {
         !coverage.detail.is_empty() && !plan.tripped && (plan.active || inputs.totals.is_empty())
     };
-    status.notes = inputs
-        .coverage
-        .iter()
-        .filter(is_shown)
-        .map(describe)
-        .collect();
+    status.notes = window.core.replica.read(|state| {
+        let names = Names::new(state, &plan.environment);
+        let shown = inputs.coverage.iter().filter(is_shown);
+        shown
+            .map(|coverage| describe(&names.problem(coverage)))
+            .collect()
+    });
 
     status
         .notes
@@ -344,9 +367,13 @@ pub(super) fn measure_evidence(
         .map(|series| series.caveat.as_str())
         .collect();
 
-    status.notes.extend(caveats.into_iter().map(|caveat| {
-        format!("Some evidence can only propose, because {caveat}. The option trust-browsers lets it act.")
-    }));
+    let trust = (!caveats.is_empty())
+        .then(|| "The option trust-browsers lets that evidence act.".to_owned());
+    status.notes.extend(
+        caveats
+            .into_iter()
+            .map(|caveat| format!("Some evidence can only propose, because {caveat}.")),
+    );
     status.notes.extend(
         inputs
             .totals
@@ -365,6 +392,10 @@ pub(super) fn measure_evidence(
             .replica
             .read(|state| next_step(state, plan, &status.state, &inputs.coverage));
     }
+
+    let read_hints = |state: &State| hints(state, plan, &status.state, &inputs.coverage);
+    status.hints = window.core.replica.read(read_hints);
+    status.hints.extend(trust);
 
     let muted = inputs.rejected.iter().map(text::finding);
     status.notes.extend(muted.map(|finding| {
@@ -431,7 +462,12 @@ pub fn measure(core: &Core, environment: &str, flag: &str, status: &mut GuardSta
         return;
     }
 
-    status.notes.push("Guardrails need a split and ignore missing data until the cluster is upgraded; see 'featureops upgrade plan'.".to_owned());
+    status.notes.push(
+        "Guardrails need a split and ignore missing data until the cluster is upgraded.".to_owned(),
+    );
+    status
+        .hints
+        .push("See 'featureops upgrade plan'.".to_owned());
     let inputs = inputs::of_splits(core, &plan, Vec::new());
     for arm in inputs.arms.iter().skip(1) {
         let verdict = policy::judge(&inputs, &arm.variant);

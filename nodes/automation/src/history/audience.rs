@@ -3,6 +3,7 @@
 
 use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS};
 use featureops_core::refusal;
+use featureops_core::refusal::Hinted as _;
 use featureops_evaluation::UnitKey;
 use featureops_history::audience::{Audience, Segments};
 use featureops_history::plan::Subject;
@@ -177,8 +178,9 @@ pub(super) fn of_query(
     for segment in segments {
         audience.exclude(&segment, &known).map_err(|cause| {
             unavailable(format!(
-                "the result leaves out the segment '{segment}', but {cause}. A query with --with-excluded counts everyone"
+                "the result leaves out the segment '{segment}', but {cause}"
             ))
+            .hint("a query with --with-excluded counts everyone")
         })?;
     }
     Ok(audience)

@@ -116,7 +116,7 @@ fn of_holdout(
 
     let cause = if has_run {
         format!(
-            "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without --phase",
+            "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without naming a phase",
             name.id
         )
     } else {
@@ -192,8 +192,7 @@ impl Question {
         let moment = |ms: i64| moment_text(Some(&timestamp(ms)));
         if subject.shipped_ms != 0 {
             let text = format!(
-                "this measures what was shipped: users count from when they met a shipped flag, the first of which shipped at {}. \
-                 --phase 1 also counts the time of the experiments",
+                "this measures what was shipped: users count from when they met a shipped flag, the first of which shipped at {}",
                 moment(subject.shipped_ms)
             );
 
@@ -204,8 +203,7 @@ impl Question {
             _ if self.request.complete_windows => {
                 "events count within each metric's window after a user's first meeting".to_owned()
             }
-            0 => "events count until now, beyond each metric's window; --last 14d shows whether a gain lasts"
-                .to_owned(),
+            0 => "events count until now, beyond each metric's window".to_owned(),
             since_ms => format!("only events from {} until now count", moment(since_ms)),
         };
 
@@ -239,7 +237,7 @@ impl Question {
 
         if !subject.other_experiments.is_empty() {
             let text = format!(
-                "this leaves out the experiments that randomize another kind of unit: {:.500}. To measure those after a ship, name one with --since",
+                "this leaves out the experiments that randomize another kind of unit: {:.500}",
                 subject.other_experiments.join(", ")
             );
             result.notes.push(note("other_units", text));

@@ -59,7 +59,7 @@ pub(super) fn halvings(inputs: &DecisionInputs) -> u32 {
 
 pub(super) fn sample_note(subject: &Subject) -> Option<QueryNote> {
     let text = format!(
-        "the experiment outgrew a memory budget, so these figures are those of a random 1 in {} of its users; see 'featureops budget get'",
+        "the experiment outgrew a memory budget, so these figures are those of a random 1 in {} of its users",
         1_u64 << subject.halvings
     );
     (subject.halvings > 0).then(|| note("sampled", text))
@@ -210,7 +210,7 @@ fn causes(view: &ExperimentView, result: &QueryResult, mut causes: Vec<String>) 
         ),
         (
             has("STORED"),
-            "exposures from before the stop or trip arrived after it, and only the history has them",
+            "exposures from before the stop or rollback arrived after it, and only the history has them",
         ),
         (!result.gaps.is_empty(), "the history has a gap"),
         (

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 #[doc(hidden)]
 pub use audience::check_can_exclude;
 use featureops_core::refusal;
+use featureops_core::refusal::Hinted as _;
 use featureops_history::entries::{encode_entries, gap_of, is_pause, is_restore};
 use featureops_history::erase::Erased;
 use featureops_history::format::Table;
@@ -227,13 +228,10 @@ fn gaps_of(state: &State, span: Range<i64>, counted: Counted) -> Vec<HistoryGap>
         Counted::ExceptRestores => !is_restore(gap),
         Counted::ExceptPauses => !is_pause(gap),
     })
-    .chain((with_pauses && !header.recording).then(|| {
-        whole(
-            header.stop_ms,
-            state.log_time_ms(),
-            "the history is off; turn it on with 'featureops history set --on'",
-        )
-    }));
+    .chain(
+        (with_pauses && !header.recording)
+            .then(|| whole(header.stop_ms, state.log_time_ms(), "the history is off")),
+    );
 
     let mut found: Vec<_> = all
         .filter(|gap| gap.end_ms > 0 && gap.end_ms >= span.start && gap.start_ms <= span.end)
@@ -268,9 +266,8 @@ impl History {
     pub fn files(&self, state: &State) -> Result<&Arc<dyn Files>, Status> {
         self.files.get().filter(|_| state.history_header().is_some()).ok_or_else(|| {
             unavailable(
-                "the event history is off, so no events are kept. Turn it on with 'featureops history set --on'; a cluster also \
-                 needs --url with a shared folder or s3://bucket/prefix",
-            )
+                "the event history is off, so no events are kept. An admin can turn it on")
+            .hint("turn it on with 'featureops history set --on'; a cluster also needs --url with a shared folder or s3://bucket/prefix")
         })
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_core::refusal;
+use featureops_core::refusal::Hinted as _;
 use featureops_history::interaction::{self, BY_EXPERIMENT, OtherVariants};
 use featureops_history::plan::{Plan, Subject};
 use featureops_history::query::{Answer, note};
@@ -53,7 +54,7 @@ impl OtherExperiment {
             return Err(invalid("is the experiment itself; name another one"));
         }
         let experiment = state.experiment(&asked.environment, id).ok_or_else(|| {
-            invalid("is no experiment of this environment; see 'featureops experiment list'")
+            invalid("is no experiment of this environment").hint("see 'featureops experiment list'")
         })?;
 
         // A user's variant may differ between phases, so the one that ran longest beside the query's is used.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use featureops_core::ingest::fixed_point::scaled;
 use featureops_core::ingest::properties::account_property;
 use featureops_core::refusal;
+use featureops_core::refusal::Hinted as _;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::internal::result::tuned_users;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
@@ -321,11 +322,8 @@ impl Question {
         };
 
         if phase.is_some() && request.since.is_some() {
-            return Err(refusal::invalid(
-                "since",
-                "",
-                "applies only to a holdout; limit an experiment with --from and --until",
-            ));
+            return Err(refusal::invalid("since", "", "applies only to a holdout")
+                .hint("limit an experiment with --from and --until"));
         }
 
         subject.after_stop = request.after_stop;
@@ -344,11 +342,10 @@ impl Question {
         let mut seen = BTreeSet::new();
         keys.retain(|key| seen.insert(key.clone()));
         if !(1..=MAX_METRICS).contains(&keys.len()) {
-            return Err(refusal::invalid(
-                "metrics",
-                keys.len(),
-                "name 1 to 16 metrics with --metric",
-            ));
+            return Err(
+                refusal::invalid("metrics", keys.len(), "name 1 to 16 metrics")
+                    .hint("name them with --metric"),
+            );
         }
 
         check_caps(&request)?;
@@ -372,11 +369,8 @@ impl Question {
         let plan_of = |key: &String| {
             let metric = find(key).or_else(|| own_events.names.contains(key).then(|| of_file(key)));
             let metric = metric.ok_or_else(|| {
-                refusal::invalid(
-                    "metrics",
-                    key,
-                    "is no metric; define it with 'featureops metric set'",
-                )
+                refusal::invalid("metrics", key, "is no metric; create it first")
+                    .hint("define it with 'featureops metric set'")
             })?;
 
             let mut plan = MetricPlan::new(&metric, (&request.event_filter, request.cap), &find)

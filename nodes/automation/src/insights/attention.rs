@@ -151,12 +151,10 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(Problem, String
     Some(match mixed {
         _ if result.reading() == Reading::Blocked => (Problem::Blocked, result.headline.clone()),
         _ if !found.stopped_loads.is_empty() => {
-            let metrics = found.stopped_loads.join(", ");
+            let metrics = super::names::metrics(view, &found.stopped_loads, ", ");
             (
                 Problem::AwaitsLoad,
-                format!(
-                    "The events of {metrics} are no longer loaded. Run `featureops event load` again."
-                ),
+                format!("The events of {metrics} are no longer loaded. Load them again."),
             )
         }
         _ if found.incomplete_metrics().next().is_some() => {
@@ -173,13 +171,13 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(Problem, String
         // A proposal is in the inbox already, and a campaign ends its own rounds.
         _ if is_proposed || optimizer.in_campaign => return None,
         Some(mixed) => {
-            let gain = metric_key(result.metrics.first()?);
-            let harms = mixed.harmed_metrics.join(" and ");
+            let gain = super::names::metric(view, metric_key(result.metrics.first()?));
+            let harms = super::names::metrics(view, &mixed.harmed_metrics, " and ");
             (
                 Problem::Mixed,
                 format!(
                     "Decide whether the gain in {gain} under '{}' is worth the harm to {harms}.",
-                    mixed.variant
+                    super::names::variant(view, &mixed.variant)
                 ),
             )
         }

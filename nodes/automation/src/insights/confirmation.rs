@@ -21,7 +21,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// What a suggested command must end with to reach the experiment's environment.
-pub(super) fn environment_option(experiment: &Experiment) -> String {
+fn environment_option(experiment: &Experiment) -> String {
     match Name::parse(&experiment.name, Collection::Experiments) {
         Ok(name) if name.environment != PRODUCTION => {
             format!(" --environment {}", name.environment)

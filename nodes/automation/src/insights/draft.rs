@@ -45,9 +45,10 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
         .find_map(|other| Some((other, history(state, other, &experiment)?)));
 
     let shares = shares(&experiment);
+    let metric_name = state.metric_name(environment, &experiment.primary_metric);
     let mut draft = Draft {
         hypothesis: &experiment.hypothesis,
-        metric: &experiment.primary_metric,
+        metric: &metric_name,
         guardrails: experiment.guardrails.len(),
         shares: &shares,
         planned: planned(experiment.planned_units),
@@ -74,6 +75,12 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
     });
 
     let mut found = points(&draft, needed, duration.as_ref().map(|left| left.days));
+    // A hypothesis may also name the metric by its key.
+    let by_key =
+        featureops_decision::draft::hypothesis(&experiment.hypothesis, &experiment.primary_metric);
+    if let Some(point) = found.first_mut().filter(|_| !by_key.open) {
+        *point = by_key;
+    }
     for (point, needed) in found
         .iter_mut()
         .filter(|point| is_unplanned && point.id == ChecklistPoint::Size)
@@ -93,8 +100,8 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
             .map(|point| Point {
                 id: point.id.to_owned(),
                 open: point.open,
+                hint: hint(point.id, point.open).to_owned(),
                 text: point.text,
-                hint: String::new(),
             })
             .collect(),
         units: needed.map_or(0, |needed| needed.ceil() as u64),
@@ -110,9 +117,22 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
         let parts = [&metric.numerator, &metric.denominator].into_iter();
         let parts = Vec::from_iter(parts.filter_map(|key| state.metric(environment, key)));
         let counted = featureops_text::internal::ratio::window_owner(&metric, &parts);
-        featureops_text::window::add_wait(&mut check, &experiment, counted);
+        let named = Experiment {
+            primary_metric: metric_name,
+            ..experiment
+        };
+        featureops_text::window::add_wait(&mut check, &named, counted);
     }
     Some(check)
+}
+
+/// How to follow a point on the command line.
+fn hint(id: &str, is_open: bool) -> &'static str {
+    match ChecklistPoint::of(id) {
+        Some(ChecklistPoint::History) if is_open => "See `featureops design sample-size`.",
+        Some(ChecklistPoint::Size) if is_open => "To plan more users, raise --planned-units.",
+        _ => "",
+    }
 }
 
 fn place(experiment: &Experiment) -> Option<(&str, &str)> {

@@ -96,8 +96,8 @@ fn changed_split(view: &ExperimentView) -> Option<Finding> {
     }
 
     let text = format!(
-        "the split changed: control's share of new users was {shares}. If that was a ramp, load the exposures again with \
-         --replace and --ramped-until {}; otherwise exposures of one variant are missing",
+        "the split changed: control's share of new users was {shares}. If that was a ramp, load the exposures again, as ramped \
+         until {}; otherwise exposures of one variant are missing",
         timestamp(last.start_ms)
     );
 

@@ -148,13 +148,12 @@ fn of_history(core: &Core, environment: &str, id: &str) -> Vec<HygieneFinding> {
     let mut findings = Vec::new();
     for reason in &standing.reasons {
         let text = format!(
-            "The experiment will lose its history: {}. {}",
-            super::standing_text::cause(&standing, reason),
-            super::standing_text::next_step(&standing, reason)
+            "The experiment will lose its history: {}.",
+            super::standing_text::cause(&standing, reason)
         );
         findings.push(HygieneFinding {
             id: reason.code().to_owned(),
-            text: text.replace('`', "'"),
+            text,
             blocks: false,
         });
     }

@@ -16,6 +16,7 @@ mod fields;
 mod gain;
 pub mod hygiene;
 pub mod message;
+mod names;
 pub mod obstacles;
 mod outcome;
 mod phases;
@@ -234,7 +235,8 @@ impl Material {
         Some(Self::of_view(state, environment, id, view))
     }
 
-    fn of_view(state: &State, environment: &str, id: &str, view: ExperimentView) -> Self {
+    fn of_view(state: &State, environment: &str, id: &str, mut view: ExperimentView) -> Self {
+        names::add(state, environment, &mut view);
         Self {
             look: Look::of(state, environment, &view),
             traffic: Traffic::of(state, environment, id, &view),

@@ -246,6 +246,13 @@ pub fn points_with(core: &Core, gathered: &Gathered, environment: &str, id: &str
         );
     }
 
+    // One hint covers all obstacles, so the first point about the flag has it. Each point about shipping is read alone.
+    let hint = text::hint(&obstacles);
+    for (index, point) in points.iter_mut().enumerate() {
+        if index == 0 || point.id != ChecklistPoint::Flag {
+            point.hint.clone_from(&hint);
+        }
+    }
     points
 }
 

@@ -191,7 +191,7 @@ fn stale(view: &ExperimentView, result: &ExperimentResult) -> Option<ResultNote>
         && view.experiment.state() == Phase::Running
         && result.reading() != Reading::Blocked;
     let text = format!(
-        "The result is {} hours old. Run 'featureops experiment analyze', and see 'featureops doctor'.",
+        "The result is {} hours old. Check the cluster's health.",
         age_ms / 3_600_000
     );
     is_stale.then(|| note("stale", text))
@@ -207,11 +207,10 @@ fn note(id: &str, text: String) -> ResultNote {
 
 /// Asks for the direction of each guardrail that has moved without one.
 fn direction_questions(view: &ExperimentView, found: &Judgement) -> Vec<ResultNote> {
-    let environment = super::confirmation::environment_option(&view.experiment);
     let ask = |metric: &str| {
+        let metric = super::names::metric(view, metric);
         let text = format!(
-            "The guardrail {metric} has moved, and nobody has said whether higher or lower is better. If lower is better, run \
-             'featureops metric set {metric} --direction lower{environment}', and otherwise the same with --direction higher."
+            "The guardrail {metric} has moved, and nobody has said whether higher or lower is better. Say so in the metric's definition."
         );
         note(NEEDS_DIRECTION, text)
     };
@@ -238,7 +237,7 @@ fn first_complete_users(view: &ExperimentView, result: &ExperimentResult) -> Vec
             let text = format!(
                 "The first users complete the {}-day window of {} on {:.10}.",
                 window_ms / DAY_MS,
-                metric.metric,
+                super::names::metric(view, &metric.metric),
                 timestamp(complete_ms).to_string()
             );
             note("first_complete", text)
@@ -398,6 +397,8 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         .as_ref()
         .is_some_and(|external| external.end_time.is_some());
 
+    let listed = |keys: &[String]| super::names::metrics(view, keys, ", ");
+
     match (view.experiment.state(), result.reading()) {
         (Phase::Draft, _) => "Start the experiment.".to_owned(),
         (Phase::Stopped | Phase::Unspecified, _) => String::new(),
@@ -407,12 +408,12 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
             "Load what the warnings name before you decide.".to_owned()
         }
         _ if found.guardrails_without_direction().next().is_some() => {
-            let guardrails = Vec::from_iter(found.guardrails_without_direction()).join(", ");
+            let guardrails = super::names::metrics(view, found.guardrails_without_direction(), ", ");
             format!("Before you decide, say whether higher or lower is better for {guardrails}.")
         }
         (_, Reading::Early) if has_ended_elsewhere => {
             "Events after its end do not count, so these windows cannot finish. If the users kept their variant, load the \
-             exposures again with --replace and a later --ended. Otherwise, add --after-stop to a query."
+             exposures again with a later end. Otherwise, count the events after the stop in a query."
                 .to_owned()
         }
         _ if has_ended_elsewhere => {
@@ -429,18 +430,18 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (_, Reading::Better) if found.assessment.winner().is_some() && !found.awaited_loads.is_empty() => {
             format!(
                 "Load the latest events of the guardrail {}; the ship waits for them.",
-                found.awaited_loads.join(", ")
+                listed(&found.awaited_loads)
             )
         }
         (_, Reading::Better) if !found.lost_metrics().is_empty() => {
-            let lost = found.lost_metrics().join(", ");
+            let lost = super::names::metrics(view, found.lost_metrics(), ", ");
             format!("Check {lost} yourself before you ship it; it will not ship automatically.")
         }
         (_, Reading::Better) if !found.doubtful.is_empty() => {
-            format!("Keep it running until it is clear whether it harms {}.", found.doubtful.join(", "))
+            format!("Keep it running until it is clear whether it harms {}.", listed(&found.doubtful))
         }
         (_, Reading::Better) if found.assessment.winner().is_some() => {
-            let open = result.open_guardrails.join(", ");
+            let open = listed(&result.open_guardrails);
             let until = found
                 .guardrails_complete_ms
                 .map(|ms| {
@@ -467,7 +468,7 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
                         result.variant
                     )
                 }
-                (true, false) => format!("Ship '{}'.", result.variant),
+                (true, false) => format!("Ship '{}'.", super::names::variant(view, &result.variant)),
                 (false, _) => format!(
                     "{} for users to complete the window of the guardrail {open}{until}. If you ship sooner, {afterwards}.",
                     if is_automatic { "The automatic ship waits" } else { "Wait" }
@@ -480,7 +481,7 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
         (_, Reading::Early | Reading::Inconclusive) if !found.stopped_loads.is_empty() => {
             format!(
                 "Load the latest events of {}; the recommendation waits for them.",
-                found.stopped_loads.join(", ")
+                listed(&found.stopped_loads)
             )
         }
         (_, Reading::Inconclusive) if found.last_look_ms().is_some() => {

@@ -46,7 +46,7 @@ impl Counted {
         }
         if metric.form() == Form::Quantile {
             return Err(format!(
-                "{key} is a quantile, which has no value for each user; compare groups with 'featureops experiment query --by'"
+                "{key} is a quantile, which has no value for each user; break the result down by an attribute instead"
             ));
         }
 

@@ -51,8 +51,8 @@ pub fn search(
     };
     if view.experiment.dimensions.is_empty() {
         return unavailable(
-            "the experiment declares no dimensions, and the event history was off at its start; set them at \
-             creation with --dimension, or see 'featureops history set'",
+            "the experiment declares no dimensions, and the event history was off at its start; name segment attributes \
+             when you create an experiment, or turn the history on first",
         );
     }
 
@@ -141,7 +141,7 @@ pub fn search_history(
         Ok(users) if users.dimensions.is_empty() && view.experiment.dimensions.is_empty() => {
             unavailable(
                 "no exposure has a category that the history keeps, such as country or plan, and the experiment declares no \
-                 dimensions; see 'featureops history status'",
+                 dimensions",
             )
         }
         Ok(users) => search_users(&users, metric, view, question, traffic),

@@ -7,6 +7,7 @@ use featureops_proto::timestamp;
 use featureops_state::history::MAX_RETENTION_DAYS;
 use featureops_state::standing::{Barrier, Reason, Shortfall, Standing, Subject};
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::hints;
 use featureops_text::span::moment_text;
 
 fn time_text(time_ms: i64) -> String {
@@ -187,8 +188,10 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
         Reason::GrowthOff => format!("the growth level of {flag} allows no next step"),
         Reason::StepRejected => "a person has rejected its next step".to_owned(),
         Reason::NeedsApproval => "it needs approval".to_owned(),
-        Reason::Interrupted { cause } => cause.clone(),
-        Reason::AutonomyLimited => "the environment limits autonomy to less than A4".to_owned(),
+        Reason::Interrupted { cause } => featureops_text::stored::display(cause),
+        Reason::AutonomyLimited => {
+            "the environment limits autonomy to less than the level Bounded".to_owned()
+        }
         Reason::NoBudget => {
             "the environment allows less than 1% of traffic on new variants".to_owned()
         }
@@ -228,24 +231,46 @@ fn end_command(standing: &Standing) -> String {
 
 fn barrier_step(standing: &Standing, barrier: &Barrier) -> String {
     let end = end_command(standing);
-    let remedy = match barrier {
-        Barrier::Archived => return format!("End it with {end}."),
+    match barrier {
+        Barrier::Archived => format!("End it with {end}."),
         Barrier::Off => {
             let enable = command(standing, &format!("flag on {} --restore", standing.flag()));
-            format!("Turn the flag on again with {enable}")
+            format!("Turn the flag on again with {enable}. To give up instead, run {end}.")
         }
-        Barrier::Prerequisite { flag, .. } => {
-            format!("Release {flag} first, or remove the prerequisite")
+        Barrier::Prerequisite { .. } | Barrier::Rule { .. } | Barrier::EmptySegment { .. } => {
+            format!("To give up instead, run {end}.")
         }
-        Barrier::Rule { id } => format!("Remove or narrow rule `{id}`"),
-        Barrier::EmptySegment { segment } => format!("Add users to {segment}"),
-    };
-    format!("{remedy}. To give up instead, run {end}.")
+    }
 }
 
 /// What a person can do, in whole sentences. Empty if the reason ends by itself.
 #[must_use]
 pub fn next_step(standing: &Standing, reason: &Reason) -> String {
+    hints::join(&remedy(reason), &hint(standing, reason))
+}
+
+/// The part of the next step that names no command, and that the console may show. It may be empty.
+#[must_use]
+pub fn remedy(reason: &Reason) -> String {
+    match reason {
+        Reason::NoUsers(Barrier::Prerequisite { flag, .. }) => {
+            format!("Release {flag} first, or remove the prerequisite.")
+        }
+        Reason::NoUsers(Barrier::Rule { id }) => format!("Remove or narrow rule `{id}`."),
+        Reason::NoUsers(Barrier::EmptySegment { segment }) => format!("Add users to {segment}."),
+        Reason::MissedInFreeze { .. } | Reason::Overdue { .. } => {
+            "To keep its time, remove the freeze or make the change by hand.".to_owned()
+        }
+        Reason::Restored { .. } => {
+            "Repeat the kill switches and cancellations made since the backup.".to_owned()
+        }
+        _ => String::new(),
+    }
+}
+
+/// The rest of the next step, which is for the command line.
+#[must_use]
+pub fn hint(standing: &Standing, reason: &Reason) -> String {
     let flag = standing.flag();
     let id = key_of(&standing.name);
     let run = |words: String| command(standing, &words);
@@ -268,9 +293,7 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
         Reason::Overtaken { .. } | Reason::AuthorLacksRights | Reason::EndPassed { .. } => {
             format!("Cancel it with {end}, and make the change again if it is still wanted.")
         }
-        Reason::MissedInFreeze { .. } | Reason::Overdue { .. } => format!(
-            "To keep its time, remove the freeze or make the change by hand. To drop it, run {end}."
-        ),
+        Reason::MissedInFreeze { .. } | Reason::Overdue { .. } => format!("To drop it, run {end}."),
         Reason::CutShort { schedule, .. } => format!(
             "Unless that is intended, run {}.",
             run(format!("schedule cancel {schedule}"))
@@ -337,7 +360,7 @@ pub fn next_step(standing: &Standing, reason: &Reason) -> String {
             format!("{} shows the level.", run(format!("autonomy get {flag}")))
         }
         Reason::Restored { freeze_number } => format!(
-            "Repeat the kill switches and cancellations made since the backup. Then run {}.",
+            "Then run {}.",
             run(format!("freeze remove {freeze_number}"))
         ),
         Reason::Frozen { .. }

@@ -175,7 +175,8 @@ fn add_evidence(
     match (standing.subject, reason) {
         (Subject::KillSwitch, _) => {
             concern.summary = format!("{flag} serves its safe variant");
-            concern.detail = state.flag(environment, flag)?.trip?.reason;
+            let trip = state.flag(environment, flag)?.trip?;
+            concern.detail = crate::guard::names::Names::new(state, environment).trip_reason(&trip);
         }
         (_, Reason::HarmRecorded { .. } | Reason::CutShort { .. }) => {}
         _ if reason.is_about_history() => concern.summary = format!("{id} will lose its history"),
@@ -197,7 +198,8 @@ fn add_evidence(
         }
         (_, Reason::GuardrailsBlind) => {
             let plan = state.guard_plan(environment, flag)?;
-            let problem = health::summary(&health::of_flag(state, &plan)?.value)?;
+            let problem =
+                health::named_summary(state, environment, &health::of_flag(state, &plan)?.value)?;
             concern.detail = format!("A guardrail cannot judge it: {problem}");
         }
         (Subject::Campaign, Reason::NeedsApproval) => {
@@ -206,7 +208,7 @@ fn add_evidence(
         }
         (Subject::Campaign, Reason::Interrupted { cause }) => {
             concern.summary = format!("The campaign on {flag} cannot go on");
-            concern.detail.clone_from(cause);
+            concern.detail = featureops_text::stored::display(cause);
         }
         (Subject::Request, _) => {
             let request = state
@@ -263,6 +265,7 @@ fn of_result(state: &State, standing: &Standing) -> Option<Concern> {
             let ship = command(standing, &format!("experiment stop {id} --ship {variant}"));
             format!("To ship it, run {ship}.")
         }
+        Problem::AwaitsLoad => format!("Run {}.", command(standing, "event load")),
         _ => String::new(),
     };
 

@@ -5,6 +5,7 @@ mod answer;
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::gather::{Gathered, Question, gaps_text};
+use featureops_core::refusal::Hinted as _;
 use featureops_core::usage::rule_attributes::covers;
 use featureops_core::usage::sample::Replayable;
 use featureops_core::usage::{daily_users, read, sample};
@@ -466,14 +467,14 @@ impl Replay {
             return None;
         } else if !missing.is_empty() {
             format!(
-                "The rules on {0} reach an unknown number of users, who are not in these figures. To count them, run `featureops impact sample --add {0}`.",
+                "The rules on {} reach an unknown number of users, who are not in these figures. To count them, add that to the sampled attributes.",
                 missing.join(",")
             )
         } else if is_disabled {
-            "Sampling is off; run `featureops impact sample --enable`.".to_owned()
+            "The sampling of users is off.".to_owned()
         } else if !ignored.is_empty() {
             format!(
-                "The flag reads attributes that are not sampled; run `featureops impact sample --add {}`.",
+                "The flag reads attributes that are not sampled: {}.",
                 ignored.join(",")
             )
         } else if users.audience.whole_environment {
@@ -482,6 +483,31 @@ impl Replay {
         } else {
             return None;
         })
+    }
+
+    /// The commands that make the sample cover the flag.
+    fn hints(&self, is_disabled: bool) -> Vec<String> {
+        let Sampled {
+            missing, ignored, ..
+        } = &self.sampled;
+        let add = |names: &[String]| {
+            format!(
+                "To sample them, run `featureops impact sample --add {}`.",
+                names.join(",")
+            )
+        };
+
+        if self.from_listed_users {
+            Vec::new()
+        } else if !missing.is_empty() {
+            vec![add(missing)]
+        } else if is_disabled {
+            vec!["To turn it on, run `featureops impact sample --enable`.".to_owned()]
+        } else if !ignored.is_empty() {
+            vec![add(ignored)]
+        } else {
+            Vec::new()
+        }
     }
 
     fn why_unknown(&self) -> String {
@@ -493,7 +519,7 @@ impl Replay {
             }
             missing => format!(
                 "Cannot tell who is affected, because the sample does not keep {missing}. Add that to the sampled \
-                 attributes (`featureops impact sample --add {missing}`), or list the users."
+                 attributes, or list the users."
             ),
         }
     }
@@ -632,7 +658,7 @@ pub fn assess_gathered(
         || (current.disabled && next.disabled);
     if is_hidden {
         notes.push(
-            "The flag is tripped, disabled or in an experiment, which can hide the draft's effect."
+            "The flag is stopped, off or in an experiment, which can hide the draft's effect."
                 .to_owned(),
         );
     }
@@ -727,6 +753,7 @@ pub fn assess_gathered(
         ImpactAssessment {
             model_version: serving.version,
             notes,
+            hints: replay.hints(gathered.settings().disabled),
             ..subject
         },
     );
@@ -871,8 +898,9 @@ impl RevenueSources<'_> {
                 "The revenue at risk needs a revenue per user, so it is not estimated.".to_owned(),
             );
         } else {
-            let message = "has no recorded values in the last 14 days; see 'featureops event list'";
-            return Err(refusal::invalid("revenue_metric", named, message));
+            let message = "has no recorded values in the last 14 days";
+            return Err(refusal::invalid("revenue_metric", named, message)
+                .hint("see 'featureops event list'"));
         }
 
         Ok(())

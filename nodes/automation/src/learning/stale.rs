@@ -382,10 +382,9 @@ impl<'a> Evidence<'a> {
             );
         }
         match self.scans.oldest().map(|scan| (&scan.time_ms, &scan.repository)) {
-            None => notes.push("No code references are known; run `featureops stale scan PATH --upload`.".to_owned()),
+            None => notes.push("No code references are known, because no scan of the code was uploaded.".to_owned()),
             Some((time_ms, repository)) if day_of(self.now_ms) - day_of(*time_ms) > 30 => notes.push(format!(
-                "Code references are ignored because the scan of {repository} is over 30 days old; upload it again or \
-                 run `featureops stale delete-scan {repository}`."
+                "Code references are ignored because the scan of {repository} is over 30 days old; upload it again, or delete it."
             )),
             Some(_) => {}
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use featureops_actors::learner::{Failure, Fit, Subject};
 use featureops_analysis::balance::{changed_column_text, unequal_spread};
+use featureops_core::refusal::Hinted as _;
 use featureops_core::{Core, offload, refusal, store};
 use featureops_decision::analysis::balance::equal_shares;
 use featureops_decision::sample_ratio;
@@ -61,19 +62,16 @@ impl Plan {
             && view.arms.iter().all(|arm| arm.units == 0);
         let from_history = is_in_history && !awaits_users;
         if lacks_sample && !from_history {
-            let message = match (experiment.dimensions.is_empty(), experiment.end_time) {
-                (true, _) => {
-                    "the experiment declares no dimensions to learn from; create it with --dimension, or turn the event history on before the start"
-                }
-                (false, None) => {
-                    "no users are sampled yet; send exposures with the declared dimensions"
-                }
-                (false, Some(_)) => {
-                    "the ended experiment no longer has a sample; run 'featureops uplift FILE' on exported events"
-                }
-            };
-
-            return Err(refusal::coded(ErrorCode::WrongState, message));
+            let refuse = |message: &str| refusal::coded(ErrorCode::WrongState, message);
+            return Err(match (experiment.dimensions.is_empty(), experiment.end_time) {
+            (true, _) => refuse(
+                "the experiment declares no dimensions to learn from; name segment attributes when you create an \
+                 experiment, or turn the event history on before the start",
+            ).hint("create it with --dimension"),
+            (false, None) => refuse("no users are sampled yet; send exposures with the declared dimensions"),
+            (false, Some(_)) => refuse("the ended experiment no longer has a sample")
+                .hint("run 'featureops uplift FILE' on exported events"),
+        });
         }
 
         for (field, names) in [
@@ -238,8 +236,7 @@ impl Plan {
 
         match users.map_err(refuse)? {
             users if users.is_ratio => Err(refuse(format!(
-                "{key} is a ratio, which has no value for each user; choose a proportion, mean or count with --metric"
-            ))),
+                "{key} is a ratio, which has no value for each user; choose a proportion, mean or count")).hint("name it with --metric")),
             users => Ok(users),
         }
     }
@@ -275,15 +272,15 @@ fn prepare(
             .map(|name| format!("'{name}' is not a declared dimension, and "))
             .unwrap_or_default();
         let message = format!(
-            "{cause}the history has these user attributes to learn from: {}. Keep more with 'featureops history set --keep'",
+            "{cause}the history has these user attributes to learn from: {}. An admin can make it keep more",
             if dimensions.is_empty() {
                 "none".to_owned()
             } else {
                 dimensions.join(", ")
             }
         );
-
-        return Err(refusal::coded(ErrorCode::WrongState, message));
+        return Err(refusal::coded(ErrorCode::WrongState, message)
+            .hint("keep more with 'featureops history set --keep'"));
     }
 
     users.retain(|user| [0, arm].contains(&usize::from(user.arm)));

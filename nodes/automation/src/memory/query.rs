@@ -297,6 +297,7 @@ pub(super) struct Found {
     pub used_embeddings: bool,
     pub remembered: u32,
     pub history_note: Option<String>,
+    pub history_hint: Option<String>,
 }
 
 fn answer(run: &Run, request: &FindExperimentsRequest, semantic: &[(usize, f64)]) -> Found {
@@ -369,6 +370,7 @@ fn answer(run: &Run, request: &FindExperimentsRequest, semantic: &[(usize, f64)]
         ),
         remembered: run.memory.entries().len() as u32,
         history_note: run.memory.history_note(),
+        history_hint: run.memory.history_hint(),
         used_embeddings: false,
     }
 }

@@ -139,7 +139,7 @@ pub async fn search(
         used_embeddings: found.used_embeddings,
         results,
         wins,
-        hints: Vec::new(),
+        hints: hints(found.history_hint, &found.response.notes),
         notes: found
             .history_note
             .into_iter()
@@ -147,6 +147,17 @@ pub async fn search(
             .collect(),
         forecast: None,
     })
+}
+
+/// How to follow the notes on the command line.
+fn hints(history_hint: Option<String>, notes: &[String]) -> Vec<String> {
+    let asks_for_model =
+        |note: &String| note == embeddings::HOW_TO_ADD || note == headlines::NEEDS_MODEL_NOTE;
+    let add_model = notes
+        .iter()
+        .any(asks_for_model)
+        .then(|| embeddings::HOW_TO_ADD_HINT.to_owned());
+    history_hint.into_iter().chain(add_model).collect()
 }
 
 /// What a query for similar experiments is about.
@@ -313,6 +324,7 @@ pub async fn similar(
     response
         .notes
         .extend(note.filter(|_| response.used_embeddings || request.headline));
+    response.hints = hints(memory.history_hint(), &response.notes);
 
     let run = move |automation: &Automation| {
         response.matches = memory.similar(&Query {

@@ -211,7 +211,7 @@ pub fn matches(found: &MemoryMatches) -> String {
         }
     }
 
-    finish(lines, &found.notes)
+    finish(lines, &[found.notes.as_slice(), &found.hints].concat())
 }
 
 fn duration(left: DaysLeft) -> String {
@@ -270,7 +270,7 @@ pub fn design(design: &GoalDesign) -> String {
         ]);
         lines.extend(details(hypothesis));
     }
-    finish(lines, &design.notes)
+    finish(lines, &[design.notes.as_slice(), &design.hints].concat())
 }
 
 /// The option that names these ideas, after a space. Empty unless a model proposed one, since others can be computed again.

@@ -152,10 +152,10 @@ pub(super) fn describe(page: &mut Page, decision: &v1::Decision) {
     page.section(
         "Why",
         Tone::Plain,
-        decision
-            .narrative
-            .iter()
-            .map(|sentence| stored::display(&sentence.text)),
+        decision.narrative.iter().map(|sentence| {
+            let hint = stored::hint(&sentence.text).unwrap_or_default();
+            featureops_text::internal::hints::join(&stored::display(&sentence.text), &hint)
+        }),
     );
 
     allocation(page, decision);

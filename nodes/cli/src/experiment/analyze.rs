@@ -11,6 +11,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, print, progress};
 use featureops_text::format::{key_of, parse_fraction, word_of};
+use featureops_text::internal::hints;
 use featureops_text::results::{ADJUSTED_MEANS, fallback, narrative};
 use featureops_text::span::moment_text;
 pub use featureops_tools::analyze::segments;
@@ -164,7 +165,10 @@ pub async fn run(session: &Session, args: AnalyzeArgs) -> Result<(), Failure> {
 fn print_csv(analysis: &v1::ExperimentAnalysis) -> Result<(), Failure> {
     let result = fallback::of_analysis(analysis);
     for warning in &result.warnings {
-        progress(&format!("warning: {}", warning.text));
+        progress(&format!(
+            "warning: {}",
+            hints::note(&warning.id, &warning.text)
+        ));
     }
 
     if let Some(warning) = featureops_text::internal::effects::segments_warning(analysis) {

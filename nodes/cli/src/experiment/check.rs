@@ -10,6 +10,7 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, progress};
 use featureops_text::check::{is_ship_point, ship_point};
 use featureops_text::format::{count_text, key_of, parse_fraction};
+use featureops_text::internal::hints;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
@@ -56,7 +57,10 @@ pub async fn warn_of_obstacles(session: &Session, key: &str) {
                 .iter()
                 .filter(|point| point.id == ChecklistPoint::Flag && point.open)
             {
-                progress(&format!("warning: {}", point.text));
+                progress(&format!(
+                    "warning: {}",
+                    hints::join(&point.text, &point.hint)
+                ));
             }
         }
         Err(failure) => progress(&format!(
@@ -74,7 +78,7 @@ pub async fn warn_of_partial_shipping(session: &Session, key: &str, variant: &st
                 progress(&format!(
                     "{}: {}",
                     if point.open { "warning" } else { "note" },
-                    point.text
+                    hints::join(&point.text, &point.hint)
                 ));
             }
         }
@@ -100,7 +104,7 @@ fn describe(page: &mut Page, check: &v1::ExperimentCheck) {
             vec![
                 Cell::new(word).tone(tone),
                 Cell::new(&point.id),
-                Cell::new(&point.text),
+                Cell::new(hints::join(&point.text, &point.hint)),
             ]
         });
 

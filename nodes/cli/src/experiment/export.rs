@@ -14,6 +14,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, progress};
 use featureops_text::format::{count_text, plural};
+use featureops_text::internal::hints;
 use featureops_text::internal::sheet;
 
 #[derive(Debug, Args)]
@@ -210,7 +211,10 @@ fn warn(summary: &v1::UserExport) {
 
     let of_result = summary.result.iter().flat_map(|result| &result.warnings);
     for warning in summary.warnings.iter().chain(of_result) {
-        progress(&format!("warning: {}", warning.text));
+        progress(&format!(
+            "warning: {}",
+            hints::note(&warning.id, &warning.text)
+        ));
     }
 }
 

@@ -5,6 +5,7 @@ use featureops_proto::v1::experiment_result::Reading;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::progress;
 use featureops_text::format;
+use featureops_text::internal::hints;
 use featureops_text::internal::result as text;
 pub use featureops_tools::analyze::result_table::reading_cell;
 use featureops_tools::analyze::result_table::{table, tone};
@@ -52,7 +53,7 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
             } else {
                 Tone::Warn
             },
-            format!("warning: {}", warning.text),
+            format!("warning: {}", hints::note(&warning.id, &warning.text)),
         );
     }
 
@@ -83,7 +84,11 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
     page.section(
         "Notes",
         Tone::Plain,
-        result.notes.iter().map(|note| &note.text).chain(&source),
+        result
+            .notes
+            .iter()
+            .map(|note| hints::note(&note.id, &note.text))
+            .chain(source),
     );
 }
 

@@ -131,4 +131,5 @@ pub fn describe(page: &mut Page, guard: &v1::Guard) {
 
     readings(page, "Readings", &status.readings);
     page.lines(Tone::Warn, &status.notes);
+    page.lines(Tone::Plain, &status.hints);
 }

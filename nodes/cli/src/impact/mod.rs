@@ -202,7 +202,10 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
             .iter()
             .filter(|note| **note != assessed.unknown_reason);
 
-        notes(page, &others.cloned().collect::<Vec<_>>());
+        notes(
+            page,
+            &Vec::from_iter(others.chain(&assessed.hints).cloned()),
+        );
         if let Some(rollout) = &assessed.rollout {
             page.blank();
             page.line(Tone::Plain, format!("To roll it out: {}", rollout.command));

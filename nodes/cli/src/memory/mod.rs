@@ -301,6 +301,12 @@ fn describe(page: &mut Page, stats: &v1::MemoryStats) {
     );
 
     page.lines(Tone::Warn, &stats.notes);
+    if !stats.notes.is_empty() {
+        page.line(
+            Tone::Plain,
+            "`featureops memory import` adds results from another system.",
+        );
+    }
 }
 
 fn graph(page: &mut Page, stats: &v1::MemoryStats) {

@@ -6,6 +6,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{print, progress};
 use featureops_text::format::{count_text, digits, key_of, part_text};
+use featureops_text::internal::hints;
 use featureops_text::internal::result::{interval_text, lift_text};
 use featureops_text::internal::sheet;
 
@@ -16,13 +17,13 @@ pub fn print_csv(result: &QueryResult, with_days: bool) -> Result<(), Failure> {
     for text in result
         .gaps
         .iter()
-        .map(|gap| &gap.text)
-        .chain(warnings.map(|warning| &warning.text))
+        .map(|gap| gap.text.clone())
+        .chain(warnings.map(|warning| hints::note(&warning.id, &warning.text)))
     {
         progress(&format!("warning: {text}"));
     }
     for note in &result.notes {
-        progress(&format!("note: {}", note.text));
+        progress(&format!("note: {}", hints::note(&note.id, &note.text)));
     }
 
     // A query without a filter or a breakdown shows the experiment's own result, so its file has those figures too.
@@ -104,9 +105,12 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
     if result.agrees_with_ledger == Some(true) {
         page.line(Tone::Plain, "Users and totals equal the live results.");
     }
-    notes
-        .iter()
-        .for_each(|note| page.line(Tone::Plain, format!("note: {}", note.text)));
+    notes.iter().for_each(|note| {
+        page.line(
+            Tone::Plain,
+            format!("note: {}", hints::note(&note.id, &note.text)),
+        )
+    });
 }
 
 /// A column's heading and its text.

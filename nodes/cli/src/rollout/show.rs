@@ -229,6 +229,10 @@ pub fn describe(page: &mut Page, rollout: &Rollout, details: bool) {
 
     if let Some(guard) = &status.guard {
         page.lines(Tone::Warn, &guard.warnings);
+        // After a rollback, the facts above have the command.
+        if guard.state != "rolled_back" {
+            page.lines(Tone::Plain, &guard.hints);
+        }
         evidence(page, guard, details);
     }
     if details {

@@ -14,6 +14,9 @@ use featureops_text::format::{shell_word, value_text};
 use crate::flag::usage::{self, date_text};
 use crate::model::{factors, notes, percent};
 
+const SCAN_HINT: &str = "To add code references, run `featureops stale scan PATH --upload`. \
+                         `featureops stale delete-scan` deletes an old scan.";
+
 pub const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
@@ -239,6 +242,9 @@ fn describe_report(page: &mut Page, report: &v1::StaleReport, all: bool) {
 
     usage::unknown_keys(page, &report.unknown_keys);
     notes(page, &report.notes);
+    if !report.notes.is_empty() && report.flags.iter().all(|flag| flag.code.is_none()) {
+        page.line(Tone::Plain, SCAN_HINT);
+    }
 }
 
 fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
@@ -291,6 +297,9 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
     }
 
     notes(page, &flag.notes);
+    if flag.code.is_none() {
+        page.line(Tone::Plain, SCAN_HINT);
+    }
 }
 
 /// The server's assessment for a removal, which also works without a server.

@@ -94,6 +94,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         response: response.text.clone(),
     });
 
+    // A runbook is a document to copy, with commands for whoever is on call.
+    let intent: serde_json::Value = serde_json::from_str(&response.intent).unwrap_or_default();
+    let is_runbook = response.kind() == Kind::Answer
+        && intent
+            .get("action")
+            .is_some_and(|action| action == "runbook");
+
     let title = match response.kind() {
         Kind::Plan => "Plan",
         Kind::Clarification => "More detail is needed",
@@ -107,9 +114,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 input type="hidden" form=(FORM) name="request" value=(turn.request);
                 input type="hidden" form=(FORM) name="response" value=(turn.response);
             }
-            p.lines {
-                @for line in response.text.lines() {
-                    (ui::prose(line)) "\n"
+            @if is_runbook {
+                (ui::command(&response.text))
+            } @else {
+                p.lines {
+                    @for line in response.text.lines() {
+                        (ui::prose(line)) "\n"
+                    }
                 }
             }
             @if !response.notes.is_empty() {

@@ -11,11 +11,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let (passed, failed): (Vec<_>, Vec<_>) = health.checks.iter().partition(|check| check.ok);
     let checks = |checks: &[&v1::node_health::Check]| {
         let rows = checks.iter().map(|check| {
-            let remedy = if check.ok { "" } else { &check.remedy };
+            // A remedy is carried out on a node's machine, so it is there to be copied.
+            let remedy = html! {
+                @if !check.remedy.is_empty() {
+                    (ui::folded("For an operator", ui::command(&check.remedy)))
+                }
+            };
             row![
                 text::label(&check.name),
                 healthy(check.ok),
-                ui::titled(text::sentence(&check.detail), remedy)
+                html! { (text::sentence(&check.detail)) (remedy) }
             ]
         });
         table(&["Check", "Status", "Details"], rows, "")

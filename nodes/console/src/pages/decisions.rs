@@ -1,5 +1,6 @@
 //! Automatic decisions: their evidence, approval, rejection and reversal.
 
+use featureops_text::stored;
 use v1::GuardAction;
 use v1::decision::{Action, Status as State};
 
@@ -29,7 +30,7 @@ pub fn headline(cx: &Context, decision: &v1::Decision) -> String {
 }
 
 /// A guardrail's reason is written from its finding, so that its figures have units.
-pub fn reason(decision: &v1::Decision) -> String {
+pub fn reason(cx: &Context, decision: &v1::Decision) -> String {
     use featureops_guard::wording;
     let guard = decision
         .guard
@@ -41,13 +42,52 @@ pub fn reason(decision: &v1::Decision) -> String {
         .any(|variant| names::is_generated(variant));
 
     match (finding, decision.action()) {
-        (Some(finding), _) => format!("{}.", text::sentence(&wording::finding(finding))),
+        (Some(finding), _) => {
+            let named = wording::named_reading(finding, &|key| metric_label(cx, key));
+            format!("{}.", text::sentence(&wording::finding(&named)))
+        }
         // The recorded reason names such variants by their keys. The decision's page has it under the method.
         (None, Action::Promote) if has_generated_variants => "It won its experiment.".to_owned(),
         (None, Action::Reallocate) if has_generated_variants && decision.guard.is_none() => {
             "Traffic follows the results so far.".to_owned()
         }
-        (None, _) => ui::problem::finished(&decision.reason),
+        (None, _) => ui::problem::finished(&recorded(cx, decision, &decision.reason)),
+    }
+}
+
+/// What a guardrail's sentences call a metric.
+pub fn metric_label(cx: &Context, key: &str) -> String {
+    featureops_guard::wording::with_unit(&cx.metric_name(key), &cx.names.unit(key))
+}
+
+/// One of the decision's recorded sentences, with the names and units of its metrics.
+fn recorded(cx: &Context, decision: &v1::Decision, sentence: &str) -> String {
+    let amount = |key: &str, value: f64| {
+        let mut metrics = decision.inputs.iter().flat_map(|inputs| &inputs.metrics);
+        if metrics
+            .any(|metric| metric.metric == key && metric.kind() == v1::metric::Kind::Proportion)
+        {
+            text::percent(value)
+        } else {
+            cx.amount(key, value)
+        }
+    };
+    let words = stored::MetricWords {
+        name: &|key| cx.metric_name(key),
+        amount: &amount,
+    };
+    stored::display_with(sentence, words)
+}
+
+/// `ln_evidence.on` becomes `Ln evidence: on`.
+fn statistic_name(cx: &Context, name: &str) -> String {
+    match name.split_once('.') {
+        Some((statistic, subject)) => format!(
+            "{}: {}",
+            text::label(statistic),
+            cx.metric_name(&cx.variant_name(subject))
+        ),
+        None => text::label(name),
     }
 }
 
@@ -164,7 +204,7 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
                 };
 
             row![
-                name,
+                statistic_name(cx, name),
                 number
                     .value
                     .parse()
@@ -183,17 +223,17 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
     let bounds: Vec<String> = decision
         .bounds
         .iter()
-        .map(|bound| featureops_text::stored::display(bound))
+        .map(|bound| stored::display(bound))
         .collect();
     let alternatives: Vec<String> = decision
         .alternatives
         .iter()
-        .map(|other| featureops_text::stored::display(&other.reason))
+        .map(|other| stored::display(&other.reason))
         .collect();
 
     html! {
         (card("Why", html! {
-            p.lead { (reason(decision)) }
+            p.lead { (reason(cx, decision)) }
             (variant_statistics(cx, decision))
             @if let Some(guard) = &decision.guard {
                 (guardrails::readings(cx, &guard.findings))
@@ -206,10 +246,11 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
             (guardrails::evidence_chart(cx, guard))
         }
         (card("", ui::method("How it was decided", html! {
-            p { "The policy " (decision.policy) " recorded this reason: " (decision.reason) }
-            ul.bullets {
+            p { "The policy " (decision.policy) " recorded this:" }
+            ul.bullets.recorded {
+                li { (recorded(cx, decision, &decision.reason)) }
                 @for sentence in sentences {
-                    li { (text::rounded(&featureops_text::stored::display(sentence))) }
+                    li { (text::rounded(&recorded(cx, decision, sentence))) }
                 }
             }
             @if !bounds.is_empty() {

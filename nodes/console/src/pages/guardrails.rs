@@ -186,13 +186,6 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 }
 
 pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
-    // The API names a command for this state. The flag's page has a button instead.
-    let next = if status.state == "rolled_back" {
-        "A person must resume the flag"
-    } else {
-        &status.next_step
-    };
-
     let lost = v1::guard_coverage::Problem::LostTelemetry;
     let calm = if status
         .coverage
@@ -207,7 +200,7 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
     card(
         "Current readings and forecast",
         html! {
-            p.lead { (ui::prose(&ui::problem::finished(next))) }
+            p.lead { (ui::prose(&ui::problem::finished(&status.next_step))) }
             dl.facts {
                 (fact("Status", ui::state(&status.state)))
                 @if let Some(chance) = status.breach_probability {

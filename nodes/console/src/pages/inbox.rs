@@ -243,7 +243,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
             let decision = cx.read(v1::GetDecisionRequest { name }).await?;
             cx.read_flag_names(vec![&decision.flag]).await?;
             let evidence = html! {
-                p { strong { (decisions::headline(cx, &decision)) ". " } (decisions::reason(&decision)) }
+                p { strong { (decisions::headline(cx, &decision)) ". " } (decisions::reason(cx, &decision)) }
                 @if let Some(point) = &shipping::promotion_limit(cx, &decision).await? {
                     (shipping::notice(point))
                 }
@@ -270,7 +270,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
                 (incidents::resolve_button(cx, ""))
             };
 
-            (incidents::summary(&incident), buttons)
+            (incidents::summary(cx, &incident), buttons)
         }
         Kind::RolledBack => {
             let flag = cx.read(v1::GetFlagRequest { name }).await?;

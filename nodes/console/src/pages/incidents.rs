@@ -24,7 +24,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         let link = html! {
             a.key href=(cx.url_of("incidents", &incident.name)) { "Incident " (key_of(&incident.name)) }
         };
-        row![ui::titled(link, featureops_guard::text::headline(incident)), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
+        row![ui::titled(link, featureops_guard::text::headline(&named(cx, incident))), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
     });
 
     let empty = ui::empty(
@@ -107,7 +107,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     });
 
     let content = html! {
-        (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, summary(&incident)))
+        (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, summary(cx, &incident)))
         div.columns {
             @if let Some(evidence) = &evidence {
                 (guardrails::evidence_chart(cx, evidence))
@@ -143,9 +143,17 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
+/// A copy with names in place of its metrics' keys, for the functions that write sentences about it.
+pub fn named(cx: &Context, incident: &v1::Incident) -> v1::Incident {
+    featureops_guard::wording::named_incident(incident, &|key| {
+        super::decisions::metric_label(cx, key)
+    })
+}
+
 /// The cause, and then what was done about it.
-pub fn summary(incident: &v1::Incident) -> Markup {
+pub fn summary(cx: &Context, incident: &v1::Incident) -> Markup {
     use featureops_guard::text::{headline, response};
+    let incident = &named(cx, incident);
     html! {
         p { (headline(incident)) }
         p {

@@ -1,5 +1,6 @@
 //! Works out what a small edit makes of a flag.
 
+use crate::refusal::Hinted as _;
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
 use featureops_proto::internal::levels;
@@ -125,9 +126,8 @@ fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Re
         }
         (_, None) => return Err(refusal::not_found("name", name)),
         (_, Some(flag)) if flag.archived => {
-            return refuse(format!(
-                "{key} is archived; restore it with 'featureops flag revert'"
-            ));
+            return refuse(format!("{key} is archived; restore it first"))
+                .hint("restore it with 'featureops flag revert'");
         }
         (_, Some(flag)) => flag.clone(),
     };
@@ -228,9 +228,10 @@ fn checked(target: &Target, flag: Flag) -> Result<Flag, Status> {
         || !(target.is_one_rule || parts(&after.rules, &target.conditions).iter().all(has_it))
     {
         return refuse(format!(
-            "the rules of {} cannot give exactly these users that share; edit them with 'featureops flag set'",
+            "the rules of {} cannot give exactly these users that share; edit the rules themselves",
             key_of(&after.name)
-        ));
+        ))
+        .hint("edit them with 'featureops flag set'");
     }
 
     Ok(after)
@@ -260,13 +261,13 @@ fn check_editable(flag: &Flag, is_for_everyone: bool) -> Result<(), Status> {
     let key = key_of(&flag.name);
     if flag.allocation.is_some() {
         return refuse(format!(
-            "an experiment decides who gets {key}; stop it first, or use 'featureops trip' in an emergency"
-        ));
+            "an experiment decides who gets {key}; stop it first, or use the kill switch in an emergency")).hint("the kill switch is 'featureops trip'");
     }
     if !flag.targeting.is_empty() && !is_for_everyone {
         return refuse(format!(
-            "{key} has JsonLogic targeting; change it with 'featureops flag set', or turn it on or off for everyone"
-        ));
+            "{key} has JsonLogic targeting; edit that, or turn it on or off for everyone"
+        ))
+        .hint("change it with 'featureops flag set'");
     }
     Ok(())
 }
@@ -378,10 +379,8 @@ fn turn_on(
         .cloned()
     else {
         let all: Vec<&str> = flag.variants.keys().map(String::as_str).collect();
-        return refuse(format!(
-            "choose the variant of {key} with --variant: {}",
-            all.join(", ")
-        ));
+        return refuse(format!("choose the variant of {key}: {}", all.join(", ")))
+            .hint("name it with --variant");
     };
 
     let was_off = flag.disabled;
@@ -405,8 +404,7 @@ fn turn_on(
         && !matches!(before, Kind::Off | Kind::On)
     {
         return refuse(format!(
-            "only some users had {key} before it was turned off; add --restore to serve them again, or --share 100% for everyone"
-        ));
+            "only some users had {key} before it was turned off; choose whether to serve them again, or everyone")).hint("add --restore to serve them again, or --share 100% for everyone");
     }
 
     check_editable(
@@ -429,9 +427,7 @@ fn turn_on(
     {
         return refuse(format!(
             "the rule {} of {key} already serves {variant} to a share of everyone, and a second share would add to it; \
-             change that rule's buckets with 'featureops flag set'",
-            rule.id
-        ));
+             change that rule instead", rule.id)).hint("change that rule's buckets with 'featureops flag set'");
     }
 
     let other = other_variant(&flag, past, &variant, share, was_off);

@@ -174,7 +174,7 @@ pub fn uncopied_end(schedule: &Schedule, from: &str) -> Option<String> {
         .as_deref()
         .map_or(schedule.name.ends_with("-end"), is_active);
     ends.then(|| format!(
-        "{} has a timed change in {from}, which ends there on {}. The copy does not end; to end it, make the change with --until instead.",
+        "{} has a timed change in {from}, which ends there on {}. The copy does not end; to end it, make the change here with an end time instead.",
         schedule.flag, words::time(schedule.time.as_ref())
     ))
 }

@@ -179,7 +179,7 @@ impl Look<'_> {
             self.found(
                 "no-safe",
                 "safe_variant",
-                "missing: the flag cannot be tripped or used in an experiment",
+                "missing: the flag has no kill switch, and cannot be used in an experiment",
             );
         }
 

@@ -745,7 +745,11 @@ async fn standings(caller: &Caller) -> Result<Vec<String>, Status> {
 }
 
 /// What needs attention, then what changed. Without a period, the last seven days.
-pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+pub async fn digest(
+    caller: &Caller,
+    step: &Step,
+    hints: &mut Vec<String>,
+) -> Result<Vec<String>, Status> {
     let mut recent = Step::default();
     let end = step.intent.until.unwrap_or_else(|| caller.now());
     recent.intent.since = step.intent.since.or(Some(end - DIGEST_SECONDS));
@@ -766,7 +770,7 @@ pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
     )];
 
     let sections = [
-        Box::pin(reports::incidents(caller, &with_value("open"))).await,
+        Box::pin(reports::incidents(caller, &with_value("open"), hints)).await,
         Box::pin(reports::approvals(caller, &with_value(""))).await,
         Box::pin(standings(caller)).await,
         Box::pin(experiments::listing(caller, &with_value("running"))).await,

@@ -50,20 +50,23 @@ pub async fn design(
     intent: &Intent,
     no_model: bool,
 ) -> Result<AskResponse, Status> {
-    let design = match ideas(caller, goal(caller, intent, no_model)).await {
+    let mut design = match ideas(caller, goal(caller, intent, no_model)).await {
         Ok(design) => design,
         Err(status) => return ask_back(status),
     };
 
-    let mut lines = vec![memory::text::design(&design)];
+    let mut hints = std::mem::take(&mut design.hints);
     if !design.hypotheses.is_empty() {
-        lines.push(format!(
+        hints.push(format!(
             "To start one: featureops design goal {} --start NUMBER{}",
             shell_word(&intent.query),
             memory::text::design_option(&design)
         ));
     }
-    Ok(answer(&lines))
+    Ok(AskResponse {
+        hints,
+        ..answer(&[memory::text::design(&design)])
+    })
 }
 
 /// The users and days that a lift in a named metric needs, at its measured baseline and traffic.
@@ -118,14 +121,18 @@ pub async fn draft(
         reuse: true,
         ..goal(caller, intent, no_model)
     };
-    let design = match ideas(caller, request).await {
+    let mut design = match ideas(caller, request).await {
         Ok(design) => design,
         Err(status) => return ask_back(status),
     };
 
+    let hints = std::mem::take(&mut design.hints);
     let text = memory::text::design(&design);
     let Some(first) = design.hypotheses.into_iter().next() else {
-        return Ok(answer(&[text]));
+        return Ok(AskResponse {
+            hints,
+            ..answer(&[text])
+        });
     };
     let key = first
         .experiment
@@ -143,6 +150,7 @@ pub async fn draft(
 
     Ok(AskResponse {
         text: format!("{text}\n{}, for idea 1", plan.text),
+        hints,
         ..plan
     })
 }
@@ -207,7 +215,10 @@ pub async fn variations(
         )
     };
 
-    Ok(answer(&[memory::text::variations(&set), next]))
+    Ok(AskResponse {
+        hints: vec![next],
+        ..answer(&[memory::text::variations(&set)])
+    })
 }
 
 /// Similar past experiments, their success rate, and what to expect of the idea.
@@ -221,10 +232,14 @@ pub async fn forecast(caller: &Caller, intent: &Intent) -> Result<AskResponse, S
     let found = Memories(caller.host.clone())
         .find_similar_experiments(caller.request(request))
         .await?;
-    Ok(answer(&[
-        format!("Past experiments similar to \"{}\":", intent.query),
-        memory::text::matches(found.get_ref()),
-    ]))
+
+    let mut found = found.into_inner();
+    let hints = std::mem::take(&mut found.hints);
+    let heading = format!("Past experiments similar to \"{}\":", intent.query);
+    Ok(AskResponse {
+        hints,
+        ..answer(&[heading, memory::text::matches(&found)])
+    })
 }
 
 pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
@@ -235,7 +250,7 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
         ..Default::default()
     };
 
-    let found = Memories(caller.host.clone())
+    let mut found = Memories(caller.host.clone())
         .search_memory(caller.request(request))
         .await?
         .into_inner();
@@ -245,6 +260,7 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
         query => format!("Past experiments about \"{query}\":"),
     };
 
+    let hints = std::mem::take(&mut found.hints);
     let mut lines = vec![heading, memory::text::matches(&found)];
 
     // Memory holds only experiments that have ended.
@@ -277,5 +293,8 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
     }
 
     lines.extend(Cut::new(related, super::reports::MAX_ITEMS).lines());
-    Ok(answer(&lines))
+    Ok(AskResponse {
+        hints,
+        ..answer(&lines)
+    })
 }

@@ -113,16 +113,13 @@ pub async fn find(caller: &Caller, step: &Step) -> Result<RecentCauses, Status> 
     .await
 }
 
-/// Names each flag that is to blame, with its evidence and the command that stops it, and then each harmful deploy.
-pub fn findings(causes: &RecentCauses, environment: &str) -> Vec<String> {
+/// Names each flag that is to blame, with its evidence, and then each harmful deploy.
+pub fn findings(causes: &RecentCauses) -> Vec<String> {
     let mut lines = Vec::new();
     for (flag, reading) in &causes.findings {
         lines.push(format!(
             "Flag {flag} is a likely cause: {}.",
             wording::finding(reading)
-        ));
-        lines.push(format!(
-            "  To stop it: featureops trip {flag} --environment {environment} --reason TEXT"
         ));
     }
     let heading = if lines.is_empty() {
@@ -138,6 +135,15 @@ pub fn findings(causes: &RecentCauses, environment: &str) -> Vec<String> {
         )
     }));
     lines
+}
+
+/// The command that stops each flag that is to blame.
+pub fn hints(causes: &RecentCauses, environment: &str) -> Vec<String> {
+    let flags = causes.findings.iter().map(|(flag, _)| flag);
+    let hint = |flag| {
+        format!("To stop it: featureops trip {flag} --environment {environment} --reason TEXT")
+    };
+    flags.map(hint).collect()
 }
 
 /// Says what a comparison that blamed no flag has covered.

@@ -1,10 +1,16 @@
-//! Points from a sentence that was not understood to the command that is nearest to it.
+//! Points from a request to the command that is nearest to it. These are hints, which only the command line shows.
+
+use featureops_language::Action;
+use featureops_language::request::{Step, Verb};
+use featureops_proto::v1::ask_response::Kind;
 
 /// The starts of words, and the command that they suggest. Earlier rows win ties.
-const COMMANDS: [(&str, &str); 17] = [
+const COMMANDS: [(&str, &str); 19] = [
     ("approv reject review", "change approve ID"),
     ("promot copy compare differ", "environment promote --help"),
     ("incident outage regress", "incident list"),
+    ("risk", "impact assess FLAG"),
+    ("event", "event list"),
     ("campaign autopilot", "campaign --help"),
     (
         "guardrail threshold alert limit",
@@ -38,6 +44,36 @@ const COMMANDS: [(&str, &str); 17] = [
         "flag on FLAG --for CONDITION --share PERCENT",
     ),
 ];
+
+/// The command that does more than a response of this kind could, to a step that was understood.
+pub fn of_step(step: &Step, kind: Kind) -> Option<String> {
+    let flag = &step.intent.flag;
+    Some(match (kind, step.verb, step.intent.action) {
+        (Kind::Answer, Verb::SampleSize, _) => {
+            "For another baseline, a mean, or the days that it takes, use `featureops design sample-size` and `design duration`.".to_owned()
+        }
+        (Kind::Answer, Verb::WinRate, _) => {
+            "`featureops memory stats` also counts by variant, and `featureops memory import` adds earlier experiments.".to_owned()
+        }
+        (Kind::Plan, Verb::Flag, Action::Pause) => {
+format!("To take a rollout back instead, run `featureops rollout cancel {flag}`.")
+}
+(Kind::Plan, Verb::CreateExperiment, _) => "To edit the draft, use `featureops experiment edit`.".to_owned(),
+        (Kind::Clarification, Verb::AddToSegment | Verb::RemoveFromSegment, _) => {
+            "To edit a segment's conditions, use `featureops segment set`.".to_owned()
+        }
+        (Kind::Clarification, Verb::Flag, Action::Revert) => {
+            format!("To restore an earlier version, use `featureops flag revert {flag}`.")
+        }
+        (Kind::Clarification, Verb::Flag, Action::Enable | Action::Disable | Action::Rollout) => format!(
+            "`featureops flag on {flag}` takes --for, --share and --by, and `featureops flag set {flag} --update` edits everything."
+        ),
+        (Kind::Clarification, Verb::Flag, Action::Kill | Action::Guard) => {
+            format!("To set its safe variant, use `featureops flag set {flag} --update --safe VARIANT`.")
+        }
+        _ => return None,
+    })
+}
 
 /// `None` if no word points to a command. A flag's key says nothing about the request.
 pub fn nearest(text: &str) -> Option<String> {

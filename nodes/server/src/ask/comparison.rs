@@ -71,9 +71,10 @@ pub fn give(
     ];
 
     if let Some(missing) = named.iter().find(|id| !existing.contains(id)) {
-        return Ok(clarification(format!(
-            "There is no environment {missing}. `featureops environment list` names them."
-        )));
+        return Ok(AskResponse {
+            hints: vec!["`featureops environment list` names the environments.".to_owned()],
+            ..clarification(format!("There is no environment {missing}."))
+        });
     }
 
     let mut all = BTreeMap::<String, [Option<Flag>; 2]>::new();

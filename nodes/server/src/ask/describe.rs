@@ -225,7 +225,8 @@ pub fn diff(before: &[String], after: &[String]) -> String {
     featureops_diff::lines(&before, &after, None)
 }
 
-pub fn notifications(caller: &Caller, key: &str) -> String {
+/// Who is notified, and a hint for the command line that may be empty.
+pub fn notifications(caller: &Caller, key: &str) -> (String, &'static str) {
     let ids: Vec<String> = caller.host.replica.read(|state| {
         let webhooks = state.stored_in::<Webhook>(&caller.environment, "");
         webhooks
@@ -236,14 +237,14 @@ pub fn notifications(caller: &Caller, key: &str) -> String {
             .collect()
     });
     if ids.is_empty() {
-        return format!(
-            "No webhook covers {key}, so nobody is notified yet. Add one with `featureops webhook create`."
-        );
+        let text = format!("No webhook covers {key}, so nobody is notified yet.");
+        return (text, "Add one with `featureops webhook create`.");
     }
-    format!(
+    let text = format!(
         "Notifications go to these webhooks, subject to their event filters: {}.",
         ids.join(", ")
-    )
+    );
+    (text, "")
 }
 
 pub fn runbook(caller: &Caller, setup: &Setup) -> String {
@@ -267,6 +268,7 @@ pub fn runbook(caller: &Caller, setup: &Setup) -> String {
             .to_owned()
     };
 
+    let (notified, hint) = notifications(caller, key);
     let flags = caller.flags(false);
     let dependents = flags
         .iter()
@@ -279,6 +281,6 @@ pub fn runbook(caller: &Caller, setup: &Setup) -> String {
         command = command,
         setup = lines.join("\n    "),
         protection = protection,
-        notifications = notifications(caller, key),
+        notifications = featureops_text::internal::hints::join(&notified, hint),
     )
 }

@@ -1,5 +1,6 @@
 //! A flag that is created in words exists in every environment, as after `flag create`.
 
+use featureops_core::refusal::Hinted as _;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{
@@ -105,18 +106,21 @@ pub async fn apply(
         .iter()
         .filter(|other| plan.also_create_in.contains(other))
     {
-        outcomes.push(match create(&caller.moved_to(other, METHOD)?, flag, key, request).await {
-            Ok(true) => format!("Create {key} in {other}"),
-            Ok(false) => format!("Ask for approval to create {key} in {other}"),
-            Err(status) => {
-                let message = format!(
-                    "the plan was applied, but {key} was not created in {other}: {}; run 'featureops flag create {key}'",
-                    status.message()
-                );
+        outcomes.push(
+            match create(&caller.moved_to(other, METHOD)?, flag, key, request).await {
+                Ok(true) => format!("Create {key} in {other}"),
+                Ok(false) => format!("Ask for approval to create {key} in {other}"),
+                Err(status) => {
+                    let message = format!(
+                        "the plan was applied, but {key} was not created in {other}: {}",
+                        status.message()
+                    );
 
-                return Err(Status::new(status.code(), message));
-            }
-        });
+                    return Err(Status::new(status.code(), message)
+                        .hint(format!("run 'featureops flag create {key}'")));
+                }
+            },
+        );
     }
 
     Ok(outcomes)

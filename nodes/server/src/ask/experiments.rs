@@ -483,12 +483,9 @@ pub async fn sample_size(caller: &Caller, step: &Step) -> Result<Vec<String>, St
         ));
     }
 
-    let mut lines = list(
+    Ok(list(
         "Users needed in all for a conversion rate, with two equal variants, the sequential test that results use, 5% significance and 80% power:"
             .to_owned(),
         items,
-    );
-
-    lines.push("For another baseline, a mean, or the days that it takes, use `featureops design sample-size` and `design duration`.".to_owned());
-    Ok(lines)
+    ))
 }

@@ -210,16 +210,22 @@ async fn respond_in(
     let mut response = match read {
         Ok(read) => Box::pin(turn.serve(&read)).await?,
         Err(back) => {
+            let mut hints = Vec::new();
             if back.is_wording {
                 notes.extend(Box::pin(answers::suggestion(caller, &text)).await);
-                notes.extend(commands::nearest(&text));
-                notes.extend((!caller.host.llm.has_chat()).then(|| {
-                    "A language model understands more; set llm.model on the nodes.".to_owned()
-                }));
+                hints.extend(commands::nearest(&text));
+                if !caller.host.llm.has_chat() {
+                    notes.push(
+                        "A language model understands more, if an operator connects one."
+                            .to_owned(),
+                    );
+                    hints.push("To connect one, set llm.model on the nodes.".to_owned());
+                }
             }
 
             AskResponse {
                 intent: Intent::default().to_json().to_string(),
+                hints,
                 ..clarification(back.question)
             }
         }
@@ -301,7 +307,10 @@ impl<'a> Turn<'a> {
             let more = self.answer(step).await?;
             response.text = format!("{}\n{}", response.text, more.text);
             response.notes.extend(more.notes);
+            response.hints.extend(more.hints);
         }
+        let hint = commands::of_step(first, response.kind());
+        response.hints.extend(hint);
 
         name_unused(read, &mut response);
         if response.flags.is_empty() {

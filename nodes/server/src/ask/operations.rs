@@ -155,9 +155,11 @@ fn new_experiment(caller: &Caller, step: &Step) -> Planned {
     );
 
     let mut notes = vec![format!("No user is affected until you say \"start {id}\".")];
-    notes.extend(step.metrics.is_empty().then(|| {
-        format!("It has no guardrail yet; add one with `featureops experiment edit {id}`.")
-    }));
+    notes.extend(
+        step.metrics
+            .is_empty()
+            .then(|| "It has no guardrail yet; edit the draft to add one.".to_owned()),
+    );
     if flag.disabled || flag.rules.iter().any(|rule| rule.conditions.is_empty()) {
         notes.push(format!(
             "{key} is off or has a rule for everyone, which would leave the experiment no users."
@@ -381,7 +383,7 @@ fn members(caller: &Caller, step: &Step) -> Planned {
     if by_email && users.iter().all(|user| user.contains('@')) {
         if !joins {
             return Err(format!(
-                "{key} takes users by their email in its conditions. Edit those in the console, or with `featureops segment set`."
+                "{key} takes users by their email in its conditions. Edit those conditions instead."
             ));
         }
 

@@ -359,10 +359,9 @@ pub async fn win_rate(caller: &Caller) -> Result<Vec<String>, Status> {
         ..ExperimentFilter::default()
     };
     let found = find(caller, ended, Order::Unspecified, 1).await?;
-    Ok(vec![match featureops_text::internal::outcome::win_rate_text(&found) {
-        Some(rate) => format!("{rate} `featureops memory stats` also counts by variant."),
-        None => "No experiment has ended yet, so there is no win rate. `featureops memory import` adds earlier ones.".to_owned(),
-    }])
+    let rate = featureops_text::internal::outcome::win_rate_text(&found);
+    let none = || "No experiment has ended yet, so there is no win rate.".to_owned();
+    Ok(vec![rate.unwrap_or_else(none)])
 }
 
 pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {

@@ -168,9 +168,13 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
     };
     turn.text.clone_into(&mut plan.reason);
     let checked = if plan.flag.is_empty() || submit::needs_review(caller, plan) {
-        Box::pin(submit::preview(caller, plan))
-            .await
-            .map(|notes| response.notes.extend(notes))
+        Box::pin(submit::preview(caller, plan)).await.map(|review| {
+            response.notes.extend(review.warnings);
+            response
+                .hints
+                .extend(review.consequences.iter().flat_map(hints_of));
+            response.hints.extend(review.hints);
+        })
     } else {
         let impacts = Box::pin(submit::impacts(caller, plan)).await;
         response.notes.extend(
@@ -182,7 +186,11 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
         apply::dry_run(caller, plan, "")
             .await
             .and_then(|rehearsal| {
-                let found = crate::consequences::message(&rehearsal.findings);
+                let found = caller
+                    .host
+                    .replica
+                    .read(|state| crate::consequences::message(state, &rehearsal.findings));
+                response.hints.extend(hints_of(&found));
                 let warnings = featureops_text::internal::consequences::warnings(&found);
                 response.notes.splice(..0, warnings);
                 apply::authorize(caller, plan)
@@ -207,6 +215,14 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
     }
 
     Ok(response)
+}
+
+fn hints_of(consequences: &featureops_proto::v1::Consequences) -> Vec<String> {
+    let hints = consequences
+        .findings
+        .iter()
+        .map(|finding| finding.hint.clone());
+    hints.filter(|hint| !hint.is_empty()).collect()
 }
 
 fn combine(mut responses: Vec<AskResponse>) -> AskResponse {
@@ -254,6 +270,10 @@ fn combine(mut responses: Vec<AskResponse>) -> AskResponse {
         text: format!("Plan for {} changes", responses.len()),
         plan: Some(all),
         notes,
+        hints: responses
+            .into_iter()
+            .flat_map(|response| response.hints)
+            .collect(),
         ..AskResponse::default()
     }
 }

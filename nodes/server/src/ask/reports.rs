@@ -85,9 +85,16 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
         Verb::Results => Box::pin(experiments::report(caller, step)).await?,
         Verb::Breakdown => Box::pin(experiments::breakdown(caller, step)).await?,
         Verb::SampleSize => experiments::sample_size(caller, step).await?,
-        Verb::Incidents => Box::pin(incident_report(caller, step)).await?,
+        Verb::Incidents => return Box::pin(incident_report(caller, step)).await,
         Verb::Decisions => Box::pin(all_decisions(caller, step)).await?,
-        Verb::Digest => Box::pin(activity::digest(caller, step)).await?,
+        Verb::Digest => {
+            let mut hints = Vec::new();
+            let lines = Box::pin(activity::digest(caller, step, &mut hints)).await?;
+            return Ok(AskResponse {
+                hints,
+                ..answer(&lines)
+            });
+        }
         Verb::Segment => Box::pin(audiences::segment(caller, step, values)).await?,
         Verb::Audience => {
             let owned = caller.clone();
@@ -197,7 +204,11 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
     Ok(answer(&lines))
 }
 
-pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+pub async fn incidents(
+    caller: &Caller,
+    step: &Step,
+    hints: &mut Vec<String>,
+) -> Result<Vec<String>, Status> {
     caller.may_call("IncidentService/ListIncidents")?;
     let request = v1::ListIncidentsRequest {
         parent: caller.parent(),
@@ -279,10 +290,11 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
             .iter()
             .filter(|_| first.state() == v1::incident::State::Open)
             .map(|action| format!("Next: {action}"));
+        hints.extend(next);
 
         lines.extend(list(
             format!("About incident {}:", key_of(&first.name)),
-            suspects.lines().into_iter().chain(next).collect(),
+            suspects.lines(),
         ));
     }
 
@@ -315,7 +327,8 @@ pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
             })
         };
         recent.findings.retain(|(flag, _)| !has_open_incident(flag));
-        lines.splice(..0, causes::findings(&recent, &caller.environment));
+        lines.splice(..0, causes::findings(&recent));
+        hints.splice(..0, causes::hints(&recent, &caller.environment));
     }
 
     Ok(lines)
@@ -616,15 +629,19 @@ async fn all_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
 }
 
 /// A flag's incidents and kill, with its history as the timeline.
-async fn incident_report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
-    let mut lines = incidents(caller, step).await?;
+async fn incident_report(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
+    let mut hints = Vec::new();
+    let mut lines = incidents(caller, step, &mut hints).await?;
     let key = &step.intent.flag;
     if !key.is_empty() {
         lines.extend(Box::pin(activity::history(caller, &step.intent)).await?);
         lines.push("Affected users are not counted; usage gives an idea.".to_owned());
         lines.extend(usage(caller, key));
     }
-    Ok(lines)
+    Ok(AskResponse {
+        hints,
+        ..answer(&lines)
+    })
 }
 
 fn owners(caller: &Caller) -> Vec<String> {

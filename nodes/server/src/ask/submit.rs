@@ -110,11 +110,11 @@ pub async fn impacts(caller: &Caller, plan: &AskPlan) -> Vec<(String, v1::Impact
         .collect()
 }
 
-/// Tries the plan, completes it from the review, and returns the review's warnings.
-pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>, Status> {
+/// Tries the plan, completes it from the review, and returns the review with all that is left to say among its warnings.
+pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<v1::ChangeReview, Status> {
     authorize_trips(caller, plan)?;
     let Some(change) = change_of(caller, plan, "") else {
-        return Ok(Vec::new());
+        return Ok(v1::ChangeReview::default());
     };
     let change = changes::prepare(caller, change)
         .await?
@@ -123,7 +123,7 @@ pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>,
 
     let mut review = change.review.unwrap_or_default();
     if plan.diff.is_empty() {
-        plan.diff = review.diff;
+        plan.diff = std::mem::take(&mut review.diff);
 
         // No diff shows a rollout's stages and guardrails, or what a campaign tests.
         let needs_summary = |step: &AskStep| {
@@ -133,7 +133,7 @@ pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>,
             )
         };
         if plan.steps.iter().any(needs_summary) {
-            review.warnings.insert(0, review.summary);
+            review.warnings.insert(0, review.summary.clone());
         }
 
         let line = |audience_share: &v1::AudienceShare| {
@@ -163,7 +163,7 @@ pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>,
         )
     }));
 
-    Ok(review.warnings)
+    Ok(review)
 }
 
 pub async fn apply(

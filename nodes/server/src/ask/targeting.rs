@@ -140,7 +140,7 @@ impl Target {
 
         if !(flag.targeting.is_empty() || (is_whole && conditions.is_empty())) {
             return Err(format!(
-                "{key} uses JsonLogic targeting, which I cannot edit. Use `featureops flag set`, or turn it on or off for everyone."
+                "{key} uses JsonLogic targeting, which I cannot edit. Edit its targeting yourself, or turn it on or off for everyone."
             ));
         }
 
@@ -168,7 +168,7 @@ impl Target {
         if has_share && attribute.is_empty() {
             return Err(format!(
                 "Which attribute identifies {0}? I do not see one such as accountId, and a share of users would split {0}. \
-                 Name it with `featureops flag on {key} --share PERCENT --by ATTRIBUTE`, or say \"users\".",
+                 Split by that attribute yourself, or say \"users\".",
                 step.unit
             ));
         }

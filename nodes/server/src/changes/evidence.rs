@@ -260,12 +260,15 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
         };
 
         let mut assessed = assessed.map_or_else(unknown, tonic::Response::into_inner);
-        // A review is stored, and an older node would drop this field.
-        assessed.assumes_all_users &= caller
+        // A review is stored, and an older node would drop these fields.
+        let level = caller
             .host
             .replica
-            .read(featureops_state::State::feature_level)
-            >= super::review::NOTES_LEVEL;
+            .read(featureops_state::State::feature_level);
+        assessed.assumes_all_users &= level >= super::review::NOTES_LEVEL;
+        if level < featureops_proto::internal::levels::CONSEQUENCES {
+            assessed.hints.clear();
+        }
         review.impacts.insert(key_of(&name).to_owned(), assessed);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::required;
 use featureops_core::targeting::share::same_conditions;
 use featureops_core::targeting::{edit, intent};
@@ -326,18 +327,14 @@ fn checked_end(
         .as_ref()
         .map_or(state.log_time_ms(), unix_ms);
 
-    let problem = match before {
-        _ if state.feature_level() < STRICT_LEVEL => {
-            "needs feature level 6; see 'featureops upgrade plan'"
-        }
-        _ if unix_ms(&time) <= start_ms => "must be after the change's start",
-        Some(before) => return Ok(before),
-        None => {
-            "has nothing to take back, because the edit changes nothing; schedule the opposite edit with --at"
-        }
-    };
-
-    Err(refusal::invalid("end_time", "", problem))
+    let refuse = |problem: &str| Err(refusal::invalid("end_time", "", problem));
+    match before {
+        _ if state.feature_level() < STRICT_LEVEL => refuse("needs feature level 6; upgrade the cluster first").hint(refusal::UPGRADE_HINT),
+        _ if unix_ms(&time) <= start_ms => refuse("must be after the change's start"),
+        Some(before) => Ok(before),
+        None => refuse("has nothing to take back, because the edit changes nothing; schedule the opposite edit instead")
+            .hint("schedule the opposite edit with --at"),
+    }
 }
 
 fn undoing(before: Flag, after: &Flag, paths: &[String]) -> Schedule {

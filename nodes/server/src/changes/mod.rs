@@ -18,6 +18,7 @@ use featureops_cluster::environment::BoxFuture;
 use featureops_core::access::grant::check;
 use featureops_core::access::rules;
 use featureops_core::capture::capture_with_warnings;
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::required;
 use featureops_core::targeting::intent;
 use featureops_core::{definition, refusal};
@@ -168,7 +169,7 @@ fn authorize(
         .filter(|_| !matches!(operation, Operation::TripFlag(_)))
     else {
         return Err(invalid(
-            "cannot include a trip or an announcement; a kill switch never waits",
+            "cannot include the kill switch or an announcement; a kill switch never waits",
         ));
     };
 
@@ -247,8 +248,9 @@ fn as_schedule(caller: &Caller, operation: &Operation, flag: &str) -> Result<Sch
             return Err(refusal::invalid(
                 "change.apply_time",
                 "",
-                "can be set only for 'flag on', 'flag off', 'flag set' and 'flag archive' on existing flags; schedule one of those instead",
-            ));
+                "can be set only to turn on, turn off, edit or archive an existing flag",
+            )
+            .hint("schedule 'flag on', 'flag off', 'flag set' or 'flag archive' instead"));
         }
     };
 
@@ -498,7 +500,7 @@ fn bounded(mut warnings: Vec<String>) -> Vec<String> {
     if warnings.len() > MAX_WARNINGS {
         let omitted = warnings.split_off(MAX_WARNINGS - 1).len();
         warnings.push(format!(
-            "{omitted} more warnings are left out. The command shows them all with --dry-run."
+            "{omitted} more warnings are left out. A dry run of the same command shows them all."
         ));
     }
     warnings
@@ -648,9 +650,12 @@ fn reviewed(
         owned.take(review::MAX_FLAGS).chain(request.flags),
     ));
     if request.needs_approval && record.steps.iter().all(|step| !step.rests_on_approval) {
-        review
-            .warnings
-            .extend(review::lacking_approver(caller, before, &request.flags));
+        let lacking = review::lacking_approver(caller, before, &request.flags);
+        review::add_hinted(&mut review, lacking);
+    }
+    // A review is stored, and an older node would drop this field.
+    if before.feature_level() < featureops_proto::internal::levels::CONSEQUENCES {
+        review.hints.clear();
     }
 
     request.review = Some(review);

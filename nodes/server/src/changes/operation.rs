@@ -17,6 +17,7 @@ use featureops_api::rpc::segment_service_server::SegmentService as _;
 use featureops_api::rpc::summary_service_server::SummaryService as _;
 use featureops_cluster::environment::BoxFuture;
 use featureops_core::refusal;
+use featureops_core::refusal::Hinted as _;
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::levels;
 use featureops_proto::v1::ChangeCampaignRequest;
@@ -53,11 +54,13 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
     let feature_level = caller.host.replica.read(|state| state.feature_level());
     if matches!(operation, Operation::SetLayer(_)) && feature_level < levels::REQUESTED_LAYERS {
         let message = format!(
-            "a change request can create a layer, as 'experiment run --share' does, from feature level {}; \
-             use 'layer set' and 'experiment create --layer', or see 'featureops upgrade plan'",
+            "a change request can create a layer, as an experiment on a share of users needs, from feature level {}; \
+             create the layer first, or upgrade the cluster",
             levels::REQUESTED_LAYERS
         );
-        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message).hint(
+            "use 'layer set' and 'experiment create --layer', or see 'featureops upgrade plan'",
+        ));
     }
 
     if let Operation::PromoteFlags(promote) = operation
@@ -87,7 +90,7 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
     if is_new && feature_level < level {
         let message = format!(
             "a change request can resume or stop a campaign, save a conclusion or change guardrail defaults, from feature level {level}; \
-             run that command by itself, or see 'featureops upgrade plan'"
+             make that change by itself, or upgrade the cluster"
         );
         return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
     }

@@ -125,9 +125,7 @@ pub fn of(
 
         if let Some(end) = &end {
             add_audiences(&mut review, key, &old, end, apply_ms);
-            review
-                .warnings
-                .extend(rollout_warnings(environment, before, after, end));
+            add_rollout_warnings(&mut review, environment, before, after, end);
         } else if old.trip.is_some() && new.trip.is_some() {
             let [old, new] = [&old, &new].map(|flag| Flag {
                 trip: None,
@@ -148,10 +146,10 @@ pub fn of(
         }
 
         review.warnings.extend(late_exclusions(&old, &new));
-        review.warnings.extend(side_effects(&old, &new));
-        review
-            .warnings
-            .extend(lost_audiences(environment, before, &old, &new));
+        let warnings = side_effects(&old, &new, &mut review.hints);
+        review.warnings.extend(warnings);
+        let lost = lost_audiences(environment, before, &old, &new);
+        add_hinted(&mut review, lost);
         review
             .warnings
             .extend(inverse_prerequisites(environment, after, &new));
@@ -335,8 +333,20 @@ fn add_guardrails(
     }
 }
 
+/// Adds a warning, and how to follow it on the command line.
+pub fn add_hinted(review: &mut ChangeReview, warning_and_hint: Option<(String, String)>) {
+    if let Some((warning, hint)) = warning_and_hint {
+        review.warnings.push(warning);
+        review.hints.push(hint);
+    }
+}
+
 /// A warning if teams leave nobody who could approve a change to these flags.
-pub fn lacking_approver(caller: &Caller, state: &State, flags: &[String]) -> Option<String> {
+pub fn lacking_approver(
+    caller: &Caller,
+    state: &State,
+    flags: &[String],
+) -> Option<(String, String)> {
     let by_team: BTreeMap<&str, &String> = flags
         .iter()
         .map(|flag| (state.team_of(flag).unwrap_or_default(), flag))
@@ -354,16 +364,32 @@ pub fn lacking_approver(caller: &Caller, state: &State, flags: &[String]) -> Opt
         "Add"
     };
 
-    (!teams.is_empty() && !state.has_approver(&caller.principal, &caller.environment, &Vec::from_iter(by_team.into_values()))).then(|| {
-        format!(
-            "Nobody else who has signed in can approve this for {}. {remedy} a reviewer with 'featureops team set'.",
+    (!teams.is_empty()
+        && !state.has_approver(
+            &caller.principal,
+            &caller.environment,
+            &Vec::from_iter(by_team.into_values()),
+        ))
+    .then(|| {
+        let warning = format!(
+            "Nobody else who has signed in can approve this for {}. {remedy} a reviewer.",
             teams.join(" and ")
+        );
+        (
+            warning,
+            "Add a reviewer with 'featureops team set'.".to_owned(),
         )
     })
 }
 
 /// What keeps a new rollout from reaching its whole audience, or from protecting it.
-fn rollout_warnings(environment: &str, before: &State, state: &State, flag: &Flag) -> Vec<String> {
+fn add_rollout_warnings(
+    review: &mut ChangeReview,
+    environment: &str,
+    before: &State,
+    state: &State,
+    flag: &Flag,
+) {
     let key = key_of(&flag.name);
     let rollout = state.rollout(environment, key).unwrap_or_default();
     let plan = state.guard_plan(environment, key).unwrap_or_default();
@@ -408,17 +434,25 @@ fn rollout_warnings(environment: &str, before: &State, state: &State, flag: &Fla
         && rollout.on_harm() != OnHarm::Undo
     {
         warnings.push(format!(
-            "{key}: a rollback would give everyone {}, also the users who get {} now. With --on-harm undo, it undoes only this rollout.",
+            "{key}: a rollback would give everyone {}, also the users who get {} now. It can be set to undo only this rollout instead.",
             flag.safe_variant(),
             lost.join(" or ")
         ));
+        review
+            .hints
+            .push("With --on-harm undo, a rollback undoes only this rollout.".to_owned());
     }
 
-    warnings
+    review.warnings.append(&mut warnings);
 }
 
 /// Lowering a release to everyone looks like its undo, but leaves out the audiences that had a rule of their own before it.
-fn lost_audiences(environment: &str, before: &State, old: &Flag, new: &Flag) -> Option<String> {
+fn lost_audiences(
+    environment: &str,
+    before: &State,
+    old: &Flag,
+    new: &Flag,
+) -> Option<(String, String)> {
     let key = key_of(&old.name);
     let history = before.flag_history(environment, key)?;
     // A revert or a promotion names the whole definition, so the rules that it replaced are not missed.
@@ -430,15 +464,19 @@ fn lost_audiences(environment: &str, before: &State, old: &Flag, new: &Flag) -> 
         .filter_map(|version| Some((version.flag_version, version.definition?)));
     let (version, lost) =
         featureops_core::targeting::recall::replaced_by_release(old, new, versions)?;
-    Some(format!(
-        "{key}: turning it on for everyone replaced {}, such as: {}. This does not bring them back; 'featureops flag revert {key} --to {version}' does.",
+    let warning = format!(
+        "{key}: turning it on for everyone replaced {}, such as: {}. This does not bring them back; reverting to version {version} does.",
         plural(lost.len() as u64, "rule"),
         words::rule(lost.first()?)
+    );
+    Some((
+        warning,
+        format!("To revert, run 'featureops flag revert {key} --to {version}'."),
     ))
 }
 
 /// What an edit does that its audiences do not show.
-fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
+fn side_effects(old: &Flag, new: &Flag, hints: &mut Vec<String>) -> Vec<String> {
     let key = key_of(&new.name);
     let is_dropped = |rule: &&Rule| {
         old.disabled
@@ -454,9 +492,12 @@ fn side_effects(old: &Flag, new: &Flag) -> Vec<String> {
     if !dropped.is_empty() {
         let named = Cut::new(&dropped, 5).map(|rule| words::rule(rule));
         warnings.push(format!(
-            "{key} is off, and this removes {} that it kept: {}. To keep the rules, turn the flag on first, with 'flag on {key} --restore'.",
+            "{key} is off, and this removes {} that it kept: {}. To keep the rules, first turn the flag on as it was.",
             plural(dropped.len() as u64, "rule"),
             named.joined("; ")
+        ));
+        hints.push(format!(
+            "To turn it on as it was, run 'featureops flag on {key} --restore'."
         ));
     }
 

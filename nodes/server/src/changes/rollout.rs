@@ -2,6 +2,7 @@
 
 use featureops_automation::guard::{defaults, queries, readers};
 use featureops_core::definition::{self, covers, keep_buckets};
+use featureops_core::refusal::Hinted as _;
 use featureops_core::targeting::edit::{self, refuse};
 use featureops_core::targeting::recall;
 use featureops_core::targeting::share::{ALL, same_conditions};
@@ -95,9 +96,9 @@ fn guardrails(
         };
 
         return refuse(format!(
-            "nothing could tell whether a rollout of {flag} does harm, because {cause}; send traces, name a metric with --guardrail, \
-             or roll out by time alone with --by-time"
-        ));
+            "nothing could tell whether a rollout of {flag} does harm, because {cause}; send traces, choose a metric as a guardrail, \
+             or roll out by time alone"
+        )).hint("name a metric with --guardrail, or roll out by time alone with --by-time");
     }
 
     Ok((rules, is_guarded))
@@ -127,8 +128,7 @@ fn check_alone(
     {
         let id = featureops_text::format::key_of(&pending.name);
         return refuse(format!(
-            "{key} has a scheduled change of its default, which the rollout would override; first run 'featureops schedule cancel {id}'"
-        ));
+            "{key} has a scheduled change of its default, which the rollout would override; cancel that first")).hint(format!("first run 'featureops schedule cancel {id}'"));
     }
 
     let compares_spans = guardrails
@@ -149,9 +149,7 @@ fn check_alone(
 
     match others.find(is_split).filter(|_| compares_spans) {
         Some(rule) => refuse(format!(
-            "the rule {} of {key} also splits users, and telemetry cannot tell them from the rollout's; give that rule one variant, roll out to its users, or use --by-time",
-            rule.id
-        )),
+            "the rule {} of {key} also splits users, and telemetry cannot tell them from the rollout's; give that rule one variant, roll out to its users, or roll out by time alone", rule.id)).hint("to roll out by time alone, use --by-time"),
         None => Ok(()),
     }
 }
@@ -213,7 +211,7 @@ pub fn start_command(state: &State, given: &Rollout) -> Result<Command, Status> 
     if state.feature_level() < rollouts::LEVEL {
         return Err(refusal::coded(
             ErrorCode::FeatureLevelTooLow,
-            "rollouts need feature level 6; see 'featureops upgrade plan'".to_owned(),
+            "rollouts need feature level 6; upgrade the cluster first".to_owned(),
         ));
     }
     // A running rollout is not refused at once, because this request may repeat the one that started it.
@@ -453,9 +451,7 @@ fn check_same_attribute(
         };
 
         return refuse(format!(
-            "{key} is split by {old} now, so a split by {} would take {variant} from users who have it; leave out --by, or turn the flag off first",
-            attribute
-        ));
+            "{key} is split by {old} now, so a split by {} would take {variant} from users who have it; keep the present split, or turn the flag off first", attribute)).hint("leave out --by");
     }
 
     Ok(())

@@ -149,7 +149,12 @@ fn gaining(less: &Flag, more: &Flag) -> Vec<Vec<Condition>> {
 }
 
 /// `old` is the same step without the reviewed change.
-fn warning(old: Option<&Step>, new: &Step, change: &ChangeRequest) -> Option<String> {
+fn warning(
+    old: Option<&Step>,
+    new: &Step,
+    change: &ChangeRequest,
+    hints: &mut Vec<String>,
+) -> Option<String> {
     let step = format!("The scheduled step '{}'", title(new));
     if let Some(failure) = new
         .failure
@@ -173,7 +178,10 @@ fn warning(old: Option<&Step>, new: &Step, change: &ChangeRequest) -> Option<Str
     let Some(intent) = &new.schedule.intent else {
         let is_hidden = matches!(&new.schedule.action, Some(featureops_proto::v1::schedule::Action::Change(change))
             if featureops_state::changes::hides_default(change, &new.after));
-        return is_hidden.then(|| format!("{step} sets only the default, which a rule for everyone hides. Schedule it with 'flag on' or 'flag off' instead."));
+        hints.extend(
+            is_hidden.then(|| "Schedule it with 'flag on' or 'flag off' instead.".to_owned()),
+        );
+        return is_hidden.then(|| format!("{step} sets only the default, which a rule for everyone hides. Schedule turning the flag on or off instead."));
     };
 
     let Some(old) = old else {
@@ -221,8 +229,11 @@ fn warning(old: Option<&Step>, new: &Step, change: &ChangeRequest) -> Option<Str
         && losing.iter().any(is_repeated)
     {
         let id = key_of(&new.schedule.name);
+        hints.push(format!(
+            "To cancel it, run 'featureops schedule cancel {id}'."
+        ));
         return Some(format!(
-            "{step} still runs. To keep the flag on for them, run 'featureops schedule cancel {id}'."
+            "{step} still runs. To keep the flag on for them, cancel it."
         ));
     }
 
@@ -320,6 +331,7 @@ pub fn add_to(
                     .find(|old| old.schedule.name == step.schedule.name),
                 step,
                 change,
+                &mut review.hints,
             )
         }));
 

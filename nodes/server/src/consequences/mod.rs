@@ -3,11 +3,15 @@
 pub mod review;
 mod words;
 
-use axum::extract::Request;
+use std::sync::Arc;
+
+use axum::extract::{Request, State as Shared};
 use axum::middleware::Next;
 use axum::response::Response;
 use featureops_proto::v1::consequence::Code;
 use featureops_proto::v1::{Consequence, Consequences};
+use featureops_serving::host::Host;
+use featureops_state::State;
 use featureops_state::consequences::{Dependent, Finding, Findings, Kind, Mover, NameKind};
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::internal::consequences::METADATA;
@@ -18,11 +22,16 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 const MAX_METADATA_BYTES: usize = 2_000;
 
 /// The middleware of the administrative services.
-pub async fn add_to_response(request: Request, next: Next) -> Response {
+pub async fn add_to_response(
+    Shared(host): Shared<Arc<Host>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let (mut response, findings) = featureops_core::consequences::collect(next.run(request)).await;
     if !findings.is_empty() {
         let mut metadata = MetadataMap::new();
-        let bytes = fitted(message(&findings)).encode_to_vec();
+        let all = host.replica.read(|state| message(state, &findings));
+        let bytes = fitted(all).encode_to_vec();
         metadata.insert_bin(METADATA, MetadataValue::from_bytes(&bytes));
         response.headers_mut().extend(metadata.into_headers());
     }
@@ -36,21 +45,26 @@ fn fitted(mut consequences: Consequences) -> Consequences {
     consequences
 }
 
-pub fn message(findings: &Findings) -> Consequences {
+pub fn message(state: &State, findings: &Findings) -> Consequences {
     Consequences {
-        findings: findings.items.iter().map(consequence).collect(),
+        findings: findings
+            .items
+            .iter()
+            .map(|finding| consequence(state, finding))
+            .collect(),
         left_out: u32::try_from(findings.left_out).unwrap_or(u32::MAX),
         unknown: findings.is_unknown,
     }
 }
 
-fn consequence(finding: &Finding) -> Consequence {
+fn consequence(state: &State, finding: &Finding) -> Consequence {
     let mut message = Consequence {
         code: code(&finding.kind).into(),
         subject: finding.subject.clone(),
         flag: finding.flag.clone(),
         destructive: finding.kind.is_destructive(),
-        text: words::sentence(finding),
+        text: words::sentence(state, finding),
+        hint: words::hint(finding),
         ..Consequence::default()
     };
 

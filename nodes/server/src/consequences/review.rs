@@ -63,7 +63,7 @@ pub fn add(
     consequences::add(&mut findings, unknown);
     findings.cut(MAX_FINDINGS);
     if let Some(review) = &mut change.review {
-        set(review, super::message(&findings), before);
+        set(review, super::message(after, &findings), before);
     }
 }
 

@@ -5,11 +5,12 @@ use featureops_core::gather::gaps_text;
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
+use featureops_state::State;
 use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::consequences::{unknown_environment, with_nearest};
-use featureops_text::internal::dependents;
+use featureops_text::internal::{dependents, hints};
 use featureops_text::results::NEW_PHASE;
 use featureops_text::span::moment_text;
 use featureops_text::words;
@@ -50,7 +51,9 @@ fn wrong_type(id: &str, attribute: &str, sent: &[String], written: &str) -> Stri
     )
 }
 
-pub fn sentence(finding: &Finding) -> String {
+pub fn sentence(state: &State, finding: &Finding) -> String {
+    let name = |key: &String| state.metric_name(finding.environment(), key);
+    let named = |keys: &[String]| Vec::from_iter(keys.iter().map(name));
     let flag = finding.flag.as_str();
     let id = key_of(&finding.subject);
     match &finding.kind {
@@ -90,11 +93,11 @@ pub fn sentence(finding: &Finding) -> String {
         }
         Kind::GuardrailsRemoved { metrics } => format!(
             "{flag} is being released, and after this no guardrail on {} can reduce its traffic.",
-            listed(metrics)
+            listed(&named(metrics))
         ),
         Kind::GuardrailMetricsChanged { metrics } => format!(
             "{flag} is being released, and this changes what its guardrail on {} measures, so harm by the earlier definition can go unseen.",
-            listed(metrics)
+            listed(&named(metrics))
         ),
         Kind::GuardrailsDisarmed => format!(
             "{flag} is being released, and after this its guardrails cannot roll it back by themselves, because its protection level is below Guarded."
@@ -121,20 +124,16 @@ pub fn sentence(finding: &Finding) -> String {
         Kind::ExperimentHistoryLost {
             metrics,
             excluded_segments,
-        } => lost_history(finding, metrics, excluded_segments),
+        } => lost_history(finding, &named(metrics), excluded_segments),
         Kind::EnrolledUsersMoved { by, users } => moved_users(finding, by, *users),
         Kind::HoldoutReleased {
-            holdout,
-            variant,
-            flag_version,
+            holdout, variant, ..
         } => format!(
-            "The users of holdout {holdout} no longer keep '{variant}', and get the default like everyone else. To undo it: {}",
-            revert(finding, *flag_version)
+            "The users of holdout {holdout} no longer keep '{variant}', and get the default like everyone else."
         ),
-        Kind::TargetingRemoved { flag_version } => format!(
-            "This removes all of the flag's JsonLogic targeting. To get it back: {}",
-            revert(finding, *flag_version)
-        ),
+        Kind::TargetingRemoved { .. } => {
+            "This removes all of the flag's JsonLogic targeting.".to_owned()
+        }
         Kind::PrerequisitesIdle { on, off } => format!(
             "Users who fail a prerequisite of {flag} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule."
         ),
@@ -146,9 +145,9 @@ pub fn sentence(finding: &Finding) -> String {
         Kind::RepeatsLoss { experiment, metric } => format!(
             "The hypothesis of {id} repeats that of the past experiment \"{experiment}\", which made {} worse.",
             if metric.is_empty() {
-                "its metric"
+                "its metric".to_owned()
             } else {
-                metric
+                name(metric)
             }
         ),
         Kind::ScheduleReleased { time_ms } => format!(
@@ -199,8 +198,7 @@ fn built_on(finding: &Finding, variant: &str, dependent: &Dependent) -> String {
             )
         }
         Dependent::Experiment(id) => format!(
-            "Experiment {id} started after this ship, and goes on giving '{variant}' to some users. To end it: {}",
-            in_environment(finding, format!("featureops experiment stop {id}"))
+            "Experiment {id} started after this ship, and goes on giving '{variant}' to some users."
         ),
         Dependent::Round(id) => {
             format!("This ends the campaign's experiment {id}, whose control is '{variant}'.")
@@ -214,6 +212,43 @@ fn built_on(finding: &Finding, variant: &str, dependent: &Dependent) -> String {
         Dependent::Prerequisite(id) => format!(
             "The flag {id} requires '{variant}' of {flag}, so the users who lose '{variant}' no longer meet that prerequisite."
         ),
+    }
+}
+
+/// How to follow the sentence on the command line. It may be empty.
+pub fn hint(finding: &Finding) -> String {
+    match &finding.kind {
+        Kind::HoldoutReleased { flag_version, .. } => {
+            format!("To undo it: {}", revert(finding, *flag_version))
+        }
+        Kind::TargetingRemoved { flag_version } => {
+            format!("To get it back: {}", revert(finding, *flag_version))
+        }
+        Kind::BuiltOnDecision {
+            dependent: Dependent::Experiment(id),
+            ..
+        } => {
+            let stop = in_environment(finding, format!("featureops experiment stop {id}"));
+            format!("To end it: {stop}")
+        }
+        Kind::Worse(standing, reason) if has_hint(standing, reason) => {
+            standing_text::hint(standing, reason)
+        }
+        _ => String::new(),
+    }
+}
+
+fn has_hint(standing: &Standing, reason: &Reason) -> bool {
+    match (standing.subject, reason) {
+        // A review or a dry run cannot know a new schedule's id, and the answer to a kill switch says how to resume.
+        (Subject::Schedule, _) | (_, Reason::Tripped | Reason::CutShort { .. }) => false,
+
+        // A campaign can be resumed only after it has paused itself, which the inbox then shows.
+        (_, Reason::Interrupted { .. }) => false,
+
+        // Whoever turns a flag off knows how to turn it on again.
+        (_, Reason::NoUsers(Barrier::Off)) => false,
+        _ => lost_rights(standing, reason).is_none(),
     }
 }
 
@@ -343,22 +378,10 @@ fn worse(standing: &Standing, reason: &Reason) -> String {
 
     let cause = standing_text::cause(standing, reason);
     let sentence = format!("{subject} {verb}, because {}.", cause.trim_end_matches('.'));
-    let next_step = match (standing.subject, reason) {
-        (Subject::Schedule, Reason::MissedInFreeze { .. } | Reason::Overdue { .. }) => {
-            "To keep its time, remove the freeze or make the change by hand.".to_owned()
-        }
-
-        // A review or a dry run cannot know a new schedule's id, and the answer to a kill switch says how to resume.
-        (Subject::Schedule, _) | (_, Reason::Tripped | Reason::CutShort { .. }) => String::new(),
-
-        // A campaign can be resumed only after it has paused itself, which the inbox then shows.
-        (_, Reason::Interrupted { .. }) => String::new(),
-
-        // Whoever turns a flag off knows how to turn it on again.
-        (_, Reason::NoUsers(Barrier::Off)) => String::new(),
-        _ => standing_text::next_step(standing, reason),
-    };
-    format!("{sentence} {next_step}").trim_end().to_owned()
+    match (standing.subject, reason) {
+        (Subject::Schedule, Reason::NoUsers(_)) => sentence,
+        _ => hints::join(&sentence, &standing_text::remedy(reason)),
+    }
 }
 
 /// In the words of a token's list of dependents, so that a client shows each once.

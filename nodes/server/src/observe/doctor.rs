@@ -56,6 +56,8 @@ struct Finding {
     fault: Option<String>,
     detail: String,
     remedy: &'static str,
+    /// A command that goes with the detail of a check that passes.
+    hint: &'static str,
     needed: bool,
     /// Whether its detail is worth reading even without a fault.
     is_notable: bool,
@@ -74,6 +76,7 @@ impl Finding {
             fault,
             detail,
             remedy,
+            hint: "",
             needed,
             is_notable: false,
         }
@@ -98,6 +101,10 @@ impl Finding {
         Self { is_notable, ..self }
     }
 
+    fn hint_if(self, applies: bool, hint: &'static str) -> Self {
+        if applies { Self { hint, ..self } } else { self }
+    }
+
     fn check(self) -> Check {
         let ok = self.fault.is_none();
         Check {
@@ -105,11 +112,7 @@ impl Finding {
             ok,
             notice: ok && self.is_notable,
             detail: self.fault.unwrap_or(self.detail),
-            remedy: if ok {
-                String::new()
-            } else {
-                self.remedy.to_owned()
-            },
+            remedy: if ok { self.hint } else { self.remedy }.to_owned(),
         }
     }
 }
@@ -328,15 +331,14 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
             true,
             match (host.is_draining(), host.is_drained_by_person()) {
                 (true, _) => Some("this node is draining".to_owned()),
-                (false, true) => Some(format!(
-                    "this node is draining at an operator's request and still serves requests (featureops \
-                     cluster drain {} --undo)",
-                    health.node
-                )),
+                (false, true) => Some(
+                    "this node is draining at an operator's request and still serves requests"
+                        .to_owned(),
+                ),
                 (false, false) => None,
             },
             "accepting requests".to_owned(),
-            "send new requests to another node",
+            "send new requests to another node; 'featureops cluster drain NODE --undo' takes back an operator's request",
         ),
         Finding::advice(
             "log time",
@@ -519,11 +521,7 @@ fn access_finding(host: &Host) -> Finding {
             Some(notice) => format!("token authentication is on, but {notice}"),
             None => "token authentication is on".to_owned(),
         },
-        (false, true) => {
-            "no token yet: anyone on this machine has full access (featureops token create NAME --role \
-             admin)"
-                .to_owned()
-        }
+        (false, true) => "no token yet: anyone on this machine has full access".to_owned(),
         (false, false) => "no token exists, so only anonymous evaluation is possible".to_owned(),
     };
 
@@ -535,6 +533,10 @@ fn access_finding(host: &Host) -> Finding {
         "start the node with --recover-admin to write an admin token to the data folder",
     )
     .notable(!host.access.has_tokens() || host.access.default_access_notice().is_some())
+    .hint_if(
+        !host.access.has_tokens(),
+        "featureops token create NAME --role admin",
+    )
 }
 
 /// Whether this node is in the cluster that others expect. If not, it must get no traffic, because it would

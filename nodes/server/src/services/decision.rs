@@ -8,6 +8,7 @@ use featureops_automation::tasks::owners;
 use featureops_core::access::grant::granted;
 use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
+use featureops_core::refusal::Hinted as _;
 pub use featureops_core::request::named_decision;
 use featureops_core::request::{Reply, name, text};
 use featureops_core::sent::{Sent, sent};
@@ -60,12 +61,11 @@ impl Decisions {
 
         objection.map_err(|error| refusal::not_now(error.to_string()))?.map_or(Ok(()), |reason| {
             let message = format!(
-                "the result has changed since this was proposed. {reason} Reject the proposal, or ship anyway with \
-                 'featureops experiment stop {} --ship {}'",
-                name.id, proposal.variant
-            );
+                "the result has changed since this was proposed. {reason} Reject the proposal, or ship the variant by hand"
+        );
+        let hint = format!("ship anyway with 'featureops experiment stop {} --ship {}'", name.id, proposal.variant);
 
-            Err(refusal::coded(ErrorCode::StaleDecision, message))
+            Err(refusal::coded(ErrorCode::StaleDecision, message).hint(hint))
         })
     }
 

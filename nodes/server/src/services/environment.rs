@@ -14,6 +14,7 @@ pub use featureops_core::definition::environment as definition;
 use featureops_core::limits::{DOCUMENT_OBJECTS_MAX, EXPORT_BYTES_MAX};
 use featureops_core::page::Page;
 use featureops_core::publish::publisher::{READ_MAX, read_pages};
+use featureops_core::refusal::Hinted as _;
 use featureops_core::replication::replica::Replica;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::{Sent, sent};
@@ -256,7 +257,7 @@ fn imported(
 ) -> ImportFlagsResponse {
     let told = done.imported.clone().unwrap_or_default();
     for id in &told.kept {
-        let message = "not in the document or archived there, but kept because it is tripped or used by an experiment, a rollout or another flag; \
+        let message = "not in the document or archived there, but kept because it is stopped, or used by an experiment, a rollout or another flag; \
          resolve that, then prune";
         warnings.push(ImportWarning {
             path: format!("flags.{id}"),
@@ -379,10 +380,12 @@ impl Environments {
 
             let message = format!(
                 "nothing was imported, because the file conflicts with {count} of the flags and segments here: {names}; \
-                 repeat it with --keep to keep those as they are here, or with --overwrite to take the file's"
+                 choose whether to keep those as they are here, or to take the file's"
             );
 
-            return Err(refusal::coded(ErrorCode::WrongState, message));
+            return Err(refusal::coded(ErrorCode::WrongState, message)
+            .hint("repeat it with --keep to keep those as they are here, or with --overwrite to take the file's; \
+                   --segment-prefix keeps both versions of a segment"));
         }
 
         if !(request.prune || request.document.is_empty() || request.flags.is_empty()) {
@@ -544,7 +547,7 @@ fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec
     if !segments.is_empty() {
         let names = segments.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!(
-            "no longer uses the segment {names}: its list and later changes to it stop applying; edit the flag with 'flag set' to keep that"
+            "no longer uses the segment {names}: its list and later changes to it stop applying; edit the flag itself to keep that"
         );
         warnings.push(ImportWarning {
             path: path.to_owned(),

@@ -6,6 +6,7 @@ use featureops_api::rpc::flag_service_server::FlagService;
 use featureops_core::access::grant::{Grant, granted};
 pub use featureops_core::definition::{clear_maps, flag as definition, merge, without_log};
 use featureops_core::page::Page;
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, refusal};
@@ -133,11 +134,8 @@ impl FlagService for Flags {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
         if request.to_version == 0 {
-            return Err(refusal::invalid(
-                "to_version",
-                0,
-                "is not a version; see 'featureops flag history'",
-            ));
+            return Err(refusal::invalid("to_version", 0, "is not a version")
+                .hint("see 'featureops flag history'"));
         }
         settled(|| self.revert(&from, request.clone())).await
     }
@@ -295,10 +293,11 @@ fn check_not_revived(held: &Flag, paths: &[String]) -> Result<(), Status> {
     let version = held.flag_version;
     Err(refusal::coded(
         featureops_proto::ErrorCode::WrongState,
-        format!(
-            "{key} is archived, and this edit would serve it again; first restore it with 'featureops flag revert {key} --to {version}'"
-        ),
-    ))
+        format!("{key} is archived, and this edit would serve it again; restore it first"),
+    )
+    .hint(format!(
+        "first restore it with 'featureops flag revert {key} --to {version}'"
+    )))
 }
 
 /// Adds warnings about an imported flag's invalid parts.

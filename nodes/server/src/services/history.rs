@@ -11,6 +11,7 @@ use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::detail;
 use featureops_core::names::{MAX_CHECKED_NAMES, check_slip};
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::streaming::{Streamed, until_drain};
@@ -312,8 +313,9 @@ impl HistoryService for Histories {
                 .map_err(|fix| refusal::invalid("url", &settings.url, fix))?;
         } else if settings.enabled && !host.replica.member().is_alone() {
             return Err(unavailable(
-                "a cluster needs a shared folder or S3 for its history; give its URL, as in 'featureops history set --on --url FOLDER'",
-            ));
+                "a cluster needs a shared folder or S3 for its history; give its location",
+            )
+            .hint("give its URL, as in 'featureops history set --on --url FOLDER'"));
         }
 
         if !settings.clickhouse_url.is_empty() {
@@ -323,8 +325,9 @@ impl HistoryService for Histories {
 
         if !settings.no_keep.is_empty() && host.replica.read(State::feature_level) < CHECK_LEVEL {
             return Err(unavailable(
-                "leaving out a number needs feature level 6; see 'featureops upgrade plan'",
-            ));
+                "leaving out a number needs feature level 6; upgrade the cluster first",
+            )
+            .hint(refusal::UPGRADE_HINT));
         }
 
         if let Some(name) = settings

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_automation::guard::names::Names;
 use featureops_automation::insights::under_way::{self, Entry};
 use featureops_automation::insights::{attention, standing_text};
 use featureops_core::access::grant::Grant;
@@ -323,7 +324,7 @@ impl Collector<'_> {
                 Kind::Incident,
                 name,
                 summary,
-                featureops_guard::text::headline(&incident),
+                Names::new(state, environment).headline(&incident),
                 incident.create_time,
             );
         }
@@ -412,18 +413,16 @@ impl Collector<'_> {
 
             if let Some(end_time) = finished(state, record) {
                 let name = names::resource(environment, "stale", &record.flag);
-                let detail = format!(
-                    "Its rollout is complete. In your repository, `featureops stale remove . --flag {}` writes the patch.",
-                    record.flag
-                );
-
-                self.add(
-                    Kind::Removal,
+                let flag = &record.flag;
+                self.items.push(Item {
+                    kind: Kind::Removal.into(),
                     name,
-                    format!("{} can be removed from the code", record.flag),
-                    detail,
-                    Some(end_time),
-                );
+                    summary: format!("{flag} can be removed from the code"),
+                    detail: "Its rollout is complete.".to_owned(),
+                    next_step: format!("In your repository, `featureops stale remove . --flag {flag}` writes the patch."),
+                    time: Some(end_time),
+                    ..Item::default()
+                });
             }
         }
     }
@@ -548,7 +547,7 @@ impl Collector<'_> {
                 Kind::Proposal,
                 decision.name.clone(),
                 summary,
-                decision.reason.clone(),
+                Names::new(state, environment).decision_reason(decision),
                 decision.time,
             );
         }

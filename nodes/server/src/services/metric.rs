@@ -6,6 +6,7 @@ use featureops_api::rpc::metric_service_server::MetricService;
 pub use featureops_core::definition::metric as definition;
 use featureops_core::ingest::fixed_point::DECIMAL_SCALE_MAX;
 use featureops_core::page::Page;
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
@@ -107,14 +108,13 @@ fn check_retention(state: &State, metric: &Metric) -> Result<(), Status> {
     };
 
     let message = format!(
-        "a window of {window_days} days needs an event history of at least {needed_days} days, and yours {shortfall}; \
-         run 'featureops history set --on --retention {}d'",
+        "a window of {window_days} days needs an event history of at least {needed_days} days, and yours {shortfall}"
+    );
+    let hint = format!(
+        "run 'featureops history set --on --retention {}d'",
         kept_days.max(needed_days + 2 * MONTH_DAYS)
     );
-    Err(refusal::coded(
-        featureops_proto::ErrorCode::InvalidArgument,
-        message,
-    ))
+    Err(refusal::coded(featureops_proto::ErrorCode::InvalidArgument, message).hint(hint))
 }
 
 /// Checks only the form, so that unknown enum numbers and out-of-range values get a clear error before they

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use featureops_api::rpc::model_service_server::ModelService;
 use featureops_automation::learning::models;
 use featureops_automation::memory::search_model;
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::Reply;
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, refusal};
@@ -142,11 +143,8 @@ impl ModelService for Models {
                 find(record.serving_version).map_or(0, |serving| serving.replaced_version);
             let target = request.to_version.unwrap_or(previous);
             if target != 0 && find(target).is_none() {
-                return Err(refusal::invalid(
-                    "to_version",
-                    target,
-                    "is not kept; 'featureops model show' lists the versions",
-                ));
+                return Err(refusal::invalid("to_version", target, "is not kept")
+                    .hint("'featureops model show' lists the versions"));
             }
 
             record.serving_version = target;

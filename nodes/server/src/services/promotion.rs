@@ -314,7 +314,7 @@ fn held(state: &State, from: &str, named: &[String]) -> Result<BTreeMap<String, 
     if held.is_empty() {
         // With prune this would empty the target.
         let message =
-            format!("from: environments/{from} holds no flags; there is nothing to promote");
+            format!("from: the environment {from} holds no flags; there is nothing to promote");
         return Err(refusal::coded(ErrorCode::NotFound, message));
     }
 

@@ -7,6 +7,7 @@ use featureops_automation::learning::scans::stored_form;
 use featureops_automation::learning::stale::{Evidence, WEEKLY};
 use featureops_automation::learning::{flags, key_of, record_id};
 use featureops_core::page::Page;
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, offload, refusal, usage};
@@ -35,11 +36,9 @@ pub(super) fn live_flag(host: &Host, flag: &str) -> Result<(String, Flag), Statu
         Some(found) if !found.archived => Ok((name.environment.to_owned(), found)),
         Some(_) => Err(refusal::coded(
             ErrorCode::WrongState,
-            format!(
-                "flag {} is archived; 'featureops flag revert' restores it",
-                name.id
-            ),
-        )),
+            format!("flag {} is archived; restore it first", name.id),
+        )
+        .hint("'featureops flag revert' restores it")),
         None => Err(refusal::not_found("name", flag)),
     }
 }
@@ -88,10 +87,11 @@ impl StaleFlagService for StaleFlags {
             .0
             .replica
             .read(|state| state.stored(environment, WEEKLY));
-        let message = "no weekly report yet: one is saved every Monday (UTC); 'featureops stale report' makes one now";
+        let message = "no weekly report yet: one is saved every Monday (UTC)";
         saved
             .map(|saved| Response::new(saved.value))
             .ok_or_else(|| refusal::coded(ErrorCode::NotFound, message))
+            .hint("'featureops stale report' makes one now")
     }
 
     async fn explain_stale_flag(

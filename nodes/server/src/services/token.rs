@@ -6,6 +6,7 @@ use featureops_api::rpc::token_service_server::TokenService;
 use featureops_core::access::{reports, secret};
 pub use featureops_core::definition::token as definition;
 use featureops_core::page::Page;
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
@@ -27,11 +28,10 @@ pub struct Tokens(pub Arc<Host>);
 pub(super) fn id_of(name: &str) -> Result<&str, Status> {
     // Names are written to the log and the audit trail, even when the command is rejected.
     if featureops_text::secret::key_id(name).is_some() {
-        return Err(refusal::invalid(
-            "name",
-            "",
-            "is a token's secret; use its name, as shown by 'featureops token list'",
-        ));
+        return Err(
+            refusal::invalid("name", "", "is a token's secret; use its name")
+                .hint("see 'featureops token list'"),
+        );
     }
     name.strip_prefix("tokens/")
         .filter(|id| !id.is_empty())
@@ -120,8 +120,9 @@ impl TokenService for Tokens {
         let id = id_of(&token.name)?.to_owned();
         if self.0.replica.read(State::feature_level) < featureops_state::changes::STRICT_LEVEL {
             return Err(Status::failed_precondition(
-                "changing a token needs feature level 6; see 'featureops upgrade plan'",
-            ));
+                "changing a token needs feature level 6; upgrade the cluster first",
+            )
+            .hint(refusal::UPGRADE_HINT));
         }
 
         let command = entry::Command::CreateToken(log::CreateToken {

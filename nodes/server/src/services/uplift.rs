@@ -6,6 +6,7 @@ use featureops_api::rpc::uplift_service_server::UpliftService;
 use featureops_automation::internal::freshen;
 use featureops_automation::learning::advice;
 use featureops_automation::learning::uplift::Plan;
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
@@ -64,11 +65,9 @@ impl UpliftService for Uplifts {
             .replica
             .read(|state| advice::stored(state, name.environment, name.id));
         stored.map(Response::new).ok_or_else(|| {
-            let message = format!(
-                "no uplift model was trained for '{0}'; run 'featureops experiment uplift {0}'",
-                name.id
-            );
+            let message = format!("no uplift model was trained for '{}'", name.id);
             refusal::coded(ErrorCode::NotFound, message)
+                .hint(format!("run 'featureops experiment uplift {}'", name.id))
         })
     }
 }

@@ -10,6 +10,7 @@ use featureops_automation::webhooks::{
     CHANGE_FLAG, CHANGE_TYPES, DECISION_STOP, EXPERIMENT_STOP, GUARDRAIL_TYPES, ROLLOUT_TYPES,
     SECRET_PREFIX, STALE_WEEKLY, TYPES, selects,
 };
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::Reply;
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal, request, store};
@@ -73,8 +74,9 @@ fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
         && host.replica.read(State::feature_level) < levels::WEBHOOK_TEMPLATES
     {
         return Err(Status::failed_precondition(
-            "headers and body templates need feature level 5; see 'featureops upgrade plan'",
-        ));
+            "headers and body templates need feature level 5; upgrade the cluster first",
+        )
+        .hint(refusal::UPGRADE_HINT));
     }
 
     if given.events.iter().any(|filter| filter == CHANGE_FLAG) {
@@ -150,11 +152,9 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     };
 
     if !given.team.is_empty() && host.replica.read(lacks_team) {
-        return Err(refusal::invalid(
-            "team",
-            &given.team,
-            "is no team; see 'featureops team list'",
-        ));
+        return Err(
+            refusal::invalid("team", &given.team, "is no team").hint("see 'featureops team list'")
+        );
     }
 
     let types = [

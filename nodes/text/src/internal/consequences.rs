@@ -14,7 +14,7 @@ pub const CONFIRM_ANY: &str = "any";
 /// The reason of that refusal.
 pub const UNCONFIRMED: &str = "UNCONFIRMED";
 
-/// One line for each finding, and one for what is missing.
+/// One line for each finding, and one for what is missing. No line names a command.
 #[must_use]
 pub fn warnings(consequences: &Consequences) -> Vec<String> {
     let findings = consequences.findings.iter();
@@ -27,9 +27,22 @@ pub fn warnings(consequences: &Consequences) -> Vec<String> {
     }
     if consequences.unknown {
         lines.push(
-            "The change took effect, but this node no longer knows whether it disturbed anything. See `featureops status`."
+            "The change took effect, but this node no longer knows whether it disturbed anything. Check the inbox."
                 .to_owned(),
         );
+    }
+    lines
+}
+
+/// The [`warnings`] for the command line, each with its hint.
+#[must_use]
+pub fn hinted_warnings(consequences: &Consequences) -> Vec<String> {
+    let mut lines = warnings(consequences);
+    for (line, finding) in lines.iter_mut().zip(&consequences.findings) {
+        *line = super::hints::join(line, &finding.hint);
+    }
+    if let Some(last) = lines.last_mut().filter(|_| consequences.unknown) {
+        last.push_str(" See `featureops status`.");
     }
     lines
 }

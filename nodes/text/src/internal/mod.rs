@@ -7,6 +7,7 @@ pub mod cut;
 pub mod dependents;
 pub mod effects;
 pub mod everywhere;
+pub mod hints;
 pub mod outcome;
 pub mod overlap;
 pub mod pages;

@@ -244,7 +244,11 @@ pub fn goal(metric: &Metric) -> String {
     } else {
         "higher"
     };
-    format!("{way} {} is better", key_of(&metric.name))
+    let name = match metric.display_name.as_str() {
+        "" => key_of(&metric.name),
+        name => name,
+    };
+    format!("{way} {name} is better")
 }
 
 /// A notable segment's text, and how to confirm it.
@@ -551,8 +555,7 @@ pub fn lines(result: &ExperimentResult, now: Option<Timestamp>) -> Vec<String> {
         result
             .segments
             .iter()
-            .flat_map(segment_lines)
-            .map(|line| format!("Exploratory: {line}")),
+            .map(|segment| format!("Exploratory: {}", segment.text)),
     );
 
     lines.extend(result.notes.iter().map(|note| note.text.clone()));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use featureops_core::refusal::Hinted as _;
 use featureops_decision::internal::result::is_from_history;
 use featureops_evaluation::UnitKey;
 use featureops_history::format::Table;
@@ -45,8 +46,7 @@ fn warning(id: &str, text: String) -> ResultNote {
 fn refuse(failure: Failure) -> Status {
     let (Failure::Gap(cause) | Failure::Unreadable(cause)) = failure;
     unavailable(format!(
-        "the event history does not have all of this experiment, so its rows would not give its result: {cause}. See 'featureops history status'"
-    ))
+        "the event history does not have all of this experiment, so its rows would not give its result: {cause}")).hint("see 'featureops history status'")
 }
 
 fn neighbors(state: &State, subject: &Subject, may_see: &dyn Fn(&Experiment) -> bool) -> Neighbors {

@@ -30,12 +30,12 @@ pub(super) fn no_users(flag: &Flag, obstacle: &Obstacle) -> String {
     };
     format!(
         "no user can enter the experiment: {what}; {}",
-        fixes(flag, &[obstacle])
+        fixes(&[obstacle])
     )
 }
 
 pub(super) fn most_users(all: &Obstacles, known: &[&Obstacle]) -> String {
-    format!("{}; {}", some_users(all, known), fixes(&all.flag, known))
+    format!("{}; {}", some_users(all, known), fixes(known))
 }
 
 pub(super) fn some_users(all: &Obstacles, known: &[&Obstacle]) -> String {
@@ -117,7 +117,7 @@ pub(super) fn shipping(
     };
 
     let list = list(&all.flag, others);
-    let fixes = fixes(&all.flag, others);
+    let fixes = fixes(others);
     format!("{who} `{winner}`, because of {list}{caveat}; to serve it to everyone, {fixes}")
 }
 
@@ -148,7 +148,7 @@ fn list_by(obstacles: &[&Obstacle], name: impl Fn(&Obstacle) -> String) -> Strin
 
 fn name(flag: &Flag, obstacle: &Obstacle) -> String {
     match &obstacle.cause {
-        Cause::Trip => format!("the tripped flag, which serves `{}`", flag.safe_variant()),
+        Cause::Trip => format!("the stopped flag, which serves `{}`", flag.safe_variant()),
         Cause::Disabled => "the disabled flag".to_owned(),
         Cause::Overrides => plural(flag.forced.len() as u64, "user override"),
         Cause::Prerequisite(wanted) => {
@@ -185,8 +185,7 @@ fn name(flag: &Flag, obstacle: &Obstacle) -> String {
     }
 }
 
-fn fixes(flag: &Flag, obstacles: &[&Obstacle]) -> String {
-    let key = key_of(&flag.name);
+fn fixes(obstacles: &[&Obstacle]) -> String {
     let rules = obstacles
         .iter()
         .filter(|one| matches!(one.cause, Cause::Rule(_)))
@@ -195,9 +194,7 @@ fn fixes(flag: &Flag, obstacles: &[&Obstacle]) -> String {
     let fix = |obstacle: &&Obstacle| match &obstacle.cause {
         Cause::Trip => "resume the flag".to_owned(),
         Cause::Disabled => "enable the flag".to_owned(),
-        Cause::Overrides => {
-            format!("remove the overrides with `featureops flag unforce {key} --all`")
-        }
+        Cause::Overrides => "remove the overrides".to_owned(),
         Cause::Prerequisite(wanted) => {
             format!("change flag `{}` or remove the prerequisite", wanted.flag)
         }
@@ -213,22 +210,40 @@ fn fixes(flag: &Flag, obstacles: &[&Obstacle]) -> String {
     fixes.join(", and ")
 }
 
-fn how_to_tell(unknown: &[&Obstacle]) -> String {
-    let missing = unknown.iter().flat_map(|one| match &one.reach {
+/// The commands that remove the obstacles or measure them. It may be empty.
+pub(super) fn hint(all: &Obstacles) -> String {
+    let key = key_of(&all.flag.name);
+    let has_overrides = all
+        .found
+        .iter()
+        .any(|one| matches!(one.cause, Cause::Overrides));
+    let unforce = has_overrides
+        .then(|| format!("Remove the overrides with `featureops flag unforce {key} --all`."));
+
+    let unknown: Vec<&Obstacle> = all.found.iter().filter(|one| one.is_unknown()).collect();
+    let missing = unsampled_attributes(&unknown).join(",");
+    let sample = (!missing.is_empty())
+        .then(|| format!("To measure it, run `featureops impact sample --add {missing}`."));
+
+    Vec::from_iter(unforce.into_iter().chain(sample)).join(" ")
+}
+
+fn unsampled_attributes<'a>(unknown: &[&'a Obstacle]) -> Vec<&'a str> {
+    let missing = unknown.iter().copied().flat_map(|one| match &one.reach {
         Reach::Unknown(missing) => missing.as_slice(),
         _ => &[],
     });
-    let missing: Vec<&str> = missing
-        .map(String::as_str)
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect();
+    Vec::from_iter(missing.map(String::as_str).collect::<BTreeSet<_>>())
+}
+
+fn how_to_tell(unknown: &[&Obstacle]) -> String {
+    let missing = unsampled_attributes(unknown);
     if missing.is_empty() {
         "too few users are sampled; check again once the flag has traffic".to_owned()
     } else {
         format!(
-            "to measure it, run `featureops impact sample --add {}`",
-            missing.join(",")
+            "to measure it, an operator must add {} to the sampled attributes",
+            missing.join(", ")
         )
     }
 }

@@ -78,7 +78,7 @@ pub async fn decisions(cx: &Context) -> Result<Page> {
                 (decisions::split(cx, decision, &decision.weights_after))
             }
         };
-        row![ui::titled(link, decisions::reason(decision)), ui::state(decision.status().as_str_name()), traffic, cx.time(decision.time)]
+        row![ui::titled(link, decisions::reason(cx, decision)), ui::state(decision.status().as_str_name()), traffic, cx.time(decision.time)]
     });
     let empty = ui::empty(
         "No decisions found",

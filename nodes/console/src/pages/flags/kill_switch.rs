@@ -193,7 +193,9 @@ pub async fn reason(cx: &Context, trip: &v1::Trip) -> Result<Markup> {
     };
 
     Ok(html! {
-        p { (decision.as_ref().map_or_else(|| trip.reason.clone(), decisions::reason)) }
+        p {
+            (decision.as_ref().map_or_else(|| trip.reason.clone(), |decision| decisions::reason(cx, decision)))
+        }
         p {
             (event) " by " (text::author(trip.principal.as_ref())) " " (cx.time(trip.time)) ". "
             @if decision.is_some() {

@@ -115,6 +115,7 @@ async fn of_incident(cx: &Context, incident: &v1::Incident) -> Result<Markup> {
     cx.read_flag_names(vec![&incident.flag]).await?;
 
     let title = format!("Stopped {}", cx.flag_name(&incident.flag));
+    let incident = &crate::pages::incidents::named(cx, incident);
     let finding = wording::leading(&incident.findings).map_or_else(
         || featureops_guard::text::headline(incident),
         wording::finding,

@@ -219,18 +219,22 @@ pub fn build(
     let audiences = super::proposal::audiences(&first, &outcome, request.direction, &variant, now)?;
     if setup.flag.trip.is_some() && intent.action != Action::Kill {
         notes.push(format!(
-            "{key} is killed, and serves \"{}\" until someone resumes it.",
+            "{key} is stopped, and serves \"{}\" until someone resumes it.",
             setup.flag.safe_variant()
         ));
     }
 
+    let mut hints = Vec::new();
     if intent.action == Action::Rollout || intent.notify.is_some() {
-        notes.push(describe::notifications(caller, key));
+        let (note, hint) = describe::notifications(caller, key);
+        notes.push(note);
+        hints.extend((!hint.is_empty()).then(|| hint.to_owned()));
     }
     if steps.is_empty() {
         let state = unchanged_state(request.verb);
         return Ok(AskResponse {
             notes,
+            hints,
             ..answer(&[format!("Nothing to change: {key} {state}.")])
         });
     }
@@ -259,6 +263,7 @@ pub fn build(
             ..AskPlan::default()
         }),
         notes,
+        hints,
         ..AskResponse::default()
     })
 }
@@ -475,7 +480,9 @@ impl Planner<'_> {
         let flag = &self.setup.flag;
         if flag.safe_variant.is_none() {
             let key = &self.intent.flag;
-            let off = flag::off_variant(flag).ok_or_else(|| format!("Which variant of {key} is safe? Set it with `featureops flag set {key} --update --safe VARIANT`."))?;
+            let off = flag::off_variant(flag).ok_or_else(|| {
+                format!("Which variant of {key} is safe? Set its safe variant first.")
+            })?;
             let description = format!("Make \"{off}\" the safe variant");
             let flag = Flag {
                 safe_variant: Some(off.clone()),
@@ -731,10 +738,8 @@ impl Planner<'_> {
 
         self.write_if_changed("Hold the ramp at its current share".to_owned(), flag);
         if self.change_rollout(v1::rollout::State::Running, v1::rollout::State::Paused) {
-            let key = &self.intent.flag;
-            self.notes.push(format!(
-                "Users keep the variant. To take it back, run `featureops rollout cancel {key}`."
-            ));
+            self.notes
+                .push("Users keep the variant. To take it back, cancel the rollout.".to_owned());
         }
 
         if self.steps.is_empty() {
@@ -752,7 +757,7 @@ impl Planner<'_> {
         let key = &self.intent.flag;
         if self.setup.flag.trip.is_some() {
             return Err(format!(
-                "{key} is killed. Say \"resume {key}\" to undo that, or use `featureops flag revert`."
+                "The kill switch or a rollback has stopped {key}. Say \"resume {key}\" to undo that."
             ));
         }
 
@@ -813,7 +818,7 @@ impl Planner<'_> {
         if let Some(later) = self.setup.schedules.iter().find(is_newer) {
             return Err(format!(
                 "The last change to {key} has not happened yet, and is scheduled for {}. To take it back, say \"cancel the scheduled changes to {key}\". \
-                 To restore the version before the present one, use `featureops flag revert`.",
+                 The flag's history can restore the version before the present one.",
                 describe::schedule_text(later).trim_end_matches('.')
             ));
         }

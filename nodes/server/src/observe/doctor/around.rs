@@ -104,11 +104,8 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
                 backup.position, backup.bytes
             )
         }
-        _ if level < levels::NOTED_BACKUPS => {
-            "not recorded below feature level 2 (featureops upgrade plan)".to_owned()
-        }
-        _ => "none recorded (featureops backup create FOLDER --with-history --with-unit-key)"
-            .to_owned(),
+        _ if level < levels::NOTED_BACKUPS => "not recorded below feature level 2".to_owned(),
+        _ => "none recorded".to_owned(),
     };
 
     let old = age_days.is_some_and(|days| days >= BACKUP_DAYS_MAX);
@@ -119,14 +116,18 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
         "run featureops backup create FOLDER --with-history --with-unit-key, and check your scheduled backup job",
     )
     .notable(backup.is_none())
+    .hint_if(backup.is_none(), "featureops backup create FOLDER --with-history --with-unit-key")
+    .hint_if(backup.is_none() && level < levels::NOTED_BACKUPS, "featureops upgrade plan")
 }
 
 fn level_finding(level: u32, level_max: u32) -> Finding {
     let detail = match level_max > level {
-        true => format!("{level}; this build supports {level_max} (featureops upgrade plan)"),
+        true => format!("{level}; this build supports {level_max}"),
         false => level.to_string(),
     };
-    Finding::note("feature level", detail).notable(level_max > level)
+    Finding::note("feature level", detail)
+        .notable(level_max > level)
+        .hint_if(level_max > level, "featureops upgrade plan")
 }
 
 fn reach_finding(members: &[Surveyed]) -> Finding {

@@ -43,9 +43,20 @@ pub(super) fn finding(host: &Host) -> Option<Finding> {
         let detail = match state.records_history() {
             _ if state.feature_level() < LEVEL => return None,
             true => format!("on; {} records lost", lost(state)),
-            false => "off, so later questions cannot be answered; turn it on with 'featureops history set --on', in a cluster with --url".to_owned(),
+            false => "off, so later questions cannot be answered".to_owned(),
         };
         let fault = fault(state, problem(host, state));
-        Some(Finding::advice("event history", fault, detail, "experiments and guardrails go on; see 'featureops history check'"))
+        Some(
+            Finding::advice(
+                "event history",
+                fault,
+                detail,
+                "experiments and guardrails go on; see 'featureops history check'",
+            )
+            .hint_if(
+                !state.records_history(),
+                "turn it on with 'featureops history set --on', in a cluster with --url",
+            ),
+        )
     })
 }
