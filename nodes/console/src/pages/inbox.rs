@@ -207,6 +207,20 @@ async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Markup> {
     Ok(kill_switch::undo_button(&of_flag, &flag, ""))
 }
 
+fn restore_hold(cx: &Context, item: &Item) -> (Markup, Markup) {
+    let steps = html! {
+        p { (ui::prose(&item.detail)) }
+        p {
+            "Repeat the kill switches and cancellations that were made since the backup. Then remove the freeze, which lets overdue schedules run."
+        }
+    };
+    let url = format!("{}#freezes", cx.url(&cx.path));
+    (
+        steps,
+        html! { a.button.primary href=(url) { "Open the freeze" } },
+    )
+}
+
 /// What to decide on, and the buttons that do so. `cx` is that of the item's page.
 async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>> {
     let name = item.name.clone();
@@ -309,15 +323,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
                 html! { a.button.primary href=(cx.url(&cx.path)) { "Open" } },
             )
         }
-        Kind::Freeze if is_restore_hold(item) => (
-            html! {
-                p { (ui::prose(&item.detail)) }
-                p {
-                    "Repeat the kill switches and cancellations that were made since the backup. Then remove the freeze, which lets overdue schedules run."
-                }
-            },
-            html! { a.button.primary href={ (cx.url(&cx.path)) "#freezes" } { "Open the freeze" } },
-        ),
+        Kind::Freeze if is_restore_hold(item) => restore_hold(cx, item),
         Kind::Campaign
         | Kind::Experiment
         | Kind::Schedule
