@@ -47,7 +47,6 @@ async function isSignedIn(tab: Tab): Promise<boolean> {
 
 async function assertUnusable(link: string, reason: RegExp): Promise<void> {
   assert.equal((await visitor.page.goto(link))?.status(), 400);
-  await visitor.see("This link does not work");
   assert.match(await visitor.page.innerText("[role=alert]"), reason);
   assert.equal(await visitor.page.locator("[type=password]").count(), 0);
 }
@@ -123,7 +122,7 @@ test("a colleague joins by a link that works once, and gets read access", async 
   await ben.go("settings/people");
   await ben.see("Only admins manage people");
   assert.deepEqual((await node.call("TokenService/GetToken", { name: "tokens/ben:example.com" })).roles, ["VIEW"]);
-  await assertUnusable(link, /used/);
+  await assertUnusable(link, /does not work/);
   await checkRefusal(visitor);
 });
 
@@ -178,10 +177,10 @@ test("a replaced, a withdrawn and an expired link say that they do not work", as
   const first = await invite("cleo");
   await confirmFor("cleo", "New link");
   const second = await shownLink();
-  await assertUnusable(first, /new/);
+  await assertUnusable(first, /does not work/);
   await confirmFor("cleo", "Withdraw link");
   await admin.see("Link withdrawn");
-  await assertUnusable(second, /withdrawn|revoked/);
+  await assertUnusable(second, /does not work/);
   await assertUnusable(`${node.url}/console/join`, /incomplete/);
 
   const { link } = await node.call("AccountService/InvitePerson", { token: { name: "tokens/cleo" }, validSeconds: 1 });

@@ -178,7 +178,7 @@ test("beside single sign-on, passwords work only while a setting turns them on",
     await node.start(...SINGLE_SIGN_ON, ...settings);
   };
   await tab.page.goto(node.url + invited.link);
-  await tab.see("This link does not work");
+  await tab.see("Passwords are turned off");
 
   await restart("console.passwords=true");
   await tab.page.goto(node.url + invited.link);

@@ -5,7 +5,7 @@ use axum::response::Response;
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
 use maud::{Markup, html};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{new_token_id, token_id};
 use crate::context::Context;
@@ -264,16 +264,13 @@ fn join_form(cx: &Context, options: &v1::SignInOptions, invitation: &str) -> Mar
 }
 
 fn unusable_link(status: &Status) -> Response {
-    // A node that cannot answer says nothing about the link.
-    let title = if status.code() == Code::FailedPrecondition {
-        "This link does not work"
-    } else {
-        "The link could not be checked"
-    };
     let content = html! {
         (ui::error(status))
         p.muted { "If you have set your password already, sign in with it." }
         a.button href="/console/sign-in" { "Sign in" }
     };
-    response::page(Some(status), layout::standalone(title, content))
+    response::page(
+        Some(status),
+        layout::standalone("Invitation to featureops", content),
+    )
 }
