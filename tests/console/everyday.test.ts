@@ -325,7 +325,7 @@ test("the code for Java reads whole numbers as integers", async () => {
   for (const [key, value, getter] of [["page-size", "20", "getIntegerValue"], ["ratio", "20.0", "getDoubleValue"], ["rate", "0.5", "getDoubleValue"]]) {
     node.run(`flag create ${key} --variant only=${value}`);
     await tab.go(`connect?flag=${key}`);
-    await tab.follow("Java");
+    await tab.field("Java").check();
     await tab.see(`${getter}("${key}"`);
   }
 });

@@ -12,7 +12,7 @@ export const PAGES = [
   campaigns campaigns/headline new/campaigns?flag=headline new/campaigns?flag=buy-button design design/variations memory memory/patterns metrics
   new/metrics metrics/purchase changes changes/launch segments segments/staff new/segments environments import layers
   flags/new-checkout/environments environments/copy?env=staging&from=production&flag=new-checkout holdouts/year?metric=purchase
-  experiments/button-text/explore?by=country experiments/dark-test experiments/dark-test/edit connect connect/events
+  experiments/button-text/explore?by=country experiments/dark-test experiments/dark-test/edit connect connect/applications connect/events
   models cluster audit settings settings/people settings/tokens settings/webhooks settings/history sign-in first-admin`.split(/\s+/),
 ];
 

@@ -95,8 +95,9 @@ test("the shop is connected", async () => {
   await createFlag("countdown");
   await admin.go("connect?flag=countdown");
   await admin.see("Waiting for the first evaluation");
-  await admin.see(`FeatureOpsProvider("${cluster.url}"`);
-  await admin.confirm("Create token", { Application: "shop" });
+  await admin.see(`url: "${cluster.url}"`);
+  await admin.fill({ "Application name": "shop" });
+  await admin.press("Create token");
   shopToken = await admin.page.innerText(".secret");
 
   const port = await freePort();
@@ -106,10 +107,8 @@ test("the shop is connected", async () => {
   });
   try {
     await until("the shop", () => fetch(`http://127.0.0.1:${port}/products/grinder`).then((page) => page.ok, () => false));
-    await until("the first evaluation", async () => {
-      await admin.go("connect?flag=countdown");
-      return admin.page.getByText("First evaluation received").count();
-    });
+    await admin.see("shop is connected");
+    await until("the first evaluation", () => admin.page.getByText("First evaluation received").count());
   } finally {
     shop.kill();
   }

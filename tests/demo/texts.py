@@ -126,8 +126,9 @@ def check_scenes(tour: str) -> None:
 
 
 def check_home(text: str) -> None:
-    """It answers its three questions in order, and shows each item once."""
-    assert re.search(r"Needs you .* Running .* Gained and prevented .* Plan for .* a month \(", text), text
+    """It has its cards in order, and shows each item once."""
+    cards = r"Needs you .* Running .* Gained and prevented .* Plan for .* a month \(.* Recent changes .* By "
+    assert re.search(cards, text), text
     assert text.count("wallet-pay serves its safe variant") == text.count("Incident 1: wallet-pay") == 1, text
     assert text.count("POST /payments failed") == text.count("Order rate is up") == 1, text
 
