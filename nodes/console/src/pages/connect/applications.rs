@@ -82,7 +82,6 @@ pub async fn list(cx: &Context) -> Result<Page> {
             "The applications that read flags or sent events in {} in the last 30 days.",
             cx.environment
         ))
-        .actions(html! { a.button.primary href=(cx.url("connect")) { "Connect an app" } })
         .live())
 }
 

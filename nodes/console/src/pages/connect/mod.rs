@@ -94,16 +94,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
         steps(cx, &subject, None, status)
     };
 
-    let actions = html! {
-        a.button href=(cx.url("connect/applications")) { "Connected apps" }
-        a.button href=(cx.url("connect/events")) { "See incoming data" }
-    };
     Ok(Page::new("Connect an app", content)
         .summary(format!(
             "Read flags of {} and send events from your application.",
             cx.environment
-        ))
-        .actions(actions))
+        )))
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
