@@ -94,11 +94,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
         steps(cx, &subject, None, status)
     };
 
-    Ok(Page::new("Connect an app", content)
-        .summary(format!(
-            "Read flags of {} and send events from your application.",
-            cx.environment
-        )))
+    Ok(Page::new("Connect an app", content).summary(format!(
+        "Read flags of {} and send events from your application.",
+        cx.environment
+    )))
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
