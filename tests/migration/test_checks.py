@@ -143,3 +143,14 @@ class Checks(MovingTest):
         listed.write_text("cart\nold-menu\n")
         ended = node.attempt(f"stale scan {code} --strict --upload --flags {listed}")
         self.assertIn("old-menu is archived on the server", ended.stderr)
+
+        retired = [f"retired-{number}" for number in range(33)]
+        for key in retired:
+            name = f"environments/production/flags/{key}"
+            flag = {"name": name, "type": "VALUE_TYPE_BOOLEAN", "variants": {"on": True}}
+            node.call("FlagService/SetFlag", {"flag": flag})
+            node.call("FlagService/ArchiveFlag", {"name": name})
+        listed.write_text("\n".join(["cart", "old-menu", *retired]))
+        ended = node.attempt(f"stale scan {code} --strict --upload --flags {listed}")
+        self.assertEqual(ended.stderr.count("is archived on the server"), 30)
+        self.assertIn("and 4 more that are archived on the server", ended.stderr)

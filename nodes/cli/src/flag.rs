@@ -58,7 +58,7 @@ pub enum FlagCommand {
     /// Archive a flag. It evaluates as not found, and its history is kept.
     Archive {
         key: String,
-        /// In a terminal, do not ask before archiving a flag that is in use. With --everywhere, a script needs it for such a flag.
+        /// In a terminal, do not ask before archiving a flag that is in use. With --all-environments, a script needs it for such a flag.
         #[arg(long, short)]
         yes: bool,
         #[command(flatten)]
@@ -82,12 +82,12 @@ pub enum FlagCommand {
     /// Restore an earlier version of a flag, as a new version.
     Revert {
         key: String,
-        /// The version to return to. Without it, --everywhere restores the flag wherever it is archived.
+        /// The version to return to. Without it, --all-environments restores the flag wherever it is archived.
         #[arg(
             long,
             value_name = "VERSION",
-            required_unless_present = "everywhere",
-            conflicts_with = "everywhere"
+            required_unless_present = "all_environments",
+            conflicts_with = "all_environments"
         )]
         to: Option<u64>,
         #[command(flatten)]
@@ -157,7 +157,7 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
             scope,
             write,
             ..
-        } if scope.everywhere => {
+        } if scope.all_environments => {
             let run = Run {
                 key: &key,
                 edit: Edit::Archive,

@@ -177,7 +177,7 @@ const UNREAD: &[(&[&str], &[&str], Unread)] = &[
         Unread::Because("only 'change comment' adds one to a pending change"),
     ),
     (
-        &["unit erase"],
+        &["unit erase", "flag set", "flag archive", "flag revert"],
         &["--environment"],
         Unread::With("--all-environments"),
     ),

@@ -20,6 +20,7 @@ const SCAN_VALID_DAYS: i64 = 30;
 const KEEP_DAYS: i64 = 90;
 /// How long a new flag may wait for its code to be written.
 const PLANNING_DAYS: i64 = 90;
+const YEAR_DAYS: i64 = 365;
 const SEASONAL_GAP_DAYS: i64 = 21;
 const SWITCH_WORDS: [&str; 8] = [
     "kill",
@@ -354,14 +355,17 @@ impl<'a> Evidence<'a> {
         !flag.running_experiment && !self.is_kept() && is_stale
     }
 
-    /// Whether it has been off, and nothing has evaluated it, for longer than new code takes to be written.
+    /// Whether it has long been off, and no evaluation was counted lately. A flag that may be waiting for its day gets a year.
     fn is_abandoned(&self) -> bool {
         let flag = self.flag;
-        (flag.disabled || flag.serves_false)
-            && flag.flag_type != FlagType::Operational
-            && self.unchanged_days() >= PLANNING_DAYS
-            && !self.evaluated()
-            && !self.seasonal
+        let may_be_waiting =
+            flag.flag_type == FlagType::Operational || flag.hidden_clients || self.seasonal;
+        let days = if may_be_waiting {
+            YEAR_DAYS
+        } else {
+            PLANNING_DAYS
+        };
+        (flag.disabled || flag.serves_false) && !self.evaluated() && self.unchanged_days() >= days
     }
 
     /// What was seen that makes the flag a candidate for removal.

@@ -293,6 +293,43 @@ fn safety_rules_hold_against_a_model_that_approves_everything() {
 }
 
 #[test]
+fn a_flag_that_has_long_been_off_and_unused_is_up_for_review() {
+    let off_for = |days: i64, edit: fn(&mut FlagHistory)| {
+        let mut flag = FlagHistory {
+            created_day: TODAY - days,
+            changed_day: TODAY - days,
+            disabled: true,
+            usage: Vec::new(),
+            ..launched()
+        };
+        edit(&mut flag);
+        assess_with_priors(&FlagFacts::new(flag, None))
+    };
+    let may_be_waiting: [fn(&mut FlagHistory); 2] = [
+        |flag| flag.hidden_clients = true,
+        |flag| flag.flag_type = FlagType::Operational,
+    ];
+
+    let (category, reasons) = off_for(398, |_| {});
+    assert_eq!(category, Category::Review);
+    assert!(
+        reasons.starts_with("Off for everyone for 398 days"),
+        "{reasons}"
+    );
+    assert_eq!(off_for(90, |_| {}).0, Category::Review);
+    assert_eq!(off_for(89, |_| {}).0, Category::Healthy);
+    for edit in may_be_waiting {
+        assert_eq!(off_for(398, edit).0, Category::Review);
+        assert_eq!(off_for(200, edit).0, Category::Healthy);
+    }
+
+    let in_use = off_for(398, |flag| flag.usage = launched().usage);
+    assert_eq!(in_use.0, Category::Healthy);
+    let kept = off_for(398, |flag| flag.kept_day = Some(TODAY - 10));
+    assert_eq!(kept.0, Category::Healthy);
+}
+
+#[test]
 fn kill_switch_names_match_whole_words() {
     for (key, safe) in [
         ("skills-page", true),

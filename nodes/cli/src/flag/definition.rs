@@ -65,7 +65,7 @@ impl Purpose {
     --default off --safe off --rule 'country = \"DE\" -> on' \\
     --rule 'plan in [\"pro\",\"team\"] and age >= 18 -> split on=25%,off=75%'
   featureops flag set checkout --update --disabled
-  featureops flag set checkout --update --everywhere --owner payments --add-tag web
+  featureops flag set checkout --update --all-environments --owner payments --add-tag web
   featureops flag get checkout -o yaml > flag.yaml && featureops flag set checkout --file flag.yaml
 
 Rules: conditions joined by 'and', an arrow, and a variant, a split in percent (or basis points), or a ramp:
@@ -163,9 +163,9 @@ pub struct Fields {
 
 /// The labels that the options name. What a flag serves belongs to one environment.
 fn labels(args: &SetArgs) -> Result<Labels, Failure> {
-    let allowed = "--everywhere changes only labels: --display-name, --description, --owner, --purpose, --tag, --add-tag and --remove-tag";
+    let allowed = "--all-environments changes only labels: --display-name, --description, --owner, --purpose, --tag, --add-tag and --remove-tag";
     if !args.update {
-        return Err(Failure::usage("--everywhere needs --update").note(allowed));
+        return Err(Failure::usage("--all-environments needs --update").note(allowed));
     }
     let (values, paths) = definition(args, String::new())?;
     let tags = args.items.only_tags();
@@ -182,7 +182,7 @@ fn labels(args: &SetArgs) -> Result<Labels, Failure> {
 }
 
 pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
-    if args.scope.everywhere {
+    if args.scope.all_environments {
         let run = Run {
             key: &args.key,
             edit: Edit::Labels(Box::new(labels(&args)?)),

@@ -1,4 +1,4 @@
-//! `--everywhere`: archives, restores or labels a flag in every environment.
+//! `--all-environments`: archives, restores or labels a flag in every environment.
 
 use clap::Args;
 use featureops_api::internal::unary;
@@ -21,9 +21,9 @@ pub struct EverywhereArgs {
     /// Do it in every environment that has the flag, and ask for approval where that is needed. If one refuses, the others
     /// still change, and the exit code is 4.
     #[arg(long, conflicts_with = "etag")]
-    pub everywhere: bool,
+    pub all_environments: bool,
     /// Why, for each environment's history and approvers.
-    #[arg(long, requires = "everywhere")]
+    #[arg(long, requires = "all_environments")]
     reason: Option<String>,
 }
 
@@ -80,7 +80,7 @@ impl Node for Calls {
     }
 }
 
-/// One run of a command with `--everywhere`.
+/// One run of a command with `--all-environments`.
 pub struct Run<'a> {
     pub key: &'a str,
     pub edit: Edit,

@@ -5,6 +5,7 @@ mod any_node;
 mod audit_filters;
 mod automation;
 mod changes;
+mod environments;
 mod generated;
 mod grants;
 mod groups;

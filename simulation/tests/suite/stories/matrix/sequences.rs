@@ -17,9 +17,11 @@ use super::world::{Actor, World};
 
 const STEPS: usize = 8;
 /// These would leave the later steps without the colleague, the rights or the resources that they need.
-const LEFT_OUT: [&str; 5] = [
+const LEFT_OUT: [&str; 7] = [
     "require-approval",
     "delete-staging",
+    "archive-everywhere",
+    "promote-overrides",
     "create",
     "delete-segment",
     "on-with-another",

@@ -121,9 +121,15 @@ pub fn other_users(record: &Record) -> Vec<Finding> {
                         && variant == record.after.users()[user.number].variant
                 });
         let is_named = operation.flags.contains(&flag) && operation.users.include(user);
-        record.answer.is_done
+        is_done_for(record, flag)
             && (is_forced || (is_named && !(has_audience && is_kept(record, user))))
     })
+}
+
+/// Whether the operation may have taken effect on this flag or field.
+fn is_done_for(record: &Record, path: &str) -> bool {
+    record.answer.is_done
+        || record.step.operation.is_for_all_environments() && path.starts_with("staging/")
 }
 
 pub fn other_fields(record: &Record) -> Vec<Finding> {
@@ -136,7 +142,7 @@ pub fn other_fields(record: &Record) -> Vec<Finding> {
         record.before.has_active_campaign() && !record.after.has_active_campaign();
     changed(&record.before, &record.after, |path| {
         let is_returned = has_campaign_stopped && path == "flags/cart/autonomy/growth";
-        record.answer.is_done && (operation.names_field(path) || is_returned)
+        is_done_for(record, path) && (operation.names_field(path) || is_returned)
     })
 }
 

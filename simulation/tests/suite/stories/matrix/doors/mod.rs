@@ -167,6 +167,12 @@ impl Door {
         };
         match self {
             Self::Command => true,
+            // These belong to one environment.
+            Self::Request | Self::LaterChange | Self::Schedule
+                if operation.is_for_all_environments() || command.contains("--to staging") =>
+            {
+                false
+            }
             Self::Request => is_one_of(&REQUESTED),
             Self::LaterChange => is_one_of(&REQUESTED[..SCHEDULED]),
             Self::Schedule => command.starts_with(UPDATE) && !command.contains("--put-variant"),

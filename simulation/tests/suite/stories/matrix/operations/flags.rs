@@ -40,6 +40,8 @@ const WHOLE_FLAG: &[&str] = &[
 
 const REVERT: &str = "flag revert cart --to {version}";
 const SETTINGS: &str = "flags/cart/settings";
+/// The form has listed staging before, and the person has not left it ticked.
+const ONLY_HERE: (&str, &str) = ("shown", "staging/");
 const REVIEW_AND_SAVE: &[&str] = &["review", "save"];
 
 fn is_on(view: &View) -> bool {
@@ -257,8 +259,13 @@ pub static ALL: &[Operation] = &[
     operation("owner", "flag set cart --update --owner web")
         .home("numbers")
         .sets("flags/cart/owner", "\"web\"")
-        .form(SETTINGS, &[("owner", "web")], REVIEW_AND_SAVE)
+        .form(SETTINGS, &[("owner", "web"), ONLY_HERE], REVIEW_AND_SAVE)
         .file(|file| cart(file)["owner"] = "web".into()),
+    operation("owner-everywhere", "flag set cart --update --all-environments --owner web")
+        .reach(UnderWay)
+        .when(|view| !view.cart().archived)
+        .fields(&["staging/cart/owner"]).sets("flags/cart/owner", "\"web\"")
+        .form(SETTINGS, &[("owner", "web")], REVIEW_AND_SAVE),
     operation("description", "flag set cart --update --description Basket")
         .reach(Home)
         .sets("flags/cart/description", "\"Basket\""),
@@ -266,7 +273,7 @@ pub static ALL: &[Operation] = &[
         .reach(Home)
         .when(|view| view.cart().tags == ["web"])
         .sets("flags/cart/tags/\"mobile\"", "listed")
-        .form(SETTINGS, &[("tags", "web, mobile")], REVIEW_AND_SAVE)
+        .form(SETTINGS, &[("tags", "web, mobile"), ONLY_HERE], REVIEW_AND_SAVE)
         .file(|file| prepend(&mut cart(file)["tags"], "mobile")),
     operation("other-tag", "flag set cart --update {tags} --tag shop")
         .reach(Home)
@@ -309,8 +316,14 @@ pub static ALL: &[Operation] = &[
         .fields(&["guards/cart"]).sets("flags/cart/archived", "true")
         .undo(REVERT)
         .say("archive cart")
-        .form(SETTINGS, &[], &["archive"])
+        .form("bulk/flags?do=archive&flag=cart", &[("in=staging", "")], &["save"])
         .file(|file| drop(file["flags"].as_object_mut().unwrap().remove("cart"))),
+    operation("archive-everywhere", "flag archive cart --all-environments --yes {reason}")
+        .when(|view| !view.cart().archived)
+        .users(All)
+        .of_flags(&["cart", "staging/cart"])
+        .fields(&["guards/cart", "staging/cart/archived"]).sets("flags/cart/archived", "true")
+        .undo("flag revert cart --all-environments"),
     operation("revert", "flag revert cart --to 1")
         .users(All)
         .fields(WHOLE_FLAG)
@@ -319,6 +332,12 @@ pub static ALL: &[Operation] = &[
         .users(All)
         .fields(WHOLE_FLAG)
         .undo_if(|view| !view.cart().archived, REVERT),
+    operation("promote-overrides", "environment promote --from production --to staging --flag cart --with-overrides")
+        .reach(Home)
+        .users(All)
+        .of_flags(&["staging/cart"])
+        .fields(&["staging/cart/"]),
+    operation("start-environment", "environment set preview --copy-flags-from production").reach(UnderWay),
     operation("import", "flag import <flagd> --overwrite")
         .users(All)
         .fields(&[

@@ -203,6 +203,11 @@ impl Operation {
         (self.is_undoable)(view).then_some(inverse)
     }
 
+    /// Whether it may take effect in staging although production refuses it, or waits for approval.
+    pub fn is_for_all_environments(&self) -> bool {
+        self.command.contains("--all-environments") && self.command.starts_with("flag ")
+    }
+
     pub fn names_field(&self, path: &str) -> bool {
         let is_set = self.sets.is_some_and(|(field, _)| field == path);
         is_set
