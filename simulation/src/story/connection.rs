@@ -28,6 +28,12 @@ impl Connection {
         self.clock.unix_ms()
     }
 
+    /// The channel, without the caller's token, for a method that streams.
+    #[doc(hidden)]
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     /// Calls the gRPC method that takes this message.
     pub async fn call<R: Rpc + Default>(&self, message: R) -> Result<R::Response, Status> {
         let mut request = tonic::Request::new(message);

@@ -21,6 +21,8 @@ const READS: &[&str] = &[
 ];
 /// A replacing load is identified by its own id. Its beginning changes nothing, and so serves as the dry run.
 const REPLACING: &[&str] = &["BeginReplacement", "CommitReplacement"];
+/// Only the console calls these. A session's secret cannot be shown twice, and signing out again changes nothing.
+const SESSIONS: &[&str] = &["SignIn", "SignOut"];
 
 #[test]
 fn every_mutating_request_has_an_id_and_a_dry_run() {
@@ -46,7 +48,8 @@ fn every_mutating_request_has_an_id_and_a_dry_run() {
 
     let methods = services
         .flat_map(|service| &service.method)
-        .filter(|method| !REPLACING.contains(&method.name()));
+        .filter(|method| !REPLACING.contains(&method.name()))
+.filter(|method| !SESSIONS.contains(&method.name()));
     let reads =
         |method: &&MethodDescriptorProto| READS.iter().any(|verb| method.name().starts_with(verb));
     let mut seen = 0;

@@ -1,5 +1,6 @@
 //! Stories: a real node and the command line, in this process on a controlled clock.
 
+mod accounts;
 mod advice;
 mod any_node;
 mod audit_filters;

@@ -3,6 +3,7 @@
 //!
 //! `UPDATE_GOLDEN=1` writes files that are missing; it never changes one that is there.
 
+mod accounts;
 mod campaigns;
 mod connectors;
 mod covariates;

@@ -42,11 +42,12 @@ const EXEMPT: [(&str, &[&str]); 8] = [
         ],
     ),
     (
-        "They change who may act, and no flag. `grants.rs` generates them",
+        "They change who may act, and no flag. `grants.rs` and `accounts/` cover them",
         &[
             "token ",
             "team delete",
             "TokenService/",
+            "AccountService/",
             "TeamService/DeleteTeam",
         ],
     ),
