@@ -33,6 +33,7 @@ const SCOPES: [(Scope, &[&str]); 4] = [
         Scope::Shared,
         &[
             "token create",
+            "token invite",
             "history set",
             "history check",
             "audit list",
@@ -384,10 +385,11 @@ impl Given {
 
     fn warn_of_scope(&self, environment: &str) {
         let path = &self.path;
+        let creates_token = path == "token create" || path == "token invite" && self.has("--role");
         let warning = match self.scope() {
             Scope::One => return,
             Scope::None => format!("--environment has no effect, because '{path}' reads none"),
-            Scope::Shared if path == "token create" => match self.typed.get("--in") {
+            Scope::Shared if creates_token => match self.typed.get("--in") {
                 Some(named) if named.iter().any(|id| id == environment) => return,
                 Some(_) => format!(
                     "--in decides where the token is valid, so it is not valid in {environment}"

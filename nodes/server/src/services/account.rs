@@ -45,7 +45,7 @@ struct Checked {
 }
 
 fn sign_in_failed() -> Status {
-    let message = "The email address or the password is wrong.";
+    let message = "The name or the password is wrong.";
     refusal::unauthenticated("SIGN_IN_FAILED", message.to_owned())
 }
 
@@ -71,9 +71,9 @@ fn console_call<T>(request: &Request<T>) -> Result<ConsoleCall, Status> {
     })
 }
 
-/// A token's id cannot hold `@`, so an address is stored with a colon.
+/// A token's id can hold neither `@` nor `+`.
 fn person_id(typed: &str) -> String {
-    typed.trim().replace('@', ":")
+    typed.trim().replace('@', ":").replace('+', "-")
 }
 
 fn logged(made: &secret::Made) -> Option<change::Secret> {
