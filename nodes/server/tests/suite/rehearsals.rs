@@ -49,7 +49,7 @@ fn every_mutating_request_has_an_id_and_a_dry_run() {
     let methods = services
         .flat_map(|service| &service.method)
         .filter(|method| !REPLACING.contains(&method.name()))
-.filter(|method| !SESSIONS.contains(&method.name()));
+        .filter(|method| !SESSIONS.contains(&method.name()));
     let reads =
         |method: &&MethodDescriptorProto| READS.iter().any(|verb| method.name().starts_with(verb));
     let mut seen = 0;

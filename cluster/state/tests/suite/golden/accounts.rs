@@ -49,7 +49,10 @@ fn accounts_read_and_write_their_golden_bytes() {
 
     for (name, change) in [
         ("invite", Change::Invite(invite)),
-        ("cancel", Change::CancelInvitation(change::CancelInvitation {})),
+        (
+            "cancel",
+            Change::CancelInvitation(change::CancelInvitation {}),
+        ),
         ("accept", Change::AcceptInvitation(accept)),
         ("sign_in", Change::SignIn(sign_in)),
         ("first", Change::CreateFirst(first)),

@@ -40,9 +40,14 @@ fn a_guesser_waits_and_the_person_does_not() {
         // The right password is no exception, and what the client adds to the header does not make it another.
         let disguised = Browser::remote(story, "198.51.100.7, 192.0.2.1");
         for _ in 0..50 {
-            assert_eq!(reason(disguised.sign_in(ADA, PASSWORD)), "TOO_MANY_REQUESTS");
+            assert_eq!(
+                reason(disguised.sign_in(ADA, PASSWORD)),
+                "TOO_MANY_REQUESTS"
+            );
         }
-        Browser::remote(story, "192.0.2.2").sign_in(ADA, PASSWORD).unwrap();
+        Browser::remote(story, "192.0.2.2")
+            .sign_in(ADA, PASSWORD)
+            .unwrap();
 
         story.wait(MINUTE);
         guesser.sign_in(ADA, PASSWORD).unwrap();
@@ -57,7 +62,9 @@ fn guesses_from_many_addresses_share_a_limit_that_spares_a_known_one() {
         let guess = |host: u32| {
             reason(Browser::remote(story, &format!("192.0.2.{host}")).sign_in(ADA, GUESS))
         };
-        let checked = (1..40).map(guess).filter(|reason| reason == "SIGN_IN_FAILED");
+        let checked = (1..40)
+            .map(guess)
+            .filter(|reason| reason == "SIGN_IN_FAILED");
         assert_eq!(checked.count(), 20);
 
         home.sign_in(ADA, PASSWORD).unwrap();

@@ -24,10 +24,15 @@ fn only_a_local_visitor_creates_the_first_admin_and_is_then_signed_in() {
         let local = Browser::local(story);
         assert!(local.options("").unwrap().may_create_first_account);
         assert_eq!(reason(local.create_first(ADA, "short")), "INVALID_ARGUMENT");
-        assert_eq!(reason(local.create_first("a/b", PASSWORD)), "INVALID_ARGUMENT");
+        assert_eq!(
+            reason(local.create_first("a/b", PASSWORD)),
+            "INVALID_ARGUMENT"
+        );
         let session = local.create_first(" Ada@Example.com", PASSWORD).unwrap();
         assert_eq!(local.person(&session).as_deref(), Some(ADAS_ID));
-        local.call(&session, v1::ListTokensRequest::default()).unwrap();
+        local
+            .call(&session, v1::ListTokensRequest::default())
+            .unwrap();
 
         assert_ne!(story.operator().attempt("flag list").exit_code, 0);
         assert!(!local.options("").unwrap().may_create_first_account);
@@ -44,7 +49,11 @@ fn of_two_first_accounts_or_two_uses_of_a_link_at_once_one_counts() {
         let race = |requests: [v1::SignInRequest; 2], refusal: &str| {
             let [one, other] = requests.map(|request| browser.send("", request));
             let (one, other) = story.block_on(async { tokio::join!(one, other) });
-            let (won, lost) = if one.is_ok() { (one, other) } else { (other, one) };
+            let (won, lost) = if one.is_ok() {
+                (one, other)
+            } else {
+                (other, one)
+            };
             assert_eq!(reason(lost), refusal);
             won.unwrap().session
         };
@@ -52,7 +61,10 @@ fn of_two_first_accounts_or_two_uses_of_a_link_at_once_one_counts() {
         let passwords = [PASSWORD, NEW_PASSWORD];
         let firsts = passwords.map(|password| first_request(ADA, password));
         let session = race(firsts, "FIRST_ACCOUNT_REFUSED");
-        let link = browser.call(&session, invitation_for(ADAS_ID)).unwrap().link;
+        let link = browser
+            .call(&session, invitation_for(ADAS_ID))
+            .unwrap()
+            .link;
         let joins = passwords.map(|password| join_request(&link, password));
         race(joins, "INVITATION_INVALID");
 
@@ -70,12 +82,18 @@ fn a_link_works_once() {
 
         // Neither a look at the link nor a weak password uses it up.
         let options = browser.options(&link).unwrap();
-        assert_eq!((options.invited.as_str(), options.is_reset), (ADAS_ID, false));
+        assert_eq!(
+            (options.invited.as_str(), options.is_reset),
+            (ADAS_ID, false)
+        );
         assert_eq!(reason(browser.join(&link, ADA)), "INVALID_ARGUMENT");
         let session = browser.join(&link, PASSWORD).unwrap();
 
         assert_eq!(reason(browser.options(&link)), "INVITATION_INVALID");
-        assert_eq!(reason(browser.join(&link, NEW_PASSWORD)), "INVITATION_INVALID");
+        assert_eq!(
+            reason(browser.join(&link, NEW_PASSWORD)),
+            "INVITATION_INVALID"
+        );
         assert_eq!(browser.person(&session).as_deref(), Some(ADAS_ID));
         browser.sign_in(ADA, PASSWORD).unwrap();
     });
@@ -177,12 +195,17 @@ fn single_sign_on_turns_passwords_off_unless_a_setting_turns_them_on() {
         assert_no_passwords(story, Passwords::Off, "turned off");
     });
 
-    with_provider.console.set_oidc_option("console.passwords", "true");
+    with_provider
+        .console
+        .set_oidc_option("console.passwords", "true");
     Story::play_on(with_provider, 1, |story| {
         let root = story.operator().invite("root", "--role admin");
         let browser = Browser::local(story);
         let link = invite(&root, &format!("{ADA} --role view"));
-        assert!(link.starts_with("https://flags.example/console/join?"), "{link}");
+        assert!(
+            link.starts_with("https://flags.example/console/join?"),
+            "{link}"
+        );
         browser.join(&link, PASSWORD).unwrap();
         browser.sign_in(ADA, PASSWORD).unwrap();
     });

@@ -16,16 +16,28 @@ use crate::stories::assert_says;
 fn the_api_takes_neither_a_session_nor_a_password_nor_a_link() {
     Story::play_on(config(), 1, |story| {
         let operator = story.operator();
-        assert_eq!(reason(operator.call(first_request(ADA, PASSWORD))), "CONSOLE_ONLY");
+        assert_eq!(
+            reason(operator.call(first_request(ADA, PASSWORD))),
+            "CONSOLE_ONLY"
+        );
         let root = operator.invite("root", "--role admin");
         let browser = Browser::local(story);
         let link = invite(&root, &format!("{ADA} --role admin"));
         let session = browser.join(&link, PASSWORD).unwrap();
         let open_link = secret_of(&invite(&root, "ben --role admin"));
 
-        assert_eq!(reason(operator.call(sign_in_request(ADA, PASSWORD))), "TOKEN_MISSING");
-        assert_eq!(reason(root.call(sign_in_request(ADA, PASSWORD))), "CONSOLE_ONLY");
-        assert_eq!(reason(root.call(v1::GetSignInOptionsRequest::default())), "CONSOLE_ONLY");
+        assert_eq!(
+            reason(operator.call(sign_in_request(ADA, PASSWORD))),
+            "TOKEN_MISSING"
+        );
+        assert_eq!(
+            reason(root.call(sign_in_request(ADA, PASSWORD))),
+            "CONSOLE_ONLY"
+        );
+        assert_eq!(
+            reason(root.call(v1::GetSignInOptionsRequest::default())),
+            "CONSOLE_ONLY"
+        );
         let sign_out = v1::SignOutRequest {
             session: session.clone(),
         };
@@ -39,7 +51,11 @@ fn the_api_takes_neither_a_session_nor_a_password_nor_a_link() {
                 .header("content-type", "application/json")
                 .header(header, credential)
                 .header("referer", "http://127.0.0.1:7400/console/");
-            let body = if path.starts_with("/ofrep") { r#"{"context":{}}"# } else { "{}" };
+            let body = if path.starts_with("/ofrep") {
+                r#"{"context":{}}"#
+            } else {
+                "{}"
+            };
             let response = story.block_on(connection.http(request.body(body.into()).unwrap()));
             response.status().as_u16()
         };
@@ -74,7 +90,9 @@ fn no_answer_and_no_relay_gets_a_hash_and_the_state_has_no_secret() {
             ..Default::default()
         });
         let bearer = format!("Bearer {}", root.secret().unwrap());
-        request.metadata_mut().insert("authorization", bearer.parse().unwrap());
+        request
+            .metadata_mut()
+            .insert("authorization", bearer.parse().unwrap());
         let update = story.block_on(async {
             let mut relay = RelayServiceClient::new(root.connection().channel());
             let mut updates = relay.watch_rules(request).await.unwrap().into_inner();
@@ -82,9 +100,15 @@ fn no_answer_and_no_relay_gets_a_hash_and_the_state_has_no_secret() {
         });
         assert_eq!(update.rules.as_ref().unwrap().callers.len(), 3);
 
-        let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+        let has =
+            |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
         let state = story.host().replica.read(|state| state.encode());
-        let answers = [tokens.encode_to_vec(), audit.encode_to_vec(), update.encode_to_vec()].concat();
+        let answers = [
+            tokens.encode_to_vec(),
+            audit.encode_to_vec(),
+            update.encode_to_vec(),
+        ]
+        .concat();
         let hashes = [&session, &link].map(|text| secret::hash(text));
         for hash in [b"$argon2id$".as_slice(), &hashes[0], &hashes[1]] {
             assert!(has(&state, hash) && !has(&answers, hash));
@@ -112,7 +136,10 @@ fn only_an_unlimited_admin_invites_and_only_people_are_invited() {
                 assert_says(&refused.stderr, &format!("token '{name}'"));
             }
         }
-        assert_eq!(reason(browser.call(&session, invitation_for("root"))), "ROLE_MISSING");
+        assert_eq!(
+            reason(browser.call(&session, invitation_for("root"))),
+            "ROLE_MISSING"
+        );
         assert!(browser.person(&session).is_some());
         assert_says(&root.run("audit list --action request"), ADAS_ID);
 
@@ -121,7 +148,10 @@ fn only_an_unlimited_admin_invites_and_only_people_are_invited() {
             let refused = root.attempt(&format!("token invite {arguments}"));
             assert_says(&refused.stderr, "only people get a password");
         }
-        assert_says(&root.attempt("token invite nobody").stderr, "no such person");
+        assert_says(
+            &root.attempt("token invite nobody").stderr,
+            "no such person",
+        );
         let taken = root.attempt(&format!("token invite {ADA} --role admin"));
         assert_says(&taken.stderr, "there is such a token");
     });

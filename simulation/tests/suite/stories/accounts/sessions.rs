@@ -74,7 +74,10 @@ fn a_link_for_oneself_changes_nothing_until_it_is_used() {
     Story::play_on(config(), 1, |story| {
         let browser = Browser::local(story);
         let session = browser.create_first(ADA, PASSWORD).unwrap();
-        let link = browser.call(&session, invitation_for(ADAS_ID)).unwrap().link;
+        let link = browser
+            .call(&session, invitation_for(ADAS_ID))
+            .unwrap()
+            .link;
         assert!(browser.person(&session).is_some());
         browser.sign_in(ADA, PASSWORD).unwrap();
 
@@ -97,7 +100,10 @@ fn a_session_outlasts_a_restart_and_ends_after_twelve_hours() {
         story.skip(3 * MINUTE);
         assert_eq!(browser.person(&session), None);
         let token = root.json(&format!("token get {ADA}"));
-        assert!(token["lastUseTime"].as_str().unwrap().contains("T11:5"), "{token}");
+        assert!(
+            token["lastUseTime"].as_str().unwrap().contains("T11:5"),
+            "{token}"
+        );
         browser.sign_in(ADA, PASSWORD).unwrap();
     });
 }
@@ -120,9 +126,14 @@ fn an_admin_signs_in_after_a_long_outage_to_confirm_the_time() {
 fn a_further_session_ends_the_oldest() {
     play(|_, root, browser| {
         let oldest = add_ada(root, browser);
-        let later = Vec::from_iter((0..MAX_SESSIONS).map(|_| browser.sign_in(ADA, PASSWORD).unwrap()));
+        let later =
+            Vec::from_iter((0..MAX_SESSIONS).map(|_| browser.sign_in(ADA, PASSWORD).unwrap()));
         assert_eq!(browser.person(&oldest), None);
-        assert!(later.iter().all(|session| browser.person(session).is_some()));
+        assert!(
+            later
+                .iter()
+                .all(|session| browser.person(session).is_some())
+        );
     });
 }
 
@@ -156,7 +167,10 @@ fn a_restore_keeps_passwords_and_ends_sessions_and_links() {
         let link = invite(&root, "ben --role admin");
         let folder = tempfile::tempdir().unwrap();
         let backup = folder.path().join("backup");
-        root.run(&format!("backup create '{}' --with-unit-key", backup.display()));
+        root.run(&format!(
+            "backup create '{}' --with-unit-key",
+            backup.display()
+        ));
 
         browser.sign_out(&session);
         browser.join(&link, NEW_PASSWORD).unwrap();
@@ -167,9 +181,14 @@ fn a_restore_keeps_passwords_and_ends_sessions_and_links() {
         let browser = Browser::local(story);
         assert_eq!(browser.person(&session), None);
         assert_eq!(reason(browser.join(&link, PASSWORD)), "INVITATION_INVALID");
-        assert_eq!(reason(browser.sign_in("ben", NEW_PASSWORD)), "SIGN_IN_FAILED");
+        assert_eq!(
+            reason(browser.sign_in("ben", NEW_PASSWORD)),
+            "SIGN_IN_FAILED"
+        );
         let renewed = browser.sign_in(ADA, PASSWORD).unwrap();
-        browser.call(&renewed, v1::ListEnvironmentsRequest::default()).unwrap();
+        browser
+            .call(&renewed, v1::ListEnvironmentsRequest::default())
+            .unwrap();
     });
 }
 
@@ -178,7 +197,10 @@ fn a_node_with_passwords_off_knows_no_session() {
     play(|story, root, browser| {
         let session = add_ada(root, browser);
         let mut headers = axum::http::HeaderMap::new();
-        headers.insert("authorization", format!("Bearer {session}").parse().unwrap());
+        headers.insert(
+            "authorization",
+            format!("Bearer {session}").parse().unwrap(),
+        );
         let uri = "/featureops.v1.OverviewService/GetCaller".parse().unwrap();
         let now = Now {
             log_ms: story.now_ms(),
