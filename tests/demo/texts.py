@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+from demo.words import Rules
 from harness import BINARY, RUN_VARIABLES, Client, free_address
 from manual.check import reference, unknown_words
 
@@ -30,14 +31,8 @@ FAULTS = {
     "an enum's name": r"(?i)unspecified",
     "seven digits or more": r"(?<![\w.:/+-])(?=(?:0\.0*)?[1-9](?:\.?\d){6})\d+\.\d+(?![\w.])",
 }
-# A page may show these only in a disclosure about the method, or in code to copy.
-JARGON = {
-    "a term of the method": r"(?i)gross harm|\bqini\b|log.odds|\bregret\b|log loss|\bbrier\b|e-value|\bsnips\b",
-    "a level's code": r"\bA[0-5]\b",
-    "a resource path": r"\benvironments/",
-    "a command-line option": r"(?<![\w-])(?:--[a-z]{2}|-o json)",
-    "a generated variant's key": r"\b[a-z]+-(?=[a-f]*\d)[0-9a-f]{6}\b",
-}
+# The keys of the other metrics with a display name are also ordinary words, such as "order".
+NAMED_METRICS = ["order-value"]
 JOURNEYS = ["node", "--test", "--test-reporter=spec", "target/console/out/journeys.test.js"]
 PAGES_OF_ONE_SHAPE = 3
 # The demo's earlier releases have a hundred flags that are alike.
@@ -58,15 +53,6 @@ def faults(text: str, words: set[str]) -> Iterator[str]:
     for command in re.findall(r"(?:['`]|(?<!\nResult): +|run )featureops ([a-z][^\n'`]*)", text):
         if command.split()[0] != "help" and any(unknown_words(command.split()[:2], known)):
             yield f"an unknown command: {command!r}"
-
-
-def jargon(page: str) -> Iterator[str]:
-    # Scanning code is the one job that needs a terminal, so its command is there to be copied.
-    allowed = r'<details class="[^"]*method.*?</details>|<code class="chip">featureops stale [^<]*</code>'
-    plain = text_of(re.sub(allowed, " ", page, flags=re.DOTALL))
-    for what, pattern in JARGON.items():
-        for found in re.finditer(pattern, plain):
-            yield f"{what}: {plain[max(0, found.start() - 50) : found.end() + 30]!r}"
 
 
 def text_of(page: str) -> str:
@@ -115,14 +101,14 @@ def console_pages(address: str) -> Iterator[tuple[str, str]]:
             yield path, page
 
 
-def check_scenes(tour: str) -> None:
+def check_scenes(tour: str, rules: Rules) -> None:
     scenes = re.split(r"\n(?=.*\n=+\n)", tour.partition("\nThe tour took")[0])[1:]
     assert len(scenes) == 11
     for scene in scenes:
         rows = sum(1 + len(line) // SCREEN_COLUMNS for line in scene.splitlines())
         assert rows <= SCENE_ROWS, f"a scene takes {rows} rows: {scene}"
         assert "\n$ featureops " in scene and "\nResult: " in scene, f"a scene lacks its command or result: {scene}"
-        assert not re.search(JARGON["a term of the method"], scene), scene
+        assert not rules.pattern("a term of the method").search(scene), scene
 
 
 def check_home(text: str) -> None:
@@ -136,8 +122,9 @@ def check_home(text: str) -> None:
 def main() -> None:
     planted = "25 basis points, Unspecified, 0.1234567, a conver…, run 'featureops campaign show'"
     assert len(list(faults(planted, {"conversion"}))) == 5
-    planted = '<p>Regret, A4, environments/x, --cap, urgency-b82658</p><details class="method">Qini</details>'
-    assert len(list(jargon(planted))) == 5
+    rules = Rules(NAMED_METRICS)
+    planted = '<p>Regret, A4, environments/x, urgency-b82658</p><details class="method">Qini, --cap</details>'
+    assert len(list(rules.faults(planted))) == 5
     address = free_address()
     command = [BINARY, "demo", "--headless", "--assert", "--keep", "--port", address.rpartition(":")[2]]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
@@ -154,13 +141,17 @@ def main() -> None:
             demo.terminate()
     print(f"read {len(commands)} outputs of commands and {len(pages)} pages")
     assert len(commands) > 100 and len(pages) > 50
-    check_scenes(tour)
+    check_scenes(tour, rules)
     check_home(text_of(pages["/console/"]))
     texts = {"demo": tour} | commands | {path: text_of(page) for path, page in pages.items()}
     words = {word.lower() for text in texts.values() for word in re.findall(r"\b[A-Za-z]+\b(?!…|\.\.\.)", text)}
 
     found = [f"{source}: {fault}" for source, text in texts.items() for fault in faults(text, words)]
-    found += [f"{path}: {fault}" for path, page in pages.items() for fault in jargon(page)]
+    # The pages of metrics show their keys, which applications send.
+    without_metrics = Rules([])
+    for path, page in pages.items():
+        shows_keys = re.match("/console/(?:metrics|connect|new/metrics)", path)
+        found += [f"{path}: {fault}" for fault in (without_metrics if shows_keys else rules).faults(page)]
     if journeys.returncode:
         found.append("a journey failed; see above")
     sys.exit("\n".join(found) or None)

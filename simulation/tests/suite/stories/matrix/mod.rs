@@ -11,6 +11,7 @@ pub mod doors;
 mod operations;
 mod planted;
 mod report;
+mod sentences;
 mod sequences;
 mod situations;
 mod step;

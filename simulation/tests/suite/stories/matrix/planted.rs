@@ -232,6 +232,15 @@ const PLANTS: [Plant; CHECKS.len()] = {
                 answers.ask = answers.ask.replace("shipped on", "shipped off");
             }),
         ),
+        plant(
+            super::sentences::CHECK,
+            "new",
+            "on",
+            Observed(|record| {
+                let refusal = "<p>Choose the variant with --variant.</p>";
+                record.answer.pages.push(refusal.to_owned());
+            }),
+        ),
     ]
 };
 

@@ -101,6 +101,11 @@ pub struct World<'a> {
 
 impl<'a> World<'a> {
     pub fn prepare(story: &'a Story, situation: &Situation, actor: Actor) -> Self {
+        Self::prepare_after(story, &[], situation, actor)
+    }
+
+    /// `first` are commands that run before those of the situation.
+    pub fn prepare_after(story: &'a Story, first: &[&str], situation: &Situation, actor: Actor) -> Self {
         let colleague = story.operator().invite("colleague", "--role admin");
         let world = Self {
             story,
@@ -115,7 +120,7 @@ impl<'a> World<'a> {
             transcript: RefCell::default(),
         };
 
-        for line in COMMON {
+        for line in COMMON.iter().chain(first) {
             world.colleague.run(line);
         }
         world.send_first_events();

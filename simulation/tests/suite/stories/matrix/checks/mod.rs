@@ -7,6 +7,7 @@ mod exceptions;
 mod rules;
 mod standing;
 
+use super::sentences;
 use super::step::Record;
 
 /// A broken promise.
@@ -32,7 +33,7 @@ const fn check(name: &'static str, run: fn(&Record) -> Vec<Finding>) -> Check {
     Check { name, run }
 }
 
-pub const CHECKS: [Check; 21] = [
+pub const CHECKS: [Check; 22] = [
     check("other users keep their variant", edits::other_users),
     check("other fields keep their value", edits::other_fields),
     check("the write takes effect", edits::effect),
@@ -60,6 +61,7 @@ pub const CHECKS: [Check; 21] = [
     check("a stated share is the real one", answers::stated_shares),
     check("a filter lists its label", answers::filtered_lists),
     check("all places agree on an experiment", answers::experiments),
+ check(sentences::CHECK, |record| sentences::faults(&record.answer.pages)),
 ];
 
 /// What the step has broken, apart from the exceptions, each with the name of its check.

@@ -30,15 +30,15 @@ pub struct Browser<'a> {
     cookies: BTreeMap<String, String>,
 }
 
-struct Tag<'h> {
-    name: &'h str,
+pub struct Tag<'h> {
+    pub name: &'h str,
     attributes: &'h str,
     /// Up to the next tag.
-    text: &'h str,
+    pub text: &'h str,
 }
 
 impl Tag<'_> {
-    fn get(&self, attribute: &str) -> Option<String> {
+    pub fn get(&self, attribute: &str) -> Option<String> {
         let (_, rest) = self.attributes.split_once(&format!(" {attribute}=\""))?;
         Some(unescape(rest.split_once('"')?.0))
     }
@@ -49,7 +49,7 @@ impl Tag<'_> {
     }
 }
 
-fn unescape(html: &str) -> String {
+pub fn unescape(html: &str) -> String {
     let entities = [
         ("&lt;", "<"),
         ("&gt;", ">"),
@@ -60,7 +60,7 @@ fn unescape(html: &str) -> String {
     entities.into_iter().fold(html.to_owned(), replace)
 }
 
-fn tags(html: &str) -> impl Iterator<Item = Tag<'_>> {
+pub fn tags(html: &str) -> impl Iterator<Item = Tag<'_>> {
     html.split('<').filter_map(|piece| {
         let (tag, text) = piece.split_once('>')?;
         let (name, attributes) = tag.split_at(tag.find(' ').unwrap_or(tag.len()));
@@ -180,7 +180,7 @@ impl<'a> Browser<'a> {
         response
     }
 
-    fn open(&mut self, page: &str) -> String {
+    pub fn open(&mut self, page: &str) -> String {
         self.send(Request::get(format!("/console/{page}")), String::new())
             .into_body()
     }
@@ -234,6 +234,7 @@ pub fn submit(world: &World<'_>, form: &Form, view: &View, meanwhile: &mut dyn F
     let actor = world.actor.name();
     let mut browser = Browser::sign_in(world.story, &world.person);
     let mut page = browser.open(&address);
+    answer.pages.push(page.clone());
     world.note(&format!(
         "{actor}: opens /console/{address} and types {:?}",
         form.fields
@@ -265,9 +266,12 @@ pub fn submit(world: &World<'_>, form: &Form, view: &View, meanwhile: &mut dyn F
         if response.status() == StatusCode::SEE_OTHER {
             let location = response.headers()["location"].to_str().unwrap();
             answer.is_done = !location.contains("/changes/");
+            // The next page has the notice.
+            answer.pages.push(browser.open(location.trim_start_matches("/console/")));
             return answer;
         }
         page = response.into_body();
+        answer.pages.push(page.clone());
     }
     answer
 }

@@ -79,7 +79,7 @@ pub fn apply_change(world: &World<'_>, sentence: &str) -> Answer {
             .as_str()
             .unwrap_or_default()
             .to_owned(),
-        stderr: String::new(),
         has_reason: true,
+..Answer::default()
     }
 }

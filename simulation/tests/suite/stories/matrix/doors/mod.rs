@@ -70,6 +70,8 @@ pub struct Answer {
     pub stderr: String,
     /// The actor was asked for a reason, and gave one.
     pub has_reason: bool,
+    /// The markup of each page that the console showed.
+    pub pages: Vec<String>,
 }
 
 impl Answer {
@@ -79,6 +81,7 @@ impl Answer {
             text: format!("{}{}", output.stdout, output.stderr),
             stderr: output.stderr.clone(),
             has_reason: line.contains(REASON),
+ pages: Vec::new(),
         }
     }
 
@@ -88,6 +91,7 @@ impl Answer {
             text: self.text + &later.text,
             stderr: self.stderr + &later.stderr,
             has_reason: self.has_reason || later.has_reason,
+ pages: [self.pages, later.pages].concat(),
         }
     }
 }
