@@ -46,7 +46,8 @@ class SearchModel(unittest.TestCase):
         answer_to(nodes[0], "MemoryService/ImportMemory", name=f"{PARENT}/memory-imports/old", entries=entries)
 
         def notes(node):
-            return str(answer_to(node, "MemoryService/SearchMemory", parent=PARENT, query="photos").get("notes"))
+            found = answer_to(node, "MemoryService/SearchMemory", parent=PARENT, query="photos")
+            return str(found.get("notes", []) + found.get("hints", []))
 
         self.assertIn("memory search-by-meaning on", notes(nodes[0]))
         self.assertEqual(nodes[0].read("memory search-by-meaning")["state"], "OFF")

@@ -344,7 +344,7 @@ class Sentences(NodeTest):
         self.say("enable syncEngineLogging for app version 4.9 or later")
         users = [{"targetingKey": "u", "appVersion": own} for own in ("4.8.9", "4.9.0", "4.10.1")]
         self.assertEqual(served_variants(self.node, users)["syncEngineLogging"], ["off", "on", "on"])
-        notes = " ".join(self.ask("enable syncEngineLogging for the five biggest companies")["notes"])
+        notes = " ".join(self.ask("enable syncEngineLogging for the five biggest companies")["hints"])
         self.assertRegex(notes, "featureops flag on .*llm.model")
 
     def test_a_token_reaches_no_other_environment_through_a_sentence(self):

@@ -151,7 +151,7 @@ def rollback(cluster: Cluster) -> None:
     incident = incidents(cluster)[0]
     print(cluster.run("guardrail get checkout"), cluster.run(f"incident show {incident['name']}"), sep="\n")
     assert "featureops resume checkout --reason" in cluster.run("guardrail get checkout", with_stderr=True)
-    assert "featureops resume checkout --reason" in cluster.read("guardrail get checkout")["status"]["nextStep"]
+    assert "featureops resume checkout --reason" in cluster.read("guardrail get checkout")["status"]["hints"][0]
     made = decisions(cluster, "checkout")
     assert [one["guard"]["action"] for one in made] == ["GUARD_ACTION_STEP_DOWN", "GUARD_ACTION_ROLLBACK"]
     assert not decisions(cluster, "search") and not shop.treated

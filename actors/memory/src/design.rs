@@ -557,6 +557,14 @@ fn segment_note(observed: &Observed, metric: &str) -> Option<String> {
 }
 
 /// The note for a goal without a proposal. It names only what was searched.
+const ONE_IDEA_NOTE: &str = "Your data supports only this idea. A language model can propose more, if an operator connects one.";
+
+/// How to follow a design's notes on the command line.
+fn hints(memory: &Memory, lacks_ideas: bool) -> Vec<String> {
+    let connect = lacks_ideas.then(|| "To connect a language model, set llm.model.".to_owned());
+    memory.history_hint().into_iter().chain(connect).collect()
+}
+
 fn no_idea_note(plan: &Plan) -> String {
     let searches = [
         (!plan.observed.segments.is_empty(), "no weak segment"),
@@ -779,18 +787,12 @@ pub fn design_with_ideas(
     }
 
     let mut notes = plan.notes(&hypotheses);
-    let mut hints = Vec::from_iter(plan.memory.history_hint());
     let has_one_idea = hypotheses.len() == 1 && ideas.is_empty() && request.limit != 1;
-    if has_no_idea || has_one_idea {
-        hints.push("To connect a language model, set llm.model.".to_owned());
-    }
+
     if has_no_idea {
         notes.insert(0, no_idea_note(&plan));
     } else if has_one_idea {
-        notes.push(
-            "Your data supports only this idea. A language model can propose more, if an operator connects one."
-                .to_owned(),
-        );
+        notes.push(ONE_IDEA_NOTE.to_owned());
     }
 
     notes.extend(segment_note(&observed, key(metric)));
@@ -813,7 +815,7 @@ pub fn design_with_ideas(
         new_metric: existing.is_none().then(|| proposed.clone()),
         hypotheses,
         notes,
-        hints,
+        hints: hints(memory, has_no_idea || has_one_idea),
         ..GoalDesign::default()
     })
 }

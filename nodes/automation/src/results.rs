@@ -18,6 +18,7 @@ use featureops_proto::v1::{HistorySums, Metric};
 use featureops_state::State;
 use featureops_state::results::JudgedPhase;
 use featureops_state::store::put_record;
+use featureops_text::internal::hints;
 pub(crate) use learner::task;
 
 use crate::Automation;
@@ -222,7 +223,7 @@ pub async fn load_warnings(
             Some(format!(
                 "in the experiment '{}', {}",
                 phase.experiment,
-                piled_text(piled)
+                hints::note("events_before_exposure", &piled_text(piled))
             ))
         };
 
@@ -235,10 +236,13 @@ pub async fn load_warnings(
                 .iter()
                 .filter(|warning| ABOUT_LOADS.contains(&warning.id.as_str()));
 
-            warnings.extend(
-                about_loads
-                    .map(|warning| format!("experiment '{}': {}", phase.experiment, warning.text)),
-            );
+            warnings.extend(about_loads.map(|warning| {
+                format!(
+                    "experiment '{}': {}",
+                    phase.experiment,
+                    hints::note(&warning.id, &warning.text)
+                )
+            }));
         }
 
         warnings

@@ -29,6 +29,26 @@ fn note(coverage: &GuardCoverage) -> String {
     format!("{}.", text::problem(coverage))
 }
 
+/// A note on how a guardrail is covered, also where that is no problem.
+fn coverage_note(coverage: &GuardCoverage) -> String {
+    match coverage.problem() {
+        Problem::Unspecified => {
+            format!(
+                "{}: {}.",
+                coverage.rule.as_ref().map(text::rule).unwrap_or_default(),
+                coverage.detail
+            )
+        }
+        Problem::Thin => format!(
+            "The share is too small to judge {} yet.",
+            coverage.rule.as_ref().map(text::rule).unwrap_or_default()
+        ),
+
+        Problem::Waiting => format!("No recent data to compare yet: {}", note(coverage)),
+        _ => note(coverage),
+    }
+}
+
 /// The number and action of the strongest guard decision that waits for a person.
 pub(super) fn proposal<'a>(state: &'a State, plan: &GuardPlan) -> Option<(&'a str, GuardAction)> {
     let proposed = state
@@ -322,22 +342,6 @@ pub(super) fn measure_evidence(
     status.trends = featureops_guard::trend::trends(&inputs);
     status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
     status.forecast_examples = crossing::examples(&inputs.calibration) as u32;
-    let describe = |coverage: &GuardCoverage| match coverage.problem() {
-        Problem::Unspecified => {
-            format!(
-                "{}: {}.",
-                coverage.rule.as_ref().map(text::rule).unwrap_or_default(),
-                coverage.detail
-            )
-        }
-        Problem::Thin => format!(
-            "The share is too small to judge {} yet.",
-            coverage.rule.as_ref().map(text::rule).unwrap_or_default()
-        ),
-
-        Problem::Waiting => format!("No recent data to compare yet: {}", note(coverage)),
-        _ => note(coverage),
-    };
 
     let is_shown = |coverage: &&GuardCoverage| {
         !coverage.detail.is_empty() && !plan.tripped && (plan.active || inputs.totals.is_empty())
@@ -346,7 +350,7 @@ pub(super) fn measure_evidence(
         let names = Names::new(state, &plan.environment);
         let shown = inputs.coverage.iter().filter(is_shown);
         shown
-            .map(|coverage| describe(&names.problem(coverage)))
+            .map(|coverage| coverage_note(&names.problem(coverage)))
             .collect()
     });
 

@@ -136,28 +136,37 @@ pub fn add_to_result(findings: &[HygieneFinding], result: Option<&mut Experiment
     result.warnings.extend(missing);
 }
 
-/// What the inbox says of an experiment that will lose its history.
-fn of_history(core: &Core, environment: &str, id: &str) -> Vec<HygieneFinding> {
+/// Adds what the inbox says of an experiment that will lose its history. The result's warning names no command,
+/// because the console shows it. The finding in `hygiene` also has the next step.
+fn add_history_findings(
+    core: &Core,
+    (environment, id): (&str, &str),
+    hygiene: &mut Vec<HygieneFinding>,
+    mut result: Option<&mut ExperimentResult>,
+) {
     let Some(standing) = core
         .replica
         .read(|state| state.history_standing(environment, id))
     else {
-        return Vec::new();
+        return;
     };
 
-    let mut findings = Vec::new();
     for reason in &standing.reasons {
         let text = format!(
             "The experiment will lose its history: {}.",
             super::standing_text::cause(&standing, reason)
         );
-        findings.push(HygieneFinding {
+        let mut finding = HygieneFinding {
             id: reason.code().to_owned(),
             text,
             blocks: false,
-        });
+        };
+        add_to_result(std::slice::from_ref(&finding), result.as_deref_mut());
+
+        let next_step = super::standing_text::next_step(&standing, reason);
+        finding.text = featureops_text::internal::hints::join(&finding.text, &next_step);
+        hygiene.push(finding);
     }
-    findings
 }
 
 /// Names the nodes whose traffic the findings of a running experiment lack.
@@ -204,7 +213,12 @@ pub fn annotate_status_with(
             ),
         );
         let id = featureops_text::format::key_of(&experiment.name);
-        status.hygiene.extend(of_history(core, environment, id));
+        add_history_findings(
+            core,
+            (environment, id),
+            &mut status.hygiene,
+            status.result.as_mut(),
+        );
         status.hygiene.extend(of_gaps(gathered, experiment));
         add_to_result(&status.hygiene, status.result.as_mut());
     }
@@ -237,7 +251,12 @@ pub fn annotate_analysis_with(
             ..0,
             obstacles::findings(core, gathered, environment, &experiment, enrolled),
         );
-        analysis.hygiene.extend(of_history(core, environment, id));
+        add_history_findings(
+            core,
+            (environment, id),
+            &mut analysis.hygiene,
+            analysis.result.as_mut(),
+        );
         analysis.hygiene.extend(of_gaps(gathered, &experiment));
         add_to_result(&analysis.hygiene, analysis.result.as_mut());
     }

@@ -199,8 +199,11 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis, is_de
         );
     }
 
-    match analysis.result.as_ref().filter(|_| is_default_test) {
-        Some(result) => results::describe(page, result, analysis.log_time),
+    match analysis.result.clone().filter(|_| is_default_test) {
+        Some(mut result) => {
+            hints::add_history_steps(&mut result, &analysis.hygiene);
+            results::describe(page, &result, analysis.log_time);
+        }
         None => report(page, analysis),
     }
 

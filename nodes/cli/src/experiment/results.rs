@@ -53,7 +53,7 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
             } else {
                 Tone::Warn
             },
-            format!("warning: {}", hints::note(&warning.id, &warning.text)),
+            format!("warning: {}", hints::warning(result, warning)),
         );
     }
 

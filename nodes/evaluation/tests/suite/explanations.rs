@@ -117,7 +117,7 @@ fn no_unit_and_a_trip() {
         ),
         [
             "flag: found at version 41",
-            "trip: tripped: all users get the safe variant",
+            "trip: stopped by the kill switch or a rollback: all users get the safe variant",
             "variant: a"
         ]
     );

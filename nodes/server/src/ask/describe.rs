@@ -225,8 +225,7 @@ pub fn diff(before: &[String], after: &[String]) -> String {
     featureops_diff::lines(&before, &after, None)
 }
 
-/// Who is notified, and a hint for the command line that may be empty.
-pub fn notifications(caller: &Caller, key: &str) -> (String, &'static str) {
+pub fn notifications(caller: &Caller, key: &str, hints: &mut Vec<String>) -> String {
     let ids: Vec<String> = caller.host.replica.read(|state| {
         let webhooks = state.stored_in::<Webhook>(&caller.environment, "");
         webhooks
@@ -237,14 +236,13 @@ pub fn notifications(caller: &Caller, key: &str) -> (String, &'static str) {
             .collect()
     });
     if ids.is_empty() {
-        let text = format!("No webhook covers {key}, so nobody is notified yet.");
-        return (text, "Add one with `featureops webhook create`.");
+        hints.push("Add a webhook with `featureops webhook create`.".to_owned());
+        return format!("No webhook covers {key}, so nobody is notified yet.");
     }
-    let text = format!(
+    format!(
         "Notifications go to these webhooks, subject to their event filters: {}.",
         ids.join(", ")
-    );
-    (text, "")
+    )
 }
 
 pub fn runbook(caller: &Caller, setup: &Setup) -> String {
@@ -268,7 +266,8 @@ pub fn runbook(caller: &Caller, setup: &Setup) -> String {
             .to_owned()
     };
 
-    let (notified, hint) = notifications(caller, key);
+    let mut hints = Vec::new();
+    let notified = notifications(caller, key, &mut hints);
     let flags = caller.flags(false);
     let dependents = flags
         .iter()
@@ -281,6 +280,6 @@ pub fn runbook(caller: &Caller, setup: &Setup) -> String {
         command = command,
         setup = lines.join("\n    "),
         protection = protection,
-        notifications = featureops_text::internal::hints::join(&notified, hint),
+        notifications = featureops_text::internal::hints::join(&notified, &hints.concat()),
     )
 }

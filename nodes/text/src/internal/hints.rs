@@ -3,16 +3,16 @@
 //! The console shows the same sentences, so none of them names a command or an option. A message has its hints in a
 //! field of their own. A note on a result has an id instead, and its hint is listed here.
 
-use featureops_proto::v1::ChangeReview;
+use featureops_proto::internal::PRODUCTION;
+use featureops_proto::v1::result_metric::Role;
+use featureops_proto::v1::{ChangeReview, ExperimentResult, HygieneFinding, ResultNote};
 
 const LOAD_AGAIN: &str = "Use 'featureops event load --replace', or 'featureops exposure load --replace' for exposures. \
                           --from sets the start of the period.";
 const STATE_SETTLING: &str = "A load's --settles states when rows are final.";
-const KEEP_HISTORY: &str = "To keep its rows, run 'featureops history set --retention DAYS'. \
-                            'featureops status' has the whole command.";
 
 /// By the id of a note or a finding.
-const OF_NOTES: [(&str, &str); 26] = [
+const OF_NOTES: [(&str, &str); 23] = [
     (
         "changed_split",
         "Load them with --replace and --ramped-until TIME.",
@@ -30,11 +30,6 @@ const OF_NOTES: [(&str, &str); 26] = [
         super::result::NEEDS_DIRECTION,
         "Run 'featureops metric set METRIC --direction lower', or the same with --direction higher.",
     ),
-    ("history_expires", KEEP_HISTORY),
-    (
-        "history_full",
-        "To keep its rows, run 'featureops history set --max-size SIZE'.",
-    ),
     ("history_gap", "See 'featureops history status'."),
     (
         "lost_links",
@@ -46,7 +41,6 @@ const OF_NOTES: [(&str, &str); 26] = [
         "other_units",
         "To measure those after a ship, name one with --since.",
     ),
-    ("outlasts_history", KEEP_HISTORY),
     (
         "outside_window",
         "Give the metric a longer --window, or --window experiment.",
@@ -93,6 +87,46 @@ pub fn join(text: &str, hint: &str) -> String {
 pub fn note(id: &str, text: &str) -> String {
     let found = OF_NOTES.iter().find(|(known, _)| *known == id);
     join(text, found.map_or("", |(_, hint)| hint))
+}
+
+/// As [`note`], for one of this result's warnings. If only one guardrail lacks its direction, the command names it.
+#[must_use]
+pub fn warning(result: &ExperimentResult, warning: &ResultNote) -> String {
+    let metrics = result.metrics.iter().flat_map(|row| &row.metric);
+    let unstated =
+        metrics.filter(|metric| metric.role() == Role::Guardrail && metric.direction_assumed);
+
+    match Vec::from_iter(unstated).as_slice() {
+        [only] if warning.id == super::result::NEEDS_DIRECTION => {
+            let environment = match result.name.split('/').nth(1) {
+                None | Some(PRODUCTION) => String::new(),
+                Some(other) => format!(" --environment {other}"),
+            };
+            let hint = format!(
+                "If lower is better, run 'featureops metric set {} --direction lower{environment}', and otherwise the same with --direction higher.",
+                only.metric
+            );
+            join(&warning.text, &hint)
+        }
+        _ => note(&warning.id, &warning.text),
+    }
+}
+
+/// Gives the warnings about an experiment's history their commands, which its findings have.
+pub fn add_history_steps(result: &mut ExperimentResult, findings: &[HygieneFinding]) {
+    let ids = ["history_expires", "history_full", "outlasts_history"];
+    for finding in findings
+        .iter()
+        .filter(|finding| ids.contains(&finding.id.as_str()))
+    {
+        for warning in result
+            .warnings
+            .iter_mut()
+            .filter(|warning| warning.id == finding.id)
+        {
+            warning.text.clone_from(&finding.text);
+        }
+    }
 }
 
 /// A review's warnings, each consequence with its hint, and then the review's own hints.

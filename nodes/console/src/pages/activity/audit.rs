@@ -70,7 +70,10 @@ pub async fn list(cx: &Context) -> Result<Markup> {
             .and_then(|rest| rest.split('/').next());
 
         row![
-            ui::titled(sentence(record), html! { (detail(record)) (flags(record)) }),
+            ui::titled(
+                sentence(cx, record),
+                html! { (detail(record)) (flags(record)) }
+            ),
             environment.unwrap_or_default(),
             cx.time(record.time),
             record.number
@@ -146,14 +149,20 @@ fn verb(record: &v1::AuditRecord, collection: &str) -> String {
     })
 }
 
-fn sentence(record: &v1::AuditRecord) -> Markup {
+fn sentence(cx: &Context, record: &v1::AuditRecord) -> Markup {
     let (collection, object) = match record.resource.split('/').collect::<Vec<_>>().as_slice() {
         ["environments", environment, collection, key]
             if LINKED.contains(collection) && record.refused.is_empty() =>
         {
+            let is_known_metric = *collection == "metrics" && *environment == cx.environment;
+            let name = if is_known_metric {
+                cx.metric_name(key)
+            } else {
+                (*key).to_owned()
+            };
             (
                 *collection,
-                html! { a.key href={ "/console/" (collection) "/" (key) "?env=" (environment) } { (key) } },
+                html! { a.key href={ "/console/" (collection) "/" (key) "?env=" (environment) } { (name) } },
             )
         }
         ["environments", _, "oversight"] => ("", html! {}),

@@ -107,13 +107,29 @@ pub fn advice(cx: &Context, review: &v1::ChangeReview) -> Markup {
     }
 }
 
+/// A copy with names in place of its metrics' keys.
+fn with_metric_names(cx: &Context, reviewed: &v1::ExperimentReview) -> v1::ExperimentReview {
+    let mut named = reviewed.clone();
+    if let Some(experiment) = &mut named.experiment {
+        let guardrails = experiment
+            .guardrails
+            .iter_mut()
+            .map(|guardrail| &mut guardrail.metric);
+        let others = guardrails.chain(&mut experiment.secondary_metrics);
+        for key in others.chain([&mut experiment.primary_metric]) {
+            *key = cx.metric_name(key);
+        }
+    }
+    named
+}
+
 pub fn experiments(cx: &Context, review: &v1::ChangeReview) -> Markup {
     html! {
         @for reviewed in &review.experiments {
             @let name = reviewed.experiment.as_ref().map_or("", |experiment| &experiment.name);
             h3 { "Experiment " (cx.link("experiments", name)) }
             dl.facts {
-                @for (label, value) in featureops_text::internal::review::plan(reviewed).into_iter().skip(1) {
+                @for (label, value) in featureops_text::internal::review::plan(&with_metric_names(cx, reviewed)).into_iter().skip(1) {
                     (fact(label, value))
                 }
             }

@@ -226,9 +226,7 @@ pub fn build(
 
     let mut hints = Vec::new();
     if intent.action == Action::Rollout || intent.notify.is_some() {
-        let (note, hint) = describe::notifications(caller, key);
-        notes.push(note);
-        hints.extend((!hint.is_empty()).then(|| hint.to_owned()));
+        notes.push(describe::notifications(caller, key, &mut hints));
     }
     if steps.is_empty() {
         let state = unchanged_state(request.verb);

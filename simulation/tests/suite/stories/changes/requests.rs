@@ -63,7 +63,7 @@ fn a_member_requests_the_resume_of_their_own_flag_only() {
         member.run("trip maps --reason errors");
         assert_says(
             &member.attempt("trip maps --reason errors").stderr,
-            "tripped already",
+            "already stopped by the kill switch",
         );
         assert_says(
             &member.attempt("resume maps --reason fixed").stderr,

@@ -77,7 +77,8 @@ type Sentence = (String, BTreeSet<&'static str>);
 fn commands(length: usize) -> String {
     let headings = REFERENCE.lines().filter(|line| line.starts_with("##"));
     let names = headings.filter_map(|line| Some(line.split_once(" featureops ")?.1));
-    let starts = names.filter_map(|name| Some(Vec::from_iter(name.split(' ')).get(..length)?.join(" ")));
+    let starts =
+        names.filter_map(|name| Some(Vec::from_iter(name.split(' ')).get(..length)?.join(" ")));
     Vec::from_iter(BTreeSet::from_iter(starts)).join("|")
 }
 
@@ -92,14 +93,18 @@ impl Rules {
         };
 
         let mut rules = Self::default();
-        for line in RULES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in RULES
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
             match Vec::from_iter(line.split(" | "))[..] {
                 ["element", place, element] => {
                     let (tag, class) = element.split_once('.').unwrap_or((element, ""));
                     rules.elements.push((place, tag, class));
                 }
                 ["allow", _, pattern] => rules.allowed.push(compile(pattern)),
-                ["forbid", _, pattern, ..] if pattern.contains("<metrics>") && named_metrics.is_empty() => {}
+                ["forbid", _, pattern, ..]
+                    if pattern.contains("<metrics>") && named_metrics.is_empty() => {}
                 ["forbid", what, pattern, ref places @ ..] => rules.forbidden.push(Forbidden {
                     what,
                     pattern: compile(pattern),
@@ -159,14 +164,23 @@ impl Rules {
 
         let fault = |rule: &Forbidden| {
             let found = rule.pattern.find(&rest)?;
-            let start: String = text.chars().filter(|letter| !letter.is_ascii_digit()).take(40).collect();
+            let start: String = text
+                .chars()
+                .filter(|letter| !letter.is_ascii_digit())
+                .take(40)
+                .collect();
             Some(Finding {
                 cause: format!("{} in \"{start}\"", rule.what),
                 evidence: format!("{:?} in: {text}", found.as_str()),
             })
         };
-        let applies = |rule: &&Forbidden| rule.allowed_in.is_none_or(|place| !places.contains(place));
-        self.forbidden.iter().filter(applies).filter_map(fault).collect()
+        let applies =
+            |rule: &&Forbidden| rule.allowed_in.is_none_or(|place| !places.contains(place));
+        self.forbidden
+            .iter()
+            .filter(applies)
+            .filter_map(fault)
+            .collect()
     }
 }
 
@@ -176,7 +190,10 @@ pub fn faults(pages: &[String]) -> Vec<Finding> {
 
     let sentences = pages.iter().flat_map(|page| WITHOUT_NAMES.sentences(page));
     let distinct = BTreeSet::from_iter(sentences);
-    distinct.iter().flat_map(|sentence| WITHOUT_NAMES.faults(sentence)).collect()
+    distinct
+        .iter()
+        .flat_map(|sentence| WITHOUT_NAMES.faults(sentence))
+        .collect()
 }
 
 fn shape(address: &str) -> String {
@@ -189,21 +206,32 @@ fn shape(address: &str) -> String {
 /// The pages that concern the situation, with their dialogs, by their addresses below `/console/`.
 fn crawl(world: &World<'_>, is_under_way: bool) -> Vec<(String, String)> {
     let mut browser = Browser::sign_in(world.story, &world.person);
-    let overviews = OVERVIEWS.iter().filter(|page| is_under_way || page.is_empty());
-    let starts = overviews.chain([&FLAG_PAGE]).map(|page| format!("{page}?env=production"));
+    let overviews = OVERVIEWS
+        .iter()
+        .filter(|page| is_under_way || page.is_empty());
+    let starts = overviews
+        .chain([&FLAG_PAGE])
+        .map(|page| format!("{page}?env=production"));
     let mut waiting = VecDeque::from_iter(starts);
     let mut shapes: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    shapes.insert(shape(&waiting[waiting.len() - 1]), BTreeSet::from_iter(waiting.back().cloned()));
+    shapes.insert(
+        shape(&waiting[waiting.len() - 1]),
+        BTreeSet::from_iter(waiting.back().cloned()),
+    );
 
     let mut pages = Vec::new();
     while let Some(address) = waiting.pop_front() {
         let page = browser.open(&address);
-        for link in tags(&page).filter(|tag| tag.name == "a").filter_map(|tag| tag.get("href")) {
+        for link in tags(&page)
+            .filter(|tag| tag.name == "a")
+            .filter_map(|tag| tag.get("href"))
+        {
             let link = link.split('#').next().unwrap();
             let Some(link) = link.strip_prefix("/console/") else {
                 continue;
             };
-            let is_followed = FOLLOWED.iter().any(|start| link.starts_with(start)) && link.contains("env=production");
+            let is_followed = FOLLOWED.iter().any(|start| link.starts_with(start))
+                && link.contains("env=production");
             let seen = shapes.entry(shape(link)).or_default();
             if is_followed && seen.len() < PAGES_OF_ONE_SHAPE && seen.insert(link.to_owned()) {
                 waiting.push_back(link.to_owned());
@@ -221,11 +249,19 @@ fn pages_of(story: &Story, situation: &Situation, turn: usize) -> Vec<(String, S
     let has_history = situation.is_under_way || !view.experiments.is_empty();
     let mut pages = crawl(&world, has_history);
 
-    let applicable = OPERATIONS.iter().filter(|operation| operation.applies_to(&view));
-    let forms = Vec::from_iter(applicable.filter_map(|operation| Some((operation.name, operation.form?))));
+    let applicable = OPERATIONS
+        .iter()
+        .filter(|operation| operation.applies_to(&view));
+    let forms =
+        Vec::from_iter(applicable.filter_map(|operation| Some((operation.name, operation.form?))));
     if let Some((name, form)) = forms.iter().cycle().nth(turn) {
         let answer = browser::submit(&world, form, &view, &mut || {});
-        pages.extend(answer.pages.into_iter().map(|page| (format!("the form of '{name}'"), page)));
+        pages.extend(
+            answer
+                .pages
+                .into_iter()
+                .map(|page| (format!("the form of '{name}'"), page)),
+        );
     }
     pages
 }
@@ -234,12 +270,20 @@ fn pages_of(story: &Story, situation: &Situation, turn: usize) -> Vec<(String, S
 fn no_page_of_any_situation_names_a_command_or_a_key() {
     let rules = Rules::new(&NAMED_METRICS);
     let chosen = std::env::var("MATRIX_SITUATION").ok();
-    let is_chosen = |name: &str| chosen.as_ref().is_none_or(|names| names.split(',').any(|given| given == name));
+    let is_chosen = |name: &str| {
+        chosen
+            .as_ref()
+            .is_none_or(|names| names.split(',').any(|given| given == name))
+    };
 
     let report = Report::default();
     let mut read = BTreeSet::new();
     let mut kinds = BTreeSet::new();
-    for (turn, situation) in SITUATIONS.iter().enumerate().filter(|(_, situation)| is_chosen(situation.name)) {
+    for (turn, situation) in SITUATIONS
+        .iter()
+        .enumerate()
+        .filter(|(_, situation)| is_chosen(situation.name))
+    {
         let replay = format!("MATRIX_SITUATION={}", situation.name);
         for (address, page) in Story::play(SEED, |story| pages_of(story, situation, turn)) {
             // Most sentences are on many pages, and are judged once.
@@ -255,7 +299,10 @@ fn no_page_of_any_situation_names_a_command_or_a_key() {
 
     println!("{} different texts", read.len());
     report.finish("pages", "matrix::sentences");
-    assert!(chosen.is_some() || kinds.len() == FOLLOWED.len(), "the crawl reached only {kinds:?}");
+    assert!(
+        chosen.is_some() || kinds.len() == FOLLOWED.len(),
+        "the crawl reached only {kinds:?}"
+    );
 }
 
 #[test]
@@ -283,14 +330,29 @@ fn each_rule_fails_on_a_planted_sentence() {
 
     for (text, rule) in planted.iter().zip(&rules.forbidden) {
         let causes = found(&format!("<p>{text}</p>"));
-        assert!(causes.len() == 1 && causes[0].starts_with(rule.what), "{text}: {causes:?}");
+        assert!(
+            causes.len() == 1 && causes[0].starts_with(rule.what),
+            "{text}: {causes:?}"
+        );
 
-        let in_method = found(&format!("<details class=\"method\"><details><p>{text}</p></details></details>"));
-        assert_eq!(in_method.is_empty(), rule.allowed_in == Some("method"), "{text}");
+        let in_method = found(&format!(
+            "<details class=\"method\"><details><p>{text}</p></details></details>"
+        ));
+        assert_eq!(
+            in_method.is_empty(),
+            rule.allowed_in == Some("method"),
+            "{text}"
+        );
         assert_eq!(found(&format!("<pre><code>{text}</code></pre>")), [""; 0]);
     }
-    assert_eq!(found("<pre>x</pre><a title=\"Use --share\">Share</a>").len(), 1);
-    assert_eq!(found("<p>featureops turned cart on by default, with the flag on.</p>"), [""; 0]);
+    assert_eq!(
+        found("<pre>x</pre><a title=\"Use --share\">Share</a>").len(),
+        1
+    );
+    assert_eq!(
+        found("<p>featureops turned cart on by default, with the flag on.</p>"),
+        [""; 0]
+    );
 }
 
 #[test]
@@ -304,5 +366,9 @@ fn a_crawl_finds_a_sentence_that_the_server_sent() {
     let is_history = |(address, _): &(String, String)| address.starts_with("flags/cart/history");
     let history = Vec::from_iter(pages.into_iter().filter(is_history).map(|(_, page)| page));
     let found = faults(&history);
-    assert!(found.iter().any(|fault| fault.evidence.contains("--planned-units")));
+    assert!(
+        found
+            .iter()
+            .any(|fault| fault.evidence.contains("--planned-units"))
+    );
 }

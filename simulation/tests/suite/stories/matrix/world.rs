@@ -105,7 +105,12 @@ impl<'a> World<'a> {
     }
 
     /// `first` are commands that run before those of the situation.
-    pub fn prepare_after(story: &'a Story, first: &[&str], situation: &Situation, actor: Actor) -> Self {
+    pub fn prepare_after(
+        story: &'a Story,
+        first: &[&str],
+        situation: &Situation,
+        actor: Actor,
+    ) -> Self {
         let colleague = story.operator().invite("colleague", "--role admin");
         let world = Self {
             story,

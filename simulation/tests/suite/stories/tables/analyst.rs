@@ -357,7 +357,7 @@ fn a_loaded_experiment_that_ended_before_its_windows_says_how_to_finish_them() {
         test.replace("stays", &test.table(|_| Some((HOUR_MS, 1))));
 
         test.load_exposures(&format!("--metric stays --ended {}", date(story, 50)));
-        assert_says(&test.result().action, "a later --ended");
+        assert_says(&test.result().action, "with a later end");
 
         let [start, end] = [60, 5].map(|days_ago| date(story, days_ago));
         test.load_exposures(&format!(

@@ -61,7 +61,9 @@ pub const CHECKS: [Check; 22] = [
     check("a stated share is the real one", answers::stated_shares),
     check("a filter lists its label", answers::filtered_lists),
     check("all places agree on an experiment", answers::experiments),
- check(sentences::CHECK, |record| sentences::faults(&record.answer.pages)),
+    check(sentences::CHECK, |record| {
+        sentences::faults(&record.answer.pages)
+    }),
 ];
 
 /// What the step has broken, apart from the exceptions, each with the name of its check.

@@ -267,7 +267,9 @@ pub fn submit(world: &World<'_>, form: &Form, view: &View, meanwhile: &mut dyn F
             let location = response.headers()["location"].to_str().unwrap();
             answer.is_done = !location.contains("/changes/");
             // The next page has the notice.
-            answer.pages.push(browser.open(location.trim_start_matches("/console/")));
+            answer
+                .pages
+                .push(browser.open(location.trim_start_matches("/console/")));
             return answer;
         }
         page = response.into_body();

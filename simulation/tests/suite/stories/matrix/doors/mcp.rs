@@ -80,6 +80,6 @@ pub fn apply_change(world: &World<'_>, sentence: &str) -> Answer {
             .unwrap_or_default()
             .to_owned(),
         has_reason: true,
-..Answer::default()
+        ..Answer::default()
     }
 }

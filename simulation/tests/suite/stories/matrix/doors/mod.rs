@@ -81,7 +81,7 @@ impl Answer {
             text: format!("{}{}", output.stdout, output.stderr),
             stderr: output.stderr.clone(),
             has_reason: line.contains(REASON),
- pages: Vec::new(),
+            pages: Vec::new(),
         }
     }
 
@@ -91,7 +91,7 @@ impl Answer {
             text: self.text + &later.text,
             stderr: self.stderr + &later.stderr,
             has_reason: self.has_reason || later.has_reason,
- pages: [self.pages, later.pages].concat(),
+            pages: [self.pages, later.pages].concat(),
         }
     }
 }
