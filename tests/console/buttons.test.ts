@@ -53,9 +53,9 @@ async function complete(form: Locator, ownUrl: string): Promise<void> {
 
 /** Each button of the page as its label and its place among those with that label. Of many alike, only the first two count. */
 async function buttonsOf(tab: Tab): Promise<Map<string, Locator>> {
-  // All tabs of a flag or an experiment share one heading, whose buttons are pressed on the first tab.
+  // All tabs of a flag or an experiment share one heading and one row of switches, whose buttons are pressed on the first tab.
   const isFurtherTab = /^\/console\/(flags|experiments)\/[^/]+\//.test(new URL(tab.page.url()).pathname);
-  const all = tab.page.locator(isFurtherTab ? `${BUTTONS}:not(main > .heading *)` : BUTTONS);
+  const all = tab.page.locator(isFurtherTab ? `${BUTTONS}:not(main > :is(.heading, .environments) *)` : BUTTONS);
   const labels = await all.evaluateAll((buttons) => buttons.map((button) => (button.ariaLabel ?? button.textContent).trim()));
   const kinds = labels.map((label) => label.replace(/^(Turn \w+) .*/, "$1"));
 

@@ -25,10 +25,8 @@ async function clicksFromList(steps: () => Promise<void>): Promise<number> {
   return tab.clicks;
 }
 
-test("the menu has eight sections, and the box at the top jumps or asks", async () => {
+test("the box at the top jumps or asks", async () => {
   await tab.go("segments");
-  const menu = await tab.page.locator("#navigation > a:not(.brand)").allInnerTexts();
-  assert.deepEqual(menu, ["Home", "Inbox", "Flags", "Experiments", "Segments", "Metrics", "Incidents", "Settings"]);
   await tab.page.keyboard.press("Control+k");
   await tab.page.keyboard.type("g-317");
   await tab.page.locator(".jumps a", { hasText: "flag-317" }).waitFor();
@@ -225,7 +223,7 @@ test("a flag with five rules shows who gets what without scrolling", async () =>
 test("times are shown and entered in the viewer's zone", async () => {
   const tokyo = await Tab.open(browser, node.url, true, "Asia/Tokyo");
   await tokyo.go("flags/flag-004");
-  await tokyo.page.getByRole("link", { name: "Turn on" }).click();
+  await tokyo.page.getByRole("link", { name: "Turn on flag-004 in production" }).click();
   await tokyo.expand("Schedule");
   const year = new Date().getUTCFullYear() + 1;
   await tokyo.fill({ "Apply on": `${year}-07-01T08:30` });

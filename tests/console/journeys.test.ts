@@ -37,7 +37,7 @@ async function createFlag(key: string, name: string): Promise<void> {
 
 async function openMenu(...links: string[]): Promise<void> {
   for (const name of links) {
-    await tab.page.getByRole("navigation", { name: "Main" }).getByRole("link", { name }).first().click();
+    await tab.page.getByRole("navigation", { name: /^(Main|Pages)$/ }).getByRole("link", { name }).first().click();
     await tab.page.waitForLoadState();
   }
 }
@@ -70,7 +70,7 @@ test("explain anomalies: an incident shows its cause, its chart and the next ste
   await tab.see("Flag resumed");
   await until("a user with the variant", async () => (await served("wallet-pay", 50)).true);
 
-  await openMenu("Incidents");
+  await openMenu("Inbox", "Incidents");
   await tab.follow("Incident 1");
   await tab.confirm("Resolve", { "What fixed": "A longer timeout" });
   await openMenu("Home");
@@ -113,7 +113,7 @@ test("move traffic: Optimize starts with the split that it states, and a shipped
   await openMenu("Home");
   await tab.see(/Plan for \+\d+.* more conversions a month \([\d,]+ to [\d,]+\)/);
   assert.equal(await node.variant("buy-button"), "sticky");
-  await openMenu("Activity");
+  await openMenu("Home", "Activity");
   await tab.follow("Ship sticky on Buy button");
   await tab.press("Revert");
   await tab.see("Decision reverted");
@@ -258,7 +258,7 @@ test("target each user: a model finds whom a variant helps, and its rules are se
   await createFlag("big-photos", "Big photos");
   await tab.press("Release");
   await tab.field("Experiment").check();
-  await tab.follow("Advanced: other metrics, audience and traffic");
+  await tab.press("Advanced: other metrics, audience and traffic");
   await tab.field("Order rate \\(").check();
   await tab.fill({ "Segment attributes": "platform" });
   await tab.press("Start experiment");

@@ -116,6 +116,7 @@ test("form: limits, a freeze and the first token", async () => {
   await tab.press("Save limits");
   await tab.fill({ Until: new Date(Date.now() + 86_400_000).toISOString().slice(0, 16), Reason: "Sale" });
   await tab.press("Add freeze");
+  await tab.follow("Connect an app");
   await tab.follow("Tokens");
   await tab.confirm("Create token", { Name: "root" });
   node.token = await tab.page.innerText(".secret");

@@ -49,10 +49,10 @@ test("an unreachable rule is marked, and off keeps the rules", async () => {
   await tab.press("Move up");
   await tab.see("Never matches");
   await tab.follow("Discard");
-  await tab.review("Turn off", "Turn off");
+  await tab.review("Turn off ordered in production", "Turn off");
   await tab.see("Gets, once turned on");
   assert.equal(await node.variant("ordered", { staff: true }), "off");
-  await tab.review("Turn on", "Turn on");
+  await tab.review("Turn on ordered in production", "Turn on");
   await tab.page.getByText("Gets, once turned on").waitFor({ state: "detached" });
   assert.equal(await node.variant("ordered", { staff: true }), "on");
 });
