@@ -221,6 +221,31 @@ fn restore_hold(cx: &Context, item: &Item) -> (Markup, Markup) {
     )
 }
 
+/// Who asks for a change, why, and for when.
+fn request_note(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+    html! {
+        p {
+            strong { (text::author(change.author.as_ref())) }
+            @if !change.reason.is_empty() {
+                ": " (change.reason)
+            }
+            @if !change.requested_reviewer.is_empty() {
+                small { "Asks " (change.requested_reviewer) " to review it." }
+            }
+            @if !change.comments.is_empty() {
+                small {
+                    a href=(cx.url(&cx.path)) {
+                        (text::plural(change.comments.len() as u64, "comment"))
+                    }
+                }
+            }
+            @if change.apply_time.is_some() {
+                small { "It applies on " (text::moment(change.apply_time)) "." }
+            }
+        }
+    }
+}
+
 /// What to decide on, and the buttons that do so. `cx` is that of the item's page.
 async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>> {
     let name = item.name.clone();
@@ -228,25 +253,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>>
         Kind::Change => {
             let change = cx.read(v1::GetChangeRequest { name }).await?;
             let evidence = html! {
-                p {
-                    strong { (text::author(change.author.as_ref())) }
-                    @if !change.reason.is_empty() {
-                        ": " (change.reason)
-                    }
-                    @if !change.requested_reviewer.is_empty() {
-                        small { "Asks " (change.requested_reviewer) " to review it." }
-                    }
-                    @if !change.comments.is_empty() {
-                        small {
-                            a href=(cx.url(&cx.path)) {
-                                (text::plural(change.comments.len() as u64, "comment"))
-                            }
-                        }
-                    }
-                    @if change.apply_time.is_some() {
-                        small { "It applies on " (text::moment(change.apply_time)) "." }
-                    }
-                }
+                (request_note(cx, &change))
                 (changes::obstacles(cx, &change).await?)
                 (changes::review::show(cx, &change))
             };
