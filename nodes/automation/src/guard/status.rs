@@ -212,7 +212,7 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
             .iter()
             .map(|problem| note(&Names::new(state, environment).problem(problem)))
             .collect(),
-        hints: hints(state, plan, name, &problems),
+        hints: hints(state, &plan, name, &problems),
         coverage: problems,
         owner_node,
         owner_epoch,

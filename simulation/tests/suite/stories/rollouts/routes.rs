@@ -50,7 +50,7 @@ fn a_rare_route_is_named_and_watched_after_the_completion() {
         assert!(shop.is_tripped());
         let waited = shop.wait_for_rollout(5);
         assert_eq!(waited.exit_code, EXIT_ROLLED_BACK);
-        assert_says(&waited.stdout, "has stopped the flag");
+        assert_says(&waited.stdout, "the flag is tripped");
     });
 }
 
