@@ -69,7 +69,7 @@ pub(crate) fn combine(documents: Vec<Value>, select: Option<&str>) -> Result<Val
             if flags.insert(key.to_owned(), fields.into()).is_some() {
                 return Err(format!(
                     "flag '{key}' is defined more than once; rename one, or import each resource or flag set \
-                     into its own environment with --select NAME"
+                     into its own environment"
                 ));
             }
         }

@@ -533,7 +533,7 @@ fn add_rest(out: &Builder, select: Option<&str>, target: &Target<'_>, import: &m
         import.notes.push(Note {
             path: ENVIRONMENT_NOTE.to_owned(),
             message: format!(
-                "the file is from '{exported}', but goes into {}; choose another with --environment, or confirm it with --select '{exported}'",
+                "the file is from '{exported}', but goes into {}; choose another environment, or confirm it by selecting '{exported}' in the file",
                 target.environment
             ),
         });

@@ -128,7 +128,7 @@ fn parsed(
     let (documents, notes) = syntax::documents(text, yaml::LeadingZeros::Number)?;
     if documents.iter().any(internal::is_flags_file) {
         return Err(
-            "is a flags file, whose rules an import would drop; use 'featureops apply'".to_owned(),
+            "is a flags file, whose rules an import would drop; apply it instead".to_owned(),
         );
     }
 
@@ -192,12 +192,12 @@ fn choose<'a>(
         (None, []) => Ok(""),
         (None, [only]) => Ok(only),
         (None, _) => Err(format!(
-            "has several {what}s ({listed}); choose one with --select NAME"
+            "has several {what}s ({listed}); choose one"
         )),
-        (Some(_), []) => Err(format!("names no {what}; leave out --select")),
+        (Some(_), []) => Err(format!("names no {what}; choose none")),
         (Some(wanted), _) => {
             let found = names.iter().copied().find(|name| *name == wanted);
-            found.ok_or_else(|| format!("has no {what} '{wanted}'; --select takes one of {listed}"))
+            found.ok_or_else(|| format!("has no {what} '{wanted}'; choose one of {listed}"))
         }
     }
 }

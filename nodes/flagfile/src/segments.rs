@@ -178,7 +178,7 @@ pub(crate) fn add_unused(out: &Builder, environment: &str, import: &mut Import) 
                 .sum();
             if added > 0 && (bytes + added > MAX_REQUEST_BYTES || found.len() > MAX_SEGMENTS) {
                 return Err(
-                    "no flag needs it, and the import is too large for it; create it with 'featureops segment'"
+                    "no flag needs it, and the import is too large for it; create the segment by itself"
                         .to_owned(),
                 );
             }

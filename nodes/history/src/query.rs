@@ -169,8 +169,7 @@ fn early_note(metric: &MetricPlan, plan: &Plan, young: u64) -> QueryNote {
         );
     }
     let text = format!(
-        "{key}: {users} were not followed for the whole window, so a variant that only makes people act sooner looks better; \
-         --complete-windows leaves them out"
+        "{key}: {users} were not followed for the whole window, so a variant that only makes people act sooner looks better"
     );
     note(FindingId::Early.as_str(), text)
 }
@@ -242,7 +241,7 @@ fn describe(measure: &Measure, tally: &Tally, result: &mut QueryResult) {
         say(
             "no_events",
             1,
-            format!("no event is named '{event}' in this period; see 'featureops event list'"),
+            format!("no event is named '{event}' in this period"),
         );
     } else if tally.joined == 0 {
         say(
@@ -274,7 +273,7 @@ fn describe(measure: &Measure, tally: &Tally, result: &mut QueryResult) {
     );
 
     let assumed = format!(
-        "{} had no value and counted as 1, as for every metric without a definition; define one with --value",
+        "{} had no value and counted as 1, as for every metric without a definition",
         events(tally.assumed_values)
     );
 
@@ -314,13 +313,13 @@ fn describe(measure: &Measure, tally: &Tally, result: &mut QueryResult) {
         say(
             "unknown_property",
             is_absent.into(),
-            format!("no event has the property '{name}'; see 'featureops event list'"),
+            format!("no event has the property '{name}'"),
         );
 
         if *not_kept > 0 {
             let text = format!(
                 "{key}: the history did not keep '{name}' of {}, so they count as if they lacked it. It is kept once a metric reads it \
-                 or 'featureops history set --keep' names it; for the past, use --events",
+                 or the history is set to keep it",
                 events(*not_kept)
             );
 

@@ -257,7 +257,7 @@ impl Selection {
         let event = &plan.audience.activation_event;
         if !event.is_empty() && self.enrolled() > 0 && self.activated == 0 {
             return Err(format!(
-                "no user had the event '{event:.128}' after their exposure; see the names with 'featureops event list'"
+                "no user had the event '{event:.128}' after their exposure; check its name in the list of events"
             ));
         }
 

@@ -290,7 +290,7 @@ impl Llm {
                     let body = json!({"model": self.settings.embedding_model, "input": batch});
                     let reply = self.post("embeddings", &body).await?;
                     vectors.extend(decode_vectors(&reply).ok_or(Error::Malformed(
-                        "it does not follow the protocol of llm.provider",
+                        "it does not follow the protocol that the operator chose in `llm.provider`",
                     ))?);
                 }
 
@@ -437,7 +437,7 @@ struct Completion {
 impl Completion {
     fn of_anthropic(response: &[u8]) -> Result<Self, Fault> {
         let body: Value = serde_json::from_slice(response)
-            .map_err(|_| Error::Malformed("it does not follow the protocol of llm.provider"))?;
+            .map_err(|_| Error::Malformed("it does not follow the protocol that the operator chose in `llm.provider`"))?;
         let blocks = body
             .get("content")
             .and_then(Value::as_array)
@@ -469,7 +469,7 @@ impl Completion {
         match json_object(&self.text) {
             _ if is_refused => Err(Error::Malformed("the model refused the request").into()),
             Err(_) if self.ran_out_of_tokens => Err(Error::Malformed(
-                "it ran out of tokens; allow more with llm.model = \"NAME?max_tokens=32000\"",
+                "it ran out of tokens; an operator can allow more with `llm.model = \"NAME?max_tokens=32000\"`",
             )
             .into()),
             object => Ok(object?),
@@ -561,7 +561,7 @@ fn classify(error: genai::Error) -> Fault {
         genai::Error::AdapterNotSupported { feature, .. } => {
             Error::Setup(format!("this provider has no {feature}")).into()
         }
-        _ => Error::Malformed("it does not follow the protocol of llm.provider").into(),
+        _ => Error::Malformed("it does not follow the protocol that the operator chose in `llm.provider`").into(),
     }
 }
 

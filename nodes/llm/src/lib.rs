@@ -10,16 +10,16 @@ pub use settings::Settings;
 /// Why a model gave no usable reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("no model is configured; set {0}")]
+    #[error("no model is configured; an operator must set `{0}`")]
     NotConfigured(&'static str),
     #[error(
-        "the model did not answer within {0} s; check llm.endpoint, raise llm.timeout_seconds, or let it think less with llm.model = \"NAME?effort=low\""
+        "the model did not answer within {0} s; an operator can check `llm.endpoint`, raise `llm.timeout_seconds`, or let it think less with `llm.model = \"NAME?effort=low\"`"
     )]
     Timeout(u64),
-    #[error("cannot reach the model; check llm.endpoint")]
+    #[error("cannot reach the model; an operator can check `llm.endpoint`")]
     Unreachable,
     #[error(
-        "the model endpoint answered with HTTP {0}; check llm.endpoint, the model name and llm.api_key"
+        "the model endpoint answered with HTTP {0}; an operator can check `llm.endpoint`, the model name and `llm.api_key`"
     )]
     Status(u16),
     #[error("the model's reply is unusable: {0}")]

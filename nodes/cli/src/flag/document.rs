@@ -6,7 +6,7 @@ use clap::Args;
 use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
 use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
-use featureops_flagfile::internal::{Import, StoredSegments, Target, prepare};
+use featureops_flagfile::internal::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
 use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::import_flags_request::Conflicts;
@@ -71,6 +71,10 @@ pub struct ImportArgs {
     write: WriteArgs,
 }
 
+/// The options that help with a file that cannot be imported as it is.
+const READ_HINT: &str = "hint: --select NAME chooses one of the file's environments or flag sets, and --environment where it goes. \
+                         For a flags file, use 'featureops apply'";
+
 fn read(args: &ImportArgs, text: &str, target: &Target<'_>) -> Result<Import, Failure> {
     let fault =
         |exit, message: &str| Failure::new(exit, format!("{}: {message}", args.file.display()));
@@ -95,7 +99,7 @@ fn read(args: &ImportArgs, text: &str, target: &Target<'_>) -> Result<Import, Fa
         Exit::Usage
     };
 
-    let file = file.map_err(|error| fault(exit, &error))?;
+    let file = file.map_err(|error| fault(exit, &error).note(READ_HINT))?;
     let vendor = file.source;
     let problem = if vendor.is_empty() {
         return Ok(file);
@@ -291,6 +295,9 @@ fn describe_import(page: &mut Page, done: &v1::ImportFlagsResponse, skipped: usi
     grouped(&done.warnings, skipped)
         .into_iter()
         .for_each(|line| page.line(Tone::Warn, line));
+    if done.warnings.iter().any(|warning| warning.path == ENVIRONMENT_NOTE) {
+        page.line(Tone::Plain, "Choose another with --environment, or confirm it with --select NAME.");
+    }
 }
 
 fn adapt_segments(request: &mut v1::ImportFlagsRequest, prefix: Option<&str>, level: u32) {

@@ -12,6 +12,8 @@ use featureops_text::internal::sheet;
 
 use crate::experiment::results;
 
+const GAPS_HINT: &str = "'featureops history set' has --on, --max-size and --keep. For the past, use --events.";
+
 pub fn print_csv(result: &QueryResult, with_days: bool) -> Result<(), Failure> {
     let warnings = result.result.iter().flat_map(|whole| &whole.warnings);
     for text in result
@@ -80,6 +82,9 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
     }
 
     crate::history::gaps(page, &result.gaps);
+    if !result.gaps.is_empty() {
+        page.line(Tone::Plain, GAPS_HINT);
+    }
 
     // The result message says which users it counts, and a note of its own with the same id says the same.
     let is_said = |id: &str| {

@@ -116,7 +116,7 @@ fn history_form(cx: &Context, history: &v1::History) -> Markup {
     card("Event history", cx.post(html! {
         (hidden("etag", &history.etag))
         @if !history.problem.is_empty() {
-            p.banner.bad { (ui::prose(&text::sentence(&history.problem))) }
+            (ui::banner(Tone::Bad, "The event history has a problem, which an operator must fix", ui::command(&history.problem)))
         }
         p.muted {
             "It lets you break an experiment down, or add a metric, after the start. It holds "

@@ -400,7 +400,7 @@ impl Timeline {
         }
         let mut settled = flag.clone();
         featureops_state::settle_sticky_splits(&mut settled, Some(&self.flag))
-            .map_err(|refusal| refusal.message)?;
+            .map_err(|refusal| featureops_text::stored::display(&refusal.message))?;
         revised
             .values_mut()
             .for_each(|end| note_absorbed_rules(end, &self.flag, &settled));

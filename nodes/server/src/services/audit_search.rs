@@ -79,7 +79,7 @@ fn hint(unknown: &str, known: &BTreeSet<String>) -> String {
         .filter(|action| group_of(action) == group)
         .collect();
     if in_group.is_empty() {
-        return "is no action of the audit log; name one such as flag.trip, or a group such as flag, experiment, \
+        return "is no action of the audit log; name one such as flag.set, or a group such as flag, experiment, \
                 rollout, token or cluster"
             .to_owned();
     }

@@ -457,8 +457,7 @@ impl Collector<'_> {
             self.add(
                 Kind::FailedChange,
                 name,
-                summary,
-                schedule.reason,
+                summary, featureops_text::stored::detail(&schedule.reason),
                 schedule.finish_time,
             );
         }
@@ -506,8 +505,7 @@ impl Collector<'_> {
                         Kind::FailedChange,
                         change.name,
                         format!("{} was not taken back", end.flag),
-                        end.reason,
-                        end.finish_time,
+                        featureops_text::stored::detail(&end.reason), end.finish_time,
                     );
 
                     continue;

@@ -205,7 +205,7 @@ async fn expire(host: &Arc<Host>, progress: &mut HistoryProgress) -> Result<()> 
                 settings.retention_days
             )
         } else if bytes > settings.max_bytes || all.len() - at > MAX_PARTS {
-            "the history reached its size limit and deleted its oldest files; raise it with 'featureops history set --max-size'".to_owned()
+            "the history reached its size limit and deleted its oldest files".to_owned()
         } else {
             break;
         };

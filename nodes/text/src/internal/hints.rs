@@ -12,7 +12,7 @@ const LOAD_AGAIN: &str = "Use 'featureops event load --replace', or 'featureops 
 const STATE_SETTLING: &str = "A load's --settles states when rows are final.";
 
 /// By the id of a note or a finding.
-const OF_NOTES: [(&str, &str); 23] = [
+const OF_NOTES: [(&str, &str); 27] = [
     (
         "changed_split",
         "Load them with --replace and --ramped-until TIME.",
@@ -30,6 +30,10 @@ const OF_NOTES: [(&str, &str); 23] = [
         super::result::NEEDS_DIRECTION,
         "Run 'featureops metric set METRIC --direction lower', or the same with --direction higher.",
     ),
+    ("early", "--complete-windows counts only the users whose window has ended."),
+    ("missing_values", "A metric's --value names the property that holds its value."),
+    ("no_events", "See 'featureops event list'."),
+    ("unknown_property", "See 'featureops event list'."),
     ("history_gap", "See 'featureops history status'."),
     (
         "lost_links",

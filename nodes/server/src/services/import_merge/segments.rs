@@ -300,7 +300,7 @@ impl Merge {
             let path = format!("segments.{id}");
             if self.conflicts != Conflicts::Keep && !offer.is_optional {
                 self.conflicting.push(format!(
-                    "{path} (used here by {users}; --segment-prefix keeps both)"
+                    "{path} (used here by {users})"
                 ));
             }
 
