@@ -191,9 +191,7 @@ fn choose<'a>(
     match (select, names.as_slice()) {
         (None, []) => Ok(""),
         (None, [only]) => Ok(only),
-        (None, _) => Err(format!(
-            "has several {what}s ({listed}); choose one"
-        )),
+        (None, _) => Err(format!("has several {what}s ({listed}); choose one")),
         (Some(_), []) => Err(format!("names no {what}; choose none")),
         (Some(wanted), _) => {
             let found = names.iter().copied().find(|name| *name == wanted);

@@ -436,8 +436,11 @@ struct Completion {
 
 impl Completion {
     fn of_anthropic(response: &[u8]) -> Result<Self, Fault> {
-        let body: Value = serde_json::from_slice(response)
-            .map_err(|_| Error::Malformed("it does not follow the protocol that the operator chose in `llm.provider`"))?;
+        let body: Value = serde_json::from_slice(response).map_err(|_| {
+            Error::Malformed(
+                "it does not follow the protocol that the operator chose in `llm.provider`",
+            )
+        })?;
         let blocks = body
             .get("content")
             .and_then(Value::as_array)
@@ -561,7 +564,10 @@ fn classify(error: genai::Error) -> Fault {
         genai::Error::AdapterNotSupported { feature, .. } => {
             Error::Setup(format!("this provider has no {feature}")).into()
         }
-        _ => Error::Malformed("it does not follow the protocol that the operator chose in `llm.provider`").into(),
+        _ => Error::Malformed(
+            "it does not follow the protocol that the operator chose in `llm.provider`",
+        )
+        .into(),
     }
 }
 

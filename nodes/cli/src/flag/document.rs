@@ -295,8 +295,15 @@ fn describe_import(page: &mut Page, done: &v1::ImportFlagsResponse, skipped: usi
     grouped(&done.warnings, skipped)
         .into_iter()
         .for_each(|line| page.line(Tone::Warn, line));
-    if done.warnings.iter().any(|warning| warning.path == ENVIRONMENT_NOTE) {
-        page.line(Tone::Plain, "Choose another with --environment, or confirm it with --select NAME.");
+    if done
+        .warnings
+        .iter()
+        .any(|warning| warning.path == ENVIRONMENT_NOTE)
+    {
+        page.line(
+            Tone::Plain,
+            "Choose another with --environment, or confirm it with --select NAME.",
+        );
     }
 }
 

@@ -87,14 +87,7 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
         Verb::SampleSize => experiments::sample_size(caller, step).await?,
         Verb::Incidents => return Box::pin(incident_report(caller, step)).await,
         Verb::Decisions => Box::pin(all_decisions(caller, step)).await?,
-        Verb::Digest => {
-            let mut hints = Vec::new();
-            let lines = Box::pin(activity::digest(caller, step, &mut hints)).await?;
-            return Ok(AskResponse {
-                hints,
-                ..answer(&lines)
-            });
-        }
+        Verb::Digest => return Box::pin(digest(caller, step)).await,
         Verb::Segment => Box::pin(audiences::segment(caller, step, values)).await?,
         Verb::Audience => {
             let owned = caller.clone();
@@ -629,6 +622,15 @@ async fn all_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
 }
 
 /// A flag's incidents and kill, with its history as the timeline.
+async fn digest(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
+    let mut hints = Vec::new();
+    let lines = Box::pin(activity::digest(caller, step, &mut hints)).await?;
+    Ok(AskResponse {
+        hints,
+        ..answer(&lines)
+    })
+}
+
 async fn incident_report(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
     let mut hints = Vec::new();
     let mut lines = incidents(caller, step, &mut hints).await?;

@@ -457,7 +457,8 @@ impl Collector<'_> {
             self.add(
                 Kind::FailedChange,
                 name,
-                summary, featureops_text::stored::detail(&schedule.reason),
+                summary,
+                featureops_text::stored::detail(&schedule.reason),
                 schedule.finish_time,
             );
         }
@@ -505,7 +506,8 @@ impl Collector<'_> {
                         Kind::FailedChange,
                         change.name,
                         format!("{} was not taken back", end.flag),
-                        featureops_text::stored::detail(&end.reason), end.finish_time,
+                        featureops_text::stored::detail(&end.reason),
+                        end.finish_time,
                     );
 
                     continue;

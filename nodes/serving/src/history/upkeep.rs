@@ -197,18 +197,17 @@ async fn expire(host: &Arc<Host>, progress: &mut HistoryProgress) -> Result<()> 
     let size = |part: &HistoryPart| part.files.values().sum::<u64>();
     let mut bytes: u64 = all.iter().map(size).sum();
     for (at, part) in all.iter().enumerate() {
-        progress.deleted_cause = if now_ms - part.last_ms
-            > i64::from(settings.retention_days) * DAY_MS
-        {
-            format!(
-                "they are older than the history's retention of {} days",
-                settings.retention_days
-            )
-        } else if bytes > settings.max_bytes || all.len() - at > MAX_PARTS {
-            "the history reached its size limit and deleted its oldest files".to_owned()
-        } else {
-            break;
-        };
+        progress.deleted_cause =
+            if now_ms - part.last_ms > i64::from(settings.retention_days) * DAY_MS {
+                format!(
+                    "they are older than the history's retention of {} days",
+                    settings.retention_days
+                )
+            } else if bytes > settings.max_bytes || all.len() - at > MAX_PARTS {
+                "the history reached its size limit and deleted its oldest files".to_owned()
+            } else {
+                break;
+            };
 
         // Said first, so that no query misses the files without knowing why.
         progress.deleted_ms = progress.deleted_ms.max(part.last_ms);

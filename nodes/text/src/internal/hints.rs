@@ -30,8 +30,14 @@ const OF_NOTES: [(&str, &str); 27] = [
         super::result::NEEDS_DIRECTION,
         "Run 'featureops metric set METRIC --direction lower', or the same with --direction higher.",
     ),
-    ("early", "--complete-windows counts only the users whose window has ended."),
-    ("missing_values", "A metric's --value names the property that holds its value."),
+    (
+        "early",
+        "--complete-windows counts only the users whose window has ended.",
+    ),
+    (
+        "missing_values",
+        "A metric's --value names the property that holds its value.",
+    ),
     ("no_events", "See 'featureops event list'."),
     ("unknown_property", "See 'featureops event list'."),
     ("history_gap", "See 'featureops history status'."),

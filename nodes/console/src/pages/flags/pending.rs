@@ -50,7 +50,10 @@ pub async fn show(cx: &Context) -> Result<Markup> {
                 &schedule.description
             };
 
-            let state = ui::titled(ui::state("failed"), ui::prose(&featureops_text::stored::detail(&schedule.reason)));
+            let state = ui::titled(
+                ui::state("failed"),
+                ui::prose(&featureops_text::stored::detail(&schedule.reason)),
+            );
             row![
                 what,
                 text::moment(schedule.time),

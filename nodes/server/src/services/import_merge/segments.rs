@@ -299,9 +299,8 @@ impl Merge {
         if (is_foreign || is_of_other_project) && self.conflicts != Conflicts::Overwrite {
             let path = format!("segments.{id}");
             if self.conflicts != Conflicts::Keep && !offer.is_optional {
-                self.conflicting.push(format!(
-                    "{path} (used here by {users})"
-                ));
+                self.conflicting
+                    .push(format!("{path} (used here by {users})"));
             }
 
             let sharing = if offer.is_optional {

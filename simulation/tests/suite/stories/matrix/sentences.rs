@@ -278,7 +278,7 @@ fn no_page_of_any_situation_names_a_command_or_a_key() {
 
     let report = Report::default();
     let mut read = BTreeSet::new();
-    let mut kinds = BTreeSet::new();
+    let mut kinds = BTreeSet::<&str>::new();
     for (turn, situation) in SITUATIONS
         .iter()
         .enumerate()
@@ -293,7 +293,11 @@ fn no_page_of_any_situation_names_a_command_or_a_key() {
             let faults = sentences.iter().flat_map(|sentence| rules.faults(sentence));
             let findings = faults.map(|fault| (CHECK, fault)).collect();
             report.add(&replay, &format!("{address}\n"), findings, true);
-            kinds.extend(FOLLOWED.iter().filter(|start| address.starts_with(**start)));
+            kinds.extend(
+                FOLLOWED
+                    .into_iter()
+                    .filter(|start| address.starts_with(*start)),
+            );
         }
     }
 
