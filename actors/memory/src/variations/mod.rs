@@ -24,6 +24,7 @@ use crate::{Error, Memory, Query, patterns};
 
 /// Values of one model reply that are looked at.
 const MAX_PROPOSALS: usize = 50;
+const ONLY_TEMPLATES: &str = "Templates only rephrase English calls to action. Other texts need a language model.";
 
 /// A value that won a related experiment.
 struct Winner {
@@ -255,10 +256,7 @@ pub fn generate(
         && from_model.is_empty()
         && variations.len() < brief.count as usize
     {
-        notes.push(
-            "Templates only rephrase English calls to action. Other texts need a language model."
-                .to_owned(),
-        );
+        notes.push(ONLY_TEMPLATES.to_owned());
     }
 
     notes.extend(memory.history_note());
