@@ -29,7 +29,19 @@ def program(module: str, arguments: str = "") -> str:
 
 
 NODE_TEST = "node --test --test-reporter=spec"
-CONSOLE_TESTS = ["everyday", "editing", "editor", "targeting", "changes", "teams", "timeline", "results", "analytics", "people"]
+CONSOLE_TESTS = [
+    "everyday",
+    "editing",
+    "editor",
+    "targeting",
+    "changes",
+    "teams",
+    "timeline",
+    "results",
+    "analytics",
+    "campaigns",
+    "people",
+]
 CONSOLE_TESTS += ["flag-page", "first-day", "connect"]
 GUARDRAIL_SCENARIOS = ["releases", "missing_data", "fast_ramp", "suggestions", "browsers", "browsers_in_experiments"]
 

@@ -24,7 +24,8 @@ use crate::{Error, Memory, Query, patterns};
 
 /// Values of one model reply that are looked at.
 const MAX_PROPOSALS: usize = 50;
-const ONLY_TEMPLATES: &str = "Templates only rephrase English calls to action. Other texts need a language model.";
+const ONLY_TEMPLATES: &str =
+    "Templates only rephrase English calls to action. Other texts need a language model.";
 
 /// A value that won a related experiment.
 struct Winner {

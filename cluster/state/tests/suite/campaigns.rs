@@ -354,6 +354,55 @@ fn a_long_campaign_keeps_its_flag_small_and_stops_at_its_last_round() {
 }
 
 #[test]
+fn a_persons_texts_leave_the_flag_only_when_it_is_full() {
+    let mut site = Site::new(definition());
+    let add = |texts: &[String]| {
+        let idea = |text: &String| v1::CampaignVariant {
+            variant: text.clone(),
+            value: Some(text.as_str().into()),
+            ..Default::default()
+        };
+        Command::ChangeCampaign(log::ChangeCampaign {
+            name: "environments/production/campaigns/c".to_owned(),
+            change: Some(RESUME),
+            ideas: texts.iter().map(idea).collect(),
+            ..Default::default()
+        })
+    };
+    let texts_of =
+        |kind: &str, round: usize| [0, 1, 2, 3, 4].map(|at| format!("{kind}{round}-{at}"));
+    let play = |site: &mut Site, texts: [String; 5]| {
+        site.start(&texts.each_ref().map(String::as_str));
+        site.end();
+    };
+
+    let first = texts_of("typed", 0);
+    assert_eq!(site.0.refused(add(&first)), "FEATURE_LEVEL_TOO_LOW");
+    site.0.raise(10);
+    assert_eq!(
+        refusal(site.0.command_as(agent(), add(&first))).code,
+        "NOT_PERMITTED"
+    );
+    site.0.done(add(&first));
+    play(&mut site, first);
+
+    for round in 0..8 {
+        play(&mut site, texts_of("generated", round));
+    }
+    let variants = site.flag().variants;
+    assert!(variants.contains_key("typed0-0") && !variants.contains_key("generated0-0"));
+    assert_eq!(variants.len(), 32);
+
+    for round in 1..13 {
+        site.0.done(add(&texts_of("typed", round)));
+        play(&mut site, texts_of("typed", round));
+    }
+    let variants = site.flag().variants;
+    assert!(variants.contains_key("off") && !variants.contains_key("typed0-0"));
+    assert_eq!(variants.len(), 64);
+}
+
+#[test]
 fn below_level_five_rounds_rotate_their_buckets_and_store_no_new_fields() {
     let results = v1::CampaignResults {
         early: true,

@@ -18,6 +18,7 @@ mod identities;
 mod inputs;
 mod matrix;
 mod operations;
+mod own_variants;
 mod rollouts;
 mod serving;
 mod tables;
