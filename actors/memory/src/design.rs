@@ -556,7 +556,6 @@ fn segment_note(observed: &Observed, metric: &str) -> Option<String> {
     ))
 }
 
-/// The note for a goal without a proposal. It names only what was searched.
 const ONE_IDEA_NOTE: &str = "Your data supports only this idea. A language model can propose more, if an operator connects one.";
 
 /// How to follow a design's notes on the command line.
@@ -565,6 +564,7 @@ fn hints(memory: &Memory, lacks_ideas: bool) -> Vec<String> {
     memory.history_hint().into_iter().chain(connect).collect()
 }
 
+/// The note for a goal without a proposal. It names only what was searched.
 fn no_idea_note(plan: &Plan) -> String {
     let searches = [
         (!plan.observed.segments.is_empty(), "no weak segment"),

@@ -621,7 +621,6 @@ async fn all_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
     Ok(lines)
 }
 
-/// A flag's incidents and kill, with its history as the timeline.
 async fn digest(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
     let mut hints = Vec::new();
     let lines = Box::pin(activity::digest(caller, step, &mut hints)).await?;
@@ -631,6 +630,7 @@ async fn digest(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
     })
 }
 
+/// A flag's incidents and kill, with its history as the timeline.
 async fn incident_report(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
     let mut hints = Vec::new();
     let mut lines = incidents(caller, step, &mut hints).await?;
