@@ -106,7 +106,7 @@ fn listing(cx: &Context, listed: &v1::ListApplicationsResponse) -> Markup {
 
 /// The part of the page Connect an app that the script fetches until it has nothing to wait for.
 pub async fn connection(cx: &Context) -> Result<Markup> {
-    status(cx, cx.form.raw("token"), cx.form.raw("flag")).await
+    status(cx, cx.form.raw("app"), cx.form.raw("flag")).await
 }
 
 /// `token` is the id of the application's token, or empty for any application.

@@ -129,7 +129,7 @@ fn steps(cx: &Context, subject: &Subject, issued: Option<&Issued>, status: Marku
     let token_id = issued.map_or("", |issued| issued.id.as_str());
     let status_url = cx.url_with(
         "parts/connection",
-        &[("token", token_id), ("flag", &subject.key)],
+        &[("app", token_id), ("flag", &subject.key)],
     );
     let token = issued.map_or_else(|| token_form(cx), |issued| new_token(cx, issued));
     let code = html! {
