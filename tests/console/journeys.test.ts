@@ -204,7 +204,7 @@ test("manage flags in plain English: a request is applied after its plan is show
 test("remove stale flags: an unused flag is archived, and restored", async () => {
   await tab.follow("Flags can be removed");
   await tab.follow("legacy-search");
-  await tab.confirm("Archive flag");
+  await tab.review("Archive flag", "Archive flag");
   await tab.see("Flag archived");
   const evaluate = () => node.call("EvaluationService/Evaluate", { environment: PRODUCTION, flag: "legacy-search" });
   assert.match((await evaluate()).error, /FLAG_NOT_FOUND/);
@@ -214,8 +214,8 @@ test("remove stale flags: an unused flag is archived, and restored", async () =>
   await tab.fill({ "Search by": "legacy" });
   await tab.press("Search");
   await tab.follow("legacy-search");
-  await tab.confirm("Restore");
-  await tab.see("Restored version");
+  await tab.review("Restore", "Restore flag");
+  await tab.see("Flag restored");
   assert.equal((await evaluate()).variant, "off");
 });
 

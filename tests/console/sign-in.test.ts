@@ -84,8 +84,8 @@ test("a viewer signs in, changes nothing, and is signed out by revocation", asyn
   assert(cookie.httpOnly && !cookie.value.includes(token));
 
   const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
-  for (const action of ["trip", "archive"]) {
-    const response = await tab.page.request.post(tab.page.url(), { form: { csrf, action, reason: "test" } });
+  for (const action of ["trip", "revert"]) {
+    const response = await tab.page.request.post(tab.page.url(), { form: { csrf, action, reason: "test", version: 1 } });
     assert.equal(response.status(), 403);
     assert.match(await response.text(), /lacks the required role/);
   }
@@ -120,16 +120,15 @@ test("a group edits staging and only views production, until an admin changes th
   node.run("--environment staging flag create banner --here");
   await tab.go("flags/banner");
   await tab.follow("Continue with single sign-on");
-  const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
-  const archive = async (environment: string, reason = "test") => {
-    const form = { csrf, action: "archive", reason };
-    await tab.page.request.post(`${node.url}/console/flags/banner?env=${environment}`, { form });
+  const archive = async (environment: string) => {
+    await tab.go(`bulk/flags?env=${environment}&do=archive&flag=banner`);
+    for (const other of await tab.page.locator(`[name=in]:not([value=${environment}])`).all()) await other.uncheck();
+    await tab.press("Archive flag");
     return (await node.call("FlagService/GetFlag", { name: `environments/${environment}/flags/banner` })).archived;
   };
   assert.deepEqual([await archive("production"), await archive("staging")], [false, true]);
   node.run("token update sso:developer:example.com --role edit");
-  // The same form again would lead to the request that waits for approval.
-  assert.equal(await archive("production", "now allowed"), true);
+  assert.equal(await archive("production"), true);
 });
 
 test("a group of the sign-on makes a person a member of its team", async () => {

@@ -122,7 +122,7 @@ test("a flag with indented JSON variants is created once by two clicks", async (
 test("a flag is copied to another environment, whose name cannot be misspelled", async () => {
   await node.setFlag("copied");
   await tab.go("environments");
-  await tab.confirm("Create environment", { Key: "staging" });
+  await tab.confirm("Create environment", { Key: "staging", "Start with": "No flags" });
   await tab.go("flags/copied?env=staging");
   await tab.follow("Copy from production");
   await tab.press("Save changes");

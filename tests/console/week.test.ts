@@ -209,7 +209,7 @@ test("an experiment is read by country, shipped and archived", async () => {
   assert.equal((await usersWithOn("free-shipping")).length, USERS.length);
 
   await author.go("flags/free-shipping/settings");
-  await author.confirm("Archive flag", { Reason: "Removed from the code" });
+  await author.review("Archive flag", "Archive flag", { Reason: "Removed from the code" });
   await approve("Removed from the code");
   await everyNodeServes("free-shipping", "user-1", undefined);
   await admin.go("audit?person=reviewer@example.com");

@@ -255,6 +255,11 @@ fn the_guides_to_experiments() {
 }
 
 #[test]
+fn the_guide_to_environments() {
+    run("docs/guides/environments.md", 3);
+}
+
+#[test]
 fn the_guides_to_the_assistant() {
     run("docs/guides/ask.md", 3);
     run("docs/guides/ideas.md", 6);
