@@ -143,6 +143,8 @@ test("each environment answers for itself: done, requested or refused", async ()
   await tab.fill({ "Access token": node.token });
   await tab.press("Sign in with token");
 
+  await tab.go("bulk/flags?do=archive&flag=later&flag=old-menu&flag=cart");
+  await tab.see("No flag changes there, because of later.");
   await tab.go("flags/later/settings");
   await openReview("Archive flag");
   await tab.see("Waits for another person's approval");

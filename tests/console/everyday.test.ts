@@ -194,7 +194,7 @@ test("selected flags are tagged and archived together, with a warning about one 
   assert.equal((await keys()).length, 10);
   for (const key of ["flag-400", "flag-401"]) await tab.field(`Select ${key}`).check();
   await tab.press("Archive");
-  await tab.see(/flag-400 had 2 evaluations/);
+  await tab.see(/flag-400 was evaluated 2 times/);
   await tab.press("Archive flags");
   await tab.see("Flags archived");
   assert.deepEqual(await Promise.all(["flag-400", "flag-401", "flag-402"].map(async (key) => (await read(key)).archived)), [true, true, false]);

@@ -130,7 +130,7 @@ impl Run<'_> {
 
     /// Warns, and refuses an archive that would affect users unless the caller has agreed to it.
     fn consented(&self, environment: &str, ready: Ready) -> Result<Ready, Outcome> {
-        for warning in ready.warnings() {
+        for warning in &ready.review.warnings {
             progress(&format!("warning: in {environment}: {warning}"));
         }
         if self.yes || !matches!(self.edit, Edit::Archive) || !ready.needs_consent() {

@@ -243,7 +243,7 @@ fn one_environment_refuses_and_the_others_change() {
             &output.stdout,
             "staging: refused. It is in use there. Add --yes",
         );
-        assert_says(&output.stderr, "in staging: cart had 1 evaluation");
+        assert_says(&output.stderr, "in staging: cart was evaluated 1 time");
         assert_eq!(archived(admin), ["production"]);
 
         let (code, said, _) = results(admin, "flag archive cart --yes");

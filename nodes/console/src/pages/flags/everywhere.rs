@@ -136,7 +136,7 @@ impl Plans {
             !is_unexpected
         };
 
-        let warnings = Cut::new(ready.warnings(), WARNINGS_MAX).lines();
+        let warnings = Cut::new(&ready.review.warnings, WARNINGS_MAX).lines();
         html! {
             div.place {
                 label.check {
@@ -147,7 +147,7 @@ impl Plans {
                 (hidden(SHOWN, &shown(environment, ready)))
                 @if !warnings.is_empty() {
                     div.banner.warning {
-                        @if !ready.uses.is_empty() {
+                        @if !ready.in_use.is_empty() {
                             strong { "Still in use in " (environment) }
                         }
                         (ui::bullets(&warnings))
@@ -190,7 +190,7 @@ impl Plans {
             (Edit::Archive, _) if self.flag_count > 1 => format!("Archives {flags}."),
             (Edit::Restore, _) if self.flag_count > 1 => format!("Restores {flags}."),
             (Edit::Labels(_), _) if self.flag_count > 1 => format!("Changes {flags}."),
-            (Edit::Archive, _) if ready.uses.is_empty() => {
+            (Edit::Archive, _) if ready.in_use.is_empty() => {
                 "No evaluations counted in the last 7 days.".to_owned()
             }
             (Edit::Archive, _) => "In use.".to_owned(),
@@ -252,7 +252,7 @@ fn was_shown(cx: &Context, environment: &str, ready: &Ready) -> bool {
 
 /// Counts of evaluations and users are not part of it, because they grow while the list is open.
 fn shown(environment: &str, ready: &Ready) -> String {
-    let used: Vec<&String> = ready.uses.iter().map(|found| &found.flag).collect();
+    let used = &ready.in_use;
     let findings = ready
         .review
         .consequences

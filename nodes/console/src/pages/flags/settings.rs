@@ -154,6 +154,15 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         div.columns.with-aside {
             div.columns {
                 (crate::pages::teams::card_of(cx, flag).await?)
+                @if cx.may_request(&cx.environment) && !flag.archived {
+                    (card("Archive", html! {
+                        p.muted {
+                            "Remove the flag from your code first. "
+                            a href=(cx.url_of("stale", cx.key())) { "Check whether it is still used." }
+                        }
+                        div.actions { (super::archive::button(cx, flag, "danger")) }
+                    }))
+                }
                 (super::copy_and_rename::show(cx, flag))
                 (card("Autonomy", cx.post(html! {
                     fieldset.stack disabled[!cx.may(Role::Operate)] {
@@ -164,15 +173,6 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
                         (submit("autonomy", "Save autonomy", ""))
                     }
                 })))
-                @if cx.may(Role::Edit) && !flag.archived {
-                    (card("Archive", html! {
-                        p.muted {
-                            "Remove the flag from your code first. "
-                            a href=(cx.url_of("stale", cx.key())) { "Check whether it is still used." }
-                        }
-                        div.actions { (super::archive::button(cx, flag, "danger")) }
-                    }))
-                }
             }
         }
     })
@@ -210,7 +210,7 @@ async fn plans(cx: &Context) -> Option<Plans> {
 pub async fn other_environments(cx: &Context) -> Markup {
     html! {
         @if let Some(plans) = plans(cx).await {
-            h3 { "Also in other environments" }
+            p { "The edited labels also change in the environments that stay ticked:" }
             (plans.list(cx))
         }
     }

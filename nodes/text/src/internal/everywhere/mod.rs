@@ -108,38 +108,6 @@ impl Outcome {
     }
 }
 
-/// Why archiving a flag may affect users.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Use {
-    pub flag: String,
-    pub kind: UseKind,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UseKind {
-    Evaluations(u64),
-    Experiment,
-    Rollout,
-    /// Its usage could not be read.
-    Unknown,
-}
-
-impl Use {
-    #[must_use]
-    pub fn text(&self) -> String {
-        let flag = &self.flag;
-        match self.kind {
-            UseKind::Evaluations(count) => format!(
-                "{flag} had {} in the last {USAGE_DAYS} days.",
-                plural(count, "evaluation")
-            ),
-            UseKind::Experiment => format!("{flag} is in an experiment."),
-            UseKind::Rollout => format!("{flag} is being rolled out."),
-            UseKind::Unknown => format!("It is not known whether {flag} is still evaluated."),
-        }
-    }
-}
-
 /// A change that its environment would accept.
 #[derive(Debug, Clone, Default)]
 pub struct Ready {
@@ -148,8 +116,9 @@ pub struct Ready {
     pub flags: Vec<String>,
     pub needs_approval: bool,
     pub review: v1::ChangeReview,
-    pub uses: Vec<Use>,
-    /// Some clients read all flags at once, so `uses` may miss them.
+    /// The keys of the flags to archive that were evaluated lately, or are being rolled out. The review warns of each.
+    pub in_use: Vec<String>,
+    /// Some clients read all flags at once, so `in_use` may miss them.
     pub has_uncounted_clients: bool,
 }
 
@@ -162,14 +131,7 @@ impl Ready {
             .consequences
             .iter()
             .flat_map(|all| &all.findings);
-        !self.uses.is_empty() || findings.any(|finding| finding.destructive)
-    }
-
-    /// What to read before it applies.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let uses = self.uses.iter().map(Use::text);
-        uses.chain(self.review.warnings.iter().cloned()).collect()
+        !self.in_use.is_empty() || findings.any(|finding| finding.destructive)
     }
 }
 
@@ -223,47 +185,71 @@ pub async fn plan(node: &impl Node, environment: &str, keys: &[String], edit: &E
     let mut ready = Ready::default();
     for (flag, operation) in edit.operations(flags)? {
         if matches!(edit, Edit::Archive) {
-            add_uses(node, &flag, &mut ready).await;
+            note_use(node, &flag, &mut ready).await.map_err(refused)?;
         }
         ready.flags.push(key_of(&flag.name).to_owned());
         ready.operations.push(operation);
     }
 
-    let change = ChangeRequest {
-        name: "plan".to_owned(),
-        ..Default::default()
+    let previewed = match preview(node, environment, &ready.operations).await {
+        Ok(previewed) => previewed,
+        Err(problem) => return Err(refusal(node, environment, &ready, problem).await),
     };
-    let request = request_of(environment, &ready.operations, change);
-    let preview = node.preview(request).await.map_err(refused)?;
-    ready.needs_approval = preview.needs_approval;
-    ready.review = preview.review.unwrap_or_default();
+    ready.needs_approval = previewed.needs_approval;
+    ready.review = previewed.review.unwrap_or_default();
     Ok(ready)
 }
 
-async fn add_uses(node: &impl Node, flag: &Flag, ready: &mut Ready) {
+async fn note_use(node: &impl Node, flag: &Flag, ready: &mut Ready) -> Result<(), Problem> {
     let request = v1::GetFlagUsageRequest {
         name: flag.name.clone(),
         days: USAGE_DAYS,
     };
-    let evaluated = match node.read(request).await {
-        Ok(usage) => {
-            ready.has_uncounted_clients |= usage.hidden_clients;
-            (usage.evaluations > 0).then_some(UseKind::Evaluations(usage.evaluations))
-        }
-        Err(_) => Some(UseKind::Unknown),
-    };
+    let usage = node.read(request).await?;
+    ready.has_uncounted_clients |= usage.hidden_clients;
+    if usage.evaluations > 0 || flag.rollout_basis_points.is_some() {
+        ready.in_use.push(key_of(&flag.name).to_owned());
+    }
+    Ok(())
+}
 
-    let kinds = [
-        evaluated,
-        flag.allocation.is_some().then_some(UseKind::Experiment),
-        flag.rollout_basis_points.map(|_| UseKind::Rollout),
-    ];
-    ready
-        .uses
-        .extend(kinds.into_iter().flatten().map(|kind| Use {
-            flag: key_of(&flag.name).to_owned(),
-            kind,
-        }));
+async fn preview(
+    node: &impl Node,
+    environment: &str,
+    operations: &[Operation],
+) -> Result<ChangeRequest, Problem> {
+    let change = ChangeRequest {
+        name: "plan".to_owned(),
+        ..Default::default()
+    };
+    node.preview(request_of(environment, operations, change))
+        .await
+}
+
+/// A node's refusal may not say which flag it is about. The shortest start of the change that is refused ends with that flag.
+async fn refusal(node: &impl Node, environment: &str, ready: &Ready, whole: Problem) -> Outcome {
+    let mut problem = whole;
+    let mut accepted = 0;
+    let mut rejected = ready.operations.len();
+    while rejected - accepted > 1 {
+        let middle = accepted.midpoint(rejected);
+        let (start, _) = ready.operations.split_at(middle);
+        match preview(node, environment, start).await {
+            Ok(_) => accepted = middle,
+            Err(found) => {
+                rejected = middle;
+                problem = found;
+            }
+        }
+    }
+
+    match ready.flags.get(accepted) {
+        Some(key) if ready.flags.len() > 1 => Outcome::Refused(format!(
+            "No flag changes there, because of {key}. {}",
+            problem.reason()
+        )),
+        _ => refused(problem),
+    }
 }
 
 /// What the change requests of all environments share.
