@@ -19,9 +19,9 @@ const variantIn = async (environment: string) => (await node.call("EvaluationSer
 
 /** All of a page's sentences, also those of its closed dialogs. */
 async function wording(path: string): Promise<string> {
-  assert.equal(await tab.go(path), 200, path);
-  await tab.settle();
-  const html = await tab.page.innerHTML("main");
+  const response = await fetch(`${node.url}/console/${path}`);
+  assert.equal(response.status, 200, path);
+  const html = await response.text();
   // A guardrail may roll a rollout back, whatever has happened so far.
   return html.replaceAll(/<[^>]*>/g, "\n").replace("reduced or rolled back when", "");
 }
@@ -92,7 +92,7 @@ test("the kill switch has one name on every page", async () => {
   for (const path of ["", ...withBadge, ...others]) {
     const text = await wording(path);
     assert.equal(text.match(OTHER_NAMES)?.[0], undefined, path);
-    if (!others.includes(path)) assert.match(text, /Kill switch on/, path);
+    if (!others.includes(path)) assert.match(text, /^Kill switch on$/m, path);
   }
 
   await tab.go("flags/plain/explain");

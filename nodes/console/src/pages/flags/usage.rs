@@ -49,7 +49,7 @@ pub async fn show(cx: &Context) -> Result<Markup> {
 
     Ok(html! {
         p.muted {
-            "This page counts evaluations, not users. Each time an application reads the flag is one evaluation, so a user who loads ten pages can count ten times."
+            "This page counts evaluations, not users. If an application reads the flag ten times for one user, that counts as ten."
         }
         @if usage.hidden_clients {
             p.banner.info {
