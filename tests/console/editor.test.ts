@@ -188,20 +188,20 @@ test("a review follows its date, and names the later of two edits as the one tha
     await editor.fill({ "Apply on": `${YEAR}-${month}-05T10:00` });
   };
   const failing = (editor: Tab, month: string) =>
-    editor.page.locator("#review .timeline > li", { hasText: "will fail" }).filter({ hasText: month });
+    editor.page.locator("#review .timeline > li", { hasText: "will fail" }).locator(`time[datetime^="${YEAR}-${month}"]`);
 
   await edit(tab, "FR", "03");
   await tab.press("Save changes");
   await tab.see("Change scheduled");
 
   await edit(tab, "BE", "04");
-  await failing(tab, "Apr 5").waitFor();
-  assert.equal(await failing(tab, "Mar 5").count(), 0);
+  await failing(tab, "04").waitFor();
+  assert.equal(await failing(tab, "03").count(), 0);
 
   // Without scripts, the first press shows that review instead of saving.
   await edit(plain, "BE", "05");
   await plain.press("Save changes");
-  assert.equal(await failing(plain, "May 5").count(), 1);
+  assert.equal(await failing(plain, "05").count(), 1);
   const { schedules } = await node.call("ScheduleService/ListSchedules", { parent: PRODUCTION, flag: "twice" });
   assert.equal(schedules.length, 1);
 });
@@ -221,7 +221,8 @@ test("a timeline shows the value that an edit sets, and the one that its end res
   assert.match(start, /small becomes "Petite".*Jun 1/s);
   assert.match(end, /small becomes "S".*Jun 8/s);
 
-  await tab.follow("Open request");
+  const { changes } = await node.call("ChangeService/ListChanges", { parent: PRODUCTION, flag: "labels" });
+  await tab.go(`changes/${changes[0].name.split("/").pop()}`);
   await tab.confirm("Amend", { "Take it back on": "" });
   await tab.see("Request amended");
   const { schedules } = await node.call("ScheduleService/ListSchedules", { parent: PRODUCTION, flag: "labels" });
