@@ -20,7 +20,7 @@ async function save(notice = "Changes saved"): Promise<void> {
 }
 
 for (const [attribute, operator, values, chip, matching, other] of [
-  ["email", "ends with", "@one.example, @two.example", "@two.example text", "x@two.example", "x@three.example"],
+  ["email", "ends with", "@one.example, @two.example", /^@two.example$/, "x@two.example", "x@three.example"],
   ["targetingKey", "is not one of", "2001\n2002\n", "2002 text", "2003", "2001"],
   ["seats", "equals", "5, 6", "6 text or number", 6, 7],
   ["appVersion", "is at least", "3.10", "3.10.0 version", "3.11.2", "3.9.0"],

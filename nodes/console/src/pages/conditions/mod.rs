@@ -390,8 +390,26 @@ fn short_row(prefix: &str, index: usize, condition: &ConditionForm) -> Markup {
 
 pub fn parse_short(form: &Form, prefix: &str) -> Result<Vec<v1::Condition>> {
     let mut conditions = read(form, prefix);
-    conditions.retain(|condition| !condition.is_blank());
+    conditions.retain(|condition| condition.is_about_segments() || !condition.is_blank());
     parse(&conditions, prefix)
+}
+
+/// A value, with its type unless it is plainly a text.
+fn chip(value: &Typed) -> Markup {
+    let is_plain = value.kind == "text"
+        && !value
+            .label
+            .starts_with(|first: char| first.is_ascii_digit())
+        && serde_json::from_str::<serde_json::Value>(&value.label).is_err();
+    html! {
+        span.value {
+            (value.label)
+            @if !is_plain {
+                " "
+                i { (value.kind) }
+            }
+        }
+    }
 }
 
 fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Markup {
@@ -412,7 +430,7 @@ fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Marku
         && condition.attribute.trim() != "targetingKey";
     html! {
         @for typed_value in typed.iter().take(CHIPS_MAX) {
-            span.value { (typed_value.label) " " i { (typed_value.kind) } }
+            (chip(typed_value))
         }
         @if typed.len() > CHIPS_MAX {
             span.muted { "and " (typed.len() - CHIPS_MAX) " more" }

@@ -1,11 +1,16 @@
 //! A condition on segments, which are picked from a list.
 
+use v1::condition::Operator;
+
 use super::values::{item_text, items};
-use super::{
-    ConditionForm, Known, SEGMENT_OPERATORS, joining_word, operator_options, remove_button,
-};
+use super::{ConditionForm, Known, joining_word, operator_options, remove_button};
 use crate::form::Form;
 use crate::pages::prelude::*;
+
+const OPERATORS: [(Operator, &str); 2] = [
+    (Operator::InSegment, "the user is in segment"),
+    (Operator::NotInSegment, "the user is not in segment"),
+];
 
 fn field(prefix: &str, index: usize) -> String {
     format!("{prefix}.segments.{index}")
@@ -58,7 +63,7 @@ pub fn row(
             (hidden(&name("attribute"), ""))
             (hidden(&name("values"), ""))
             select name=(name("operator")) aria-label="Operator" {
-                (operator_options(SEGMENT_OPERATORS, condition.operator))
+                (operator_options(OPERATORS, condition.operator))
             }
             div.picked {
                 @for (place, key) in keys.iter().enumerate() {

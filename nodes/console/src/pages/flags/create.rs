@@ -36,6 +36,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (cx.field("purpose", "Purpose").select(PURPOSES))
         }
         div.stack data-when="type" data-is="2 3 4" {
+            h2 { "Variants" }
             (variant_rows::fields(cx, None, variants, "The first is the default and the safe variant."))
         }
         div.fields {

@@ -355,8 +355,14 @@ fn rearrange(rules: &mut Vec<RuleForm>, flag: &v1::Flag, action: &str) -> Option
                 .filter(|other| *other != variant)
                 .max_by_key(|other| *other == flag.default_variant());
 
+            // The last box takes what the ones above it leave.
+            let between = flag
+                .variants
+                .keys()
+                .filter(|other| *other != variant && Some(*other) != rest);
             let shares = [(variant.clone(), "0".to_owned())]
                 .into_iter()
+                .chain(between.map(|other| (other.clone(), String::new())))
                 .chain(rest.map(|rest| (rest.clone(), "100".to_owned())));
             rules.push(RuleForm {
                 serve: "split".to_owned(),
