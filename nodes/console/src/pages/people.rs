@@ -12,7 +12,6 @@ use crate::sign_in::{first_admin_form, new_token_id};
 const PERSON: &str = "Console sign-in";
 /// The choice that stands for any other set of roles.
 const CUSTOM: &str = "Custom";
-const TOKENS_PER_REQUEST: i32 = 1_000;
 
 /// A common set of roles.
 struct Access {
@@ -102,7 +101,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         return Ok(page(first_admin(cx, &options)));
     }
 
-    let (people, next_page) = match list(cx).await {
+    let (people, next_page) = match tokens::list(cx, is_person).await {
         Ok(listed) => listed,
         Err(status) => return tokens::unlisted(status).map(page),
     };
@@ -138,33 +137,6 @@ pub async fn show(cx: &Context) -> Result<Page> {
     Ok(page(content).actions(add_dialog(forms, can_invite)))
 }
 
-/// One page of people, and the name after which the next one starts. Programs' tokens take no place on it.
-async fn list(cx: &Context) -> Result<(Vec<v1::Token>, String)> {
-    let after = cx.page_token();
-    let size = PAGE_SIZE as usize;
-    let mut people: Vec<v1::Token> = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let request = v1::ListTokensRequest {
-            page_size: TOKENS_PER_REQUEST,
-            page_token,
-        };
-        let page = cx.read(request).await?;
-        let is_listed = |token: &v1::Token| is_person(token) && token.name > after;
-        people.extend(page.tokens.into_iter().filter(is_listed));
-
-        if people.len() > size {
-            people.truncate(size);
-            let last = people.last().map(|person| person.name.clone());
-            return Ok((people, last.unwrap_or_default()));
-        }
-        if page.next_page_token.is_empty() {
-            return Ok((people, String::new()));
-        }
-        page_token = page.next_page_token;
-    }
-}
-
 fn name_of(token: &v1::Token) -> String {
     text::person(key_of(&token.name))
 }
@@ -177,7 +149,7 @@ fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Mark
     });
 
     let actions = html! {
-        div.actions.end {
+        div.actions.of-row {
             @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
                 (role_dialog(cx, person))
             }
@@ -276,7 +248,7 @@ fn add_dialog(cx: &Context, can_invite: bool) -> Markup {
         @if cx.caller.id.is_empty() {
             (tokens::first_token_fields())
         } @else {
-            (access_fields(chosen, tokens::rights_fields(cx, PEOPLES_ROLES)))
+            (access_fields(chosen, tokens::rights_fields(cx, PEOPLES_ROLES, &[Role::View])))
         }
     };
     cx.confirm(action, label, "primary", content)
@@ -418,7 +390,7 @@ async fn invite(cx: &Context, token: v1::Token) -> Result<Outcome> {
     let content = html! {
         div.stack {
             p {
-                "It lets them choose a password, works once, and expires " (cx.time(expire_time))
+                "It lets them choose a password, works once, and expires on " (text::moment(expire_time))
                 ". featureops sends no email, and will not show the link again."
             }
             (ui::secret("link", &format!("{origin}/console/{path}")))

@@ -46,6 +46,7 @@ const ROLES: &[Described] = &[
 ];
 pub const PEOPLES_ROLES: &[Described] = ROLES.split_at(6).0;
 
+const TOKENS_PER_REQUEST: i32 = 1_000;
 const ROLES_HINT: &str = "As view, edit@staging, approve/teams. A role without an environment applies in all of the token's.";
 
 pub async fn show(cx: &Context) -> Result<Page> {
@@ -61,24 +62,51 @@ pub async fn show(cx: &Context) -> Result<Page> {
             .summary("The keys with which applications and scripts use this cluster.")
     };
 
-    let request = v1::ListTokensRequest {
-        page_size: PAGE_SIZE,
-        page_token: cx.page_token(),
-    };
-    let listed = match cx.read(request).await {
+    // People who have an account are on their own page.
+    let (tokens, next_page) = match list(cx, |token| token.account.is_none()).await {
         Ok(listed) => listed,
         Err(status) => return unlisted(status).map(page),
     };
     let blank = blank_forms(cx).await?;
     let forms = blank.as_ref().unwrap_or(cx);
 
-    let rows = listed.tokens.iter().map(|token| token_row(forms, token));
+    let rows = tokens.iter().map(|token| token_row(forms, token));
     let headings = ["Name", "Roles", "Scope", "Expires", "#Actions"];
     let content = html! {
-        (card("", table(&headings, rows, authentication_off(cx))))
-        (cx.pager(&listed.next_page_token))
+        (card("", table(&headings, rows, no_tokens(cx))))
+        (cx.pager(&next_page))
     };
     Ok(page(content).actions(create_dialog(forms)))
+}
+
+/// One page of the tokens that are wanted, and the name after which the next page starts.
+pub async fn list(
+    cx: &Context,
+    is_wanted: fn(&v1::Token) -> bool,
+) -> Result<(Vec<v1::Token>, String)> {
+    let after = cx.page_token();
+    let size = PAGE_SIZE as usize;
+    let mut wanted: Vec<v1::Token> = Vec::new();
+    let mut page_token = String::new();
+    loop {
+        let request = v1::ListTokensRequest {
+            page_size: TOKENS_PER_REQUEST,
+            page_token,
+        };
+        let page = cx.read(request).await?;
+        let is_listed = |token: &v1::Token| is_wanted(token) && token.name > after;
+        wanted.extend(page.tokens.into_iter().filter(is_listed));
+
+        if wanted.len() > size {
+            wanted.truncate(size);
+            let last = wanted.last().map(|token| token.name.clone());
+            return Ok((wanted, last.unwrap_or_default()));
+        }
+        if page.next_page_token.is_empty() {
+            return Ok((wanted, String::new()));
+        }
+        page_token = page.next_page_token;
+    }
 }
 
 /// What stands in place of a list of tokens that the caller may not read.
@@ -99,7 +127,14 @@ pub fn unlisted(status: Status) -> Result<Markup> {
     }
 }
 
-fn authentication_off(cx: &Context) -> Markup {
+fn no_tokens(cx: &Context) -> Markup {
+    if !cx.caller.id.is_empty() {
+        return ui::empty(
+            "No tokens yet",
+            "Create one for each application or script.",
+        );
+    }
+
     let next_step = html! {
         "Anyone on this machine can change anything. To turn it on, "
         a href=(cx.url("settings/people")) { "create the first admin" }
@@ -125,14 +160,9 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
         token.environments.join(", ")
     };
     let name = text::person(key_of(&token.name));
-    let description = if token.account.is_some() {
-        "A person"
-    } else {
-        token.description.as_str()
-    };
 
     row![
-        ui::titled(html! { strong { (name) } }, description),
+        ui::titled(html! { strong { (name) } }, &token.description),
         role_tags(token),
         ui::titled(
             environments,
@@ -155,7 +185,7 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
             }
         },
         html! {
-            div.actions.end {
+            div.actions.of-row {
                 @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
                     (cx.confirm("update", "Change roles", "", html! {
                         (roles_field(token))
@@ -250,7 +280,7 @@ fn create_dialog(cx: &Context) -> Markup {
         @if cx.caller.id.is_empty() {
             (first_token_fields())
         } @else {
-            (rights_fields(cx, ROLES))
+            (rights_fields(cx, ROLES, &[Role::Evaluate, Role::Track]))
         }
     };
     cx.confirm("create", "Create token", "primary", content)
@@ -267,13 +297,13 @@ pub fn first_token_fields() -> Markup {
 }
 
 /// The fields for [`read_rights`].
-pub fn rights_fields(cx: &Context, offered: &[Described]) -> Markup {
+pub fn rights_fields(cx: &Context, offered: &[Described], initial: &[Role]) -> Markup {
     html! {
         fieldset.choices.listed {
             legend { "Roles" }
             @for (role, rights) in offered {
                 @let label = format!("{}: {rights}", text::label(role.as_str_name()));
-                (cx.checkbox("role", role.as_str_name(), &label, *role == Role::View))
+                (cx.checkbox("role", role.as_str_name(), &label, initial.contains(role)))
             }
             (ui::field_error(cx.error_of("roles")))
         }

@@ -149,6 +149,13 @@ fn verb(record: &v1::AuditRecord, collection: &str) -> String {
     })
 }
 
+fn is_about_its_author(record: &v1::AuditRecord) -> bool {
+    matches!(
+        AuditAction::of(record),
+        Some(AuditAction::TokenSetPassword | AuditAction::TokenSignIn | AuditAction::TokenSignOut)
+    )
+}
+
 fn sentence(cx: &Context, record: &v1::AuditRecord) -> Markup {
     let (collection, object) = match record.resource.split('/').collect::<Vec<_>>().as_slice() {
         ["environments", environment, collection, key]
@@ -166,6 +173,7 @@ fn sentence(cx: &Context, record: &v1::AuditRecord) -> Markup {
             )
         }
         ["environments", _, "oversight"] => ("", html! {}),
+        _ if is_about_its_author(record) => ("", html! {}),
         [.., collection, key] => (*collection, ui::chip(&text::person(key))),
         _ => ("", ui::chip(&record.resource)),
     };
