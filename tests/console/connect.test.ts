@@ -69,8 +69,8 @@ test("Home counts the partly released flags that it does not list", async () => 
 });
 
 test("a server's token stays through every language, and never enters a page's code", async () => {
-  node.token = await node.createToken("admin", "ADMIN");
   await tab.go("sign-in?with=token");
+  node.token = await node.createToken("admin", "ADMIN");
   await tab.fill({ "Access token": node.token });
   await tab.press("Sign in with token");
   await tab.see("Sign out");

@@ -192,7 +192,7 @@ test("8. add a second environment", async () => {
 
 test("9. copy a flag's rules across", async () => {
   await visit(ada, "Flags", "checkout", "Compare and copy", "Copy to staging");
-  await ada.follow("Copy named users too");
+  await ada.see("2 named users");
   await ada.press("Save changes");
   await ada.see("Flag copied");
   const users = [{ country: "US" }, { country: "DE" }, { targetingKey: "grace" }];
