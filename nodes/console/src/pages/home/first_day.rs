@@ -13,7 +13,7 @@ pub async fn show(cx: &Context, overview: &v1::Overview) -> Result<Option<Markup
     let step = |path: &str, title: &str, detail: &str, is_done: bool| {
         html! {
             li {
-                a.key href=(cx.url(path)) { (title) }
+                a href=(cx.url(path)) { strong { (title) } }
                 @if is_done {
                     " " (ui::badge(Tone::Good, "Done"))
                 }

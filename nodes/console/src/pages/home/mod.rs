@@ -76,6 +76,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 fn summary(cx: &Context, overview: &v1::Overview, is_all_clear: bool) -> String {
+    if overview.flags == 0 && overview.active_experiments == 0 {
+        return format!("There are no flags in {} yet.", cx.environment);
+    }
+
     let mut counts = text::plural(overview.flags, "flag");
     if overview.active_experiments > 0 {
         counts += " and ";

@@ -1,6 +1,6 @@
 //! The flags that some users have and others lack, while nothing under way changes that.
 
-use featureops_evaluation::lint::Serving;
+use featureops_evaluation::lint::{Qualifier, Serving};
 use featureops_text::internal::serving;
 use v1::flag_status::Kind;
 use v1::list_flag_matches_request::{Filter, Order};
@@ -8,6 +8,9 @@ use v1::list_flag_matches_request::{Filter, Order};
 use super::{ITEMS_MAX, feed};
 use crate::pages::flags;
 use crate::pages::prelude::*;
+
+/// A longer description of who gets a flag is cut to one line.
+const WRAPPED_BYTES_MAX: usize = 160;
 
 pub async fn show(cx: &Context) -> Result<Option<Markup>> {
     let request = v1::ListFlagMatchesRequest {
@@ -49,6 +52,9 @@ fn entry(cx: &Context, flag: &v1::Flag) -> Markup {
         flags::list::serving(cx, flag)
     };
 
+    let audiences = audiences(cx, flag);
+    let is_long = audiences.len() > WRAPPED_BYTES_MAX;
+
     html! {
         li {
             div {
@@ -56,7 +62,7 @@ fn entry(cx: &Context, flag: &v1::Flag) -> Markup {
                 @if is_share {
                     small { "Changed " (cx.time(flag.update_time)) }
                 } @else {
-                    small.clipped { (audiences(cx, flag)) }
+                    small.clipped[is_long] { (audiences) }
                 }
             }
             div { (reach) }
@@ -66,8 +72,18 @@ fn entry(cx: &Context, flag: &v1::Flag) -> Markup {
 
 /// Who gets what, with the texts of generated variants in place of their keys.
 fn audiences(cx: &Context, flag: &v1::Flag) -> String {
+    let served = Serving::of(flag, cx.now_ms);
+    let line = match (served.qualifiers.as_slice(), served.audiences().as_slice()) {
+        ([Qualifier::Overrides(users)], [(_, rest)]) => format!(
+            "{}; everyone else: {}",
+            text::plural(*users as u64, "named user"),
+            serving::shares(flag, rest)
+        ),
+        _ => serving::line(flag, cx.now_ms),
+    };
+
     let generated = flag.variants.keys().filter(|key| names::is_generated(key));
-    generated.fold(serving::line(flag, cx.now_ms), |line, key| {
+    generated.fold(line, |line, key| {
         line.replace(key, &names::of_variant(flag, key))
     })
 }
