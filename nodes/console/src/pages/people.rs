@@ -143,6 +143,7 @@ fn name_of(token: &v1::Token) -> String {
 
 fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Markup> {
     let is_caller = key_of(&person.name) == cx.caller.id;
+    let can_change_role = !is_caller && cx.caller.feature_level >= levels::STRICT_APPROVAL;
     let can_get_link = has_passwords && !person.single_sign_on && !person.expired;
     let has_link = person.account.as_ref().is_some_and(|account| {
         account.invitation_expire_time.is_some() && !account.invitation_expired
@@ -150,7 +151,7 @@ fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Mark
 
     let actions = html! {
         div.actions.of-row {
-            @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
+            @if can_change_role {
                 (role_dialog(cx, person))
             }
             @if can_get_link {
