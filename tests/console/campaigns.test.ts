@@ -1,13 +1,14 @@
 // Campaigns with a person's own variants, drafts in their words, and an experiment's title, scale and segments.
 import assert from "node:assert/strict";
-import { after, test } from "node:test";
+import { after, beforeEach, test } from "node:test";
 import { DESKTOP, PHONE, Tab, launch } from "./browser.js";
 import { Node, PRODUCTION, until } from "./node.js";
-import { resultOf } from "./readings.js";
 
 const [node, browser] = await Promise.all([new Node().start(), launch()]);
 after(() => browser.close().then(() => node.stop()));
 const tab = await Tab.open(browser, node.url);
+// A refused form is among the problems that the browser logs.
+beforeEach(() => void tab.problems.splice(0));
 
 const get = (method: string, path: string) => node.call(method, { name: `${PRODUCTION}/${path}` });
 const campaign = (key: string) => get("CampaignService/GetCampaign", `campaigns/${key}`);
@@ -84,22 +85,23 @@ test("a campaign on a price can test only typed prices", async () => {
   await tab.fill({ "Your own prices": "18.50\n22" });
   await tab.press("Start campaign");
   assert.deepEqual(await firstRound("fee"), [18.5, 22]);
-  tab.problems.splice(0);
 });
 
 test("a draft keeps the idea in the person's words", async () => {
   const idea = "Show the delivery date on the product page";
   await tab.go("design");
-  await tab.fill({ Goal: idea, Metric: "purchase" });
+  await tab.fill({ Goal: idea });
   await tab.press("Propose experiments");
-  assert.match(await tab.field("Your idea").inputValue(), new RegExp(`^${idea}`));
+  assert.equal(await tab.field("Your idea").inputValue(), idea);
   await tab.check();
 
-  await tab.fill({ "Your idea": `${idea}, as a weekday` });
+  await tab.fill({ "Your idea": `${idea}, as a weekday`, "Metric to improve": "purchase" });
   await tab.press("Create flag and draft");
   await tab.see("Draft created");
   const key = await tab.page.innerText(".heading code");
-  assert.equal((await experiment(key)).hypothesis, `${idea}, as a weekday`);
+  const { hypothesis, primaryMetric } = await experiment(key);
+  assert.deepEqual([hypothesis, primaryMetric], [`${idea}, as a weekday`, "purchase"]);
+  assert.equal((await node.call("MetricService/ListMetrics", { parent: PRODUCTION })).metrics.length, 1);
   assert.equal((await get("FlagService/GetFlag", `flags/${key}`)).description, `${idea}, as a weekday`);
 });
 
@@ -115,6 +117,7 @@ test("the form for an experiment takes a metric and a hypothesis from its addres
 });
 
 test("a button confirms a segment with a new test, and a phone shows each interval's scale", async () => {
+  node.run("history set --on");
   await node.setFlag("cart", { defaultVariant: "off" });
   node.run("experiment run cart --metric purchase --min-duration 0s --share 100%");
   const [exposures, outcomes]: object[][] = [[], []];
@@ -127,7 +130,7 @@ test("a button confirms a segment with a new test, and a phone shows each interv
   }
   await node.call("FactService/ReportExposures", { environment: PRODUCTION, exposures });
   await node.call("FactService/ReportOutcomes", { environment: PRODUCTION, outcomes });
-  await until("a segment", async () => (await resultOf(node, "cart")).segments?.length);
+  await until("a segment", async () => (await get("Insights/AnalyzeExperiment", "experiments/cart-test")).result.segments?.length);
 
   await tab.go("experiments/cart-test");
   const scale = tab.page.locator(".axis-ends").first();
@@ -137,15 +140,15 @@ test("a button confirms a segment with a new test, and a phone shows each interv
   await tab.check();
   await tab.page.setViewportSize(DESKTOP);
 
+  await tab.see("“on” changes Purchases by +30.0 percentage points");
   await tab.confirm("Confirm with a new test");
   await tab.see("The experiment is running");
   const [first, second] = [await experiment("cart-test"), await experiment("cart-test-2")];
   assert.deepEqual([first.state, second.state, second.primaryMetric, second.layer], ["STOPPED", "RUNNING", "purchase", first.layer]);
 
-  const [, country] = second.hypothesis.match(/\b(DE|FR)\b/);
   const served = async (where: string) => {
     const users = Array.from({ length: 30 }, (_, user) => node.variant("cart", { targetingKey: `new-${user}`, country: where }));
     return [...new Set(await Promise.all(users))].toSorted();
   };
-  assert.deepEqual([await served(country), await served("US")], [["off", "on"], ["off"]]);
+  assert.deepEqual([await served("DE"), await served("FR")], [["off", "on"], ["off"]]);
 });

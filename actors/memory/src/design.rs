@@ -365,11 +365,14 @@ impl Plan<'_> {
 
         // Only the goal says what a person's own change is.
         let goal = self.request.goal.trim().trim_end_matches('.');
-        let drafted = if source == "own" && !goal.is_empty() {
+        let drafted = if source != "own" || goal.is_empty() {
+            hypothesis.clone()
+        } else if self.metrics.iter().any(|defined| key(defined) == metric) {
             let stop = if goal.ends_with(['?', '!']) { "" } else { "." };
             format!("{goal}{stop} The change {verb} {metric}{amount}")
         } else {
-            hypothesis.clone()
+            // A new metric's key is made of the goal's words.
+            goal.to_owned()
         };
 
         let users = baseline

@@ -101,7 +101,7 @@
       width: element.clientWidth,
       height: CHART_HEIGHT,
       series: [{ value: (_plot, time) => (time ? new Date(time * 1000).toLocaleString() : "") }, ...series, ...ends.map(() => ({ width: 0, class: "band", points: { show: false } }))],
-      bands: ends.length > 0 ? [{ series: [lines.length + 1, lines.length + 2], fill: "#7a73f329" }] : [],
+      bands: ends.length > 0 ? [{ series: [lines.length + 1, lines.length + 2], fill: "#8089a033" }] : [],
       axes: [
         { ...axis, space: 80, size: 32, grid: { show: false }, values: TIME_LABELS, ...(isLift && { incrs: DAY_STEPS }) },
         { ...axis, size: suffix ? 72 : 52, grid: { stroke: "#8089a029", width: 1 }, values: (_plot, ticks) => ticks.map(format) },

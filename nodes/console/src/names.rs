@@ -82,6 +82,22 @@ impl Names {
             .unwrap_or_default()
     }
 
+    /// A sentence of the form `'variant' changes metric by …`, with names in place of both keys.
+    pub fn in_effect(&self, sentence: &str, variant: &str, metric: &str) -> String {
+        let changes = |metric: &str| format!("changes {metric} by");
+        sentence
+            .replace(&changes(metric), &changes(&self.metric(metric)))
+            .replace(&format!("'{variant}'"), &self.quoted_variant(variant))
+    }
+
+    /// A variant inside a sentence, where a name such as `on` would read as a word.
+    pub fn quoted_variant(&self, key: &str) -> String {
+        match self.variant(key) {
+            name if name == key => format!("“{name}”"),
+            value => value,
+        }
+    }
+
     /// A copy with names in place of keys, for the functions that write sentences from a result's fields.
     pub fn in_result(&self, result: &v1::ExperimentResult) -> v1::ExperimentResult {
         let mut named = result.clone();

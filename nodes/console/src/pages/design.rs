@@ -60,6 +60,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     };
 
     let design = cx.read(request).await?;
+    let metrics = super::metrics::all(cx).await?;
     let has_no_idea = design.hypotheses.iter().all(is_persons_own);
     let typed = [
         ("hypothesis", design.goal.as_str()),
@@ -72,7 +73,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             (ui::banner(Tone::Neutral, "Your data suggests no change for this goal", "Ideas come from weak segments, your funnel and past results. You can still plan a test of your own idea below."))
         }
         @for idea in &design.hypotheses {
-            (proposed(cx, &design, idea))
+            (proposed(cx, &design, idea, &metrics))
         }
         @if offers_own {
             p { a href=(cx.url_with("new/experiments", &typed)) { "Test your own idea instead" } }
@@ -83,7 +84,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     }))
 }
 
-fn proposed(cx: &Context, design: &v1::GoalDesign, idea: &v1::GoalHypothesis) -> Markup {
+fn proposed(
+    cx: &Context,
+    design: &v1::GoalDesign,
+    idea: &v1::GoalHypothesis,
+    metrics: &[v1::Metric],
+) -> Markup {
     let is_own = is_persons_own(idea);
     let title = if is_own {
         "A test of your own idea"
@@ -91,10 +97,28 @@ fn proposed(cx: &Context, design: &v1::GoalDesign, idea: &v1::GoalHypothesis) ->
         &idea.hypothesis
     };
     let draft = idea.experiment.clone().unwrap_or_default();
-    let mut metric = cx.metric_name(&draft.primary_metric);
-    if design.new_metric.is_some() {
-        metric.push_str(" (new, because no metric matches)");
-    }
+
+    // An idea such as "Show the delivery date" names no metric, and should not become one unasked.
+    let asks_metric = is_own && design.new_metric.is_some() && !metrics.is_empty();
+    let metric = match &design.new_metric {
+        _ if asks_metric => String::new(),
+        Some(_) => format!("{} (new)", draft.primary_metric),
+        None => cx.metric_name(&draft.primary_metric),
+    };
+    let known = metrics.iter().map(|metric| {
+        (
+            key_of(&metric.name),
+            super::metrics::with_direction(cx, metric),
+        )
+    });
+    let new = (
+        draft.primary_metric.as_str(),
+        format!("A new metric, {}", draft.primary_metric),
+    );
+    let choices = [("", "Choose…".to_owned())]
+        .into_iter()
+        .chain(known)
+        .chain([new]);
 
     let form = cx.post(html! {
         (hidden("goal", &design.goal))
@@ -105,6 +129,9 @@ fn proposed(cx: &Context, design: &v1::GoalDesign, idea: &v1::GoalHypothesis) ->
         }
         @if is_own {
             (cx.field("own_words", "Your idea").initial(&draft.hypothesis).hint("The draft keeps this as its hypothesis.").required())
+        }
+        @if asks_metric {
+            (cx.field("own_metric", "Metric to improve").required().select(choices))
         }
         div.actions { (submit("create", "Create flag and draft", "primary")) }
     });
@@ -140,7 +167,20 @@ async fn create(cx: &Context) -> Result<Outcome> {
         idea.experiment.get_or_insert_default().hypothesis = own_words;
     }
 
-    let metric: v1::Metric = cx.form.message("new_metric")?;
+    let mut metric: v1::Metric = cx.form.message("new_metric")?;
+    let chosen = cx.form.text("own_metric");
+    if !chosen.is_empty() && chosen != key_of(&metric.name) {
+        let draft = idea.experiment.get_or_insert_default();
+        draft
+            .guardrails
+            .retain(|guardrail| guardrail.metric != chosen);
+        draft
+            .secondary_metrics
+            .retain(|secondary| *secondary != chosen);
+        draft.primary_metric = chosen;
+        metric = v1::Metric::default();
+    }
+
     let existing = v1::GetMetricRequest {
         name: metric.name.clone(),
     };

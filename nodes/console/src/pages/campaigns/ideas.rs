@@ -85,9 +85,10 @@ pub fn fields(
     }
 }
 
-fn label(name: &str, value: &Value) -> String {
+/// A variant's text or price, with the name that a person gave it.
+pub fn label(name: &str, value: &Value) -> String {
     match names::of_value(value) {
-        Some(text) if names::is_generated(name) => text,
+        Some(text) if names::is_generated(name) || *value == Value::from(name) => text,
         Some(text) => format!("{text} ({name})"),
         None => name.to_owned(),
     }

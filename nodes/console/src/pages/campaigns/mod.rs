@@ -69,11 +69,10 @@ fn text_of(cx: &Context, campaign: &v1::Campaign, variant: &str) -> String {
     if variant == campaign.baseline {
         return "the original".to_owned();
     }
-    match value.and_then(names::of_value) {
-        Some(text) if names::is_generated(variant) => text,
-        Some(text) => format!("{text} ({variant})"),
-        None => cx.variant_name(variant),
-    }
+    value.map_or_else(
+        || cx.variant_name(variant),
+        |value| ideas::label(variant, value),
+    )
 }
 
 /// What users get today, and what that has gained.
@@ -144,7 +143,7 @@ fn unknown_gain(campaign: &v1::Campaign) -> &'static str {
             "Its lasting gain is not known yet. That needs more users who keep the original."
         }
         _ => {
-            "Everyone gets it now. The next round measures its lasting gain, by giving some users the original."
+            "It is the flag's default now. The next round measures its lasting gain, by giving some users the original."
         }
     }
 }
@@ -197,7 +196,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
     let content = html! {
         @if let Some(round) = awaited {
-            (proposal(cx, &campaign.etag, round))
+            (proposal(cx, &campaign, round))
         }
         (achievement(cx, &campaign))
         (listed("Your variants that wait for their round", waiting))
@@ -273,10 +272,20 @@ fn preview(variant: &v1::CampaignVariant) -> Markup {
     }
 }
 
-fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
+/// Why a variant was generated, with an earlier round's number in place of its experiment's key.
+fn rationale(campaign: &v1::Campaign, variant: &v1::CampaignVariant) -> String {
+    let by_number = |round: &v1::CampaignRound| {
+        let start = variant.rationale.strip_suffix(&round.experiment)?;
+        Some(format!("{start}round {}", round.number))
+    };
+    let named = campaign.rounds.iter().find_map(by_number);
+    named.unwrap_or_else(|| variant.rationale.clone())
+}
+
+fn proposal(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Markup {
     let rows = round.variants.iter().map(|variant| {
         row![
-            ui::titled(preview(variant), &variant.rationale),
+            ui::titled(preview(variant), rationale(campaign, variant)),
             cx.checkbox("rejected", &variant.variant, "Reject", false)
         ]
     });
@@ -284,7 +293,7 @@ fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
         &format!("Round {} needs approval", round.number),
         cx.post(html! {
             fieldset.stack disabled[!cx.may(Role::Approve)] {
-                (hidden("etag", etag))
+                (hidden("etag", &campaign.etag))
                 p.muted { "These variants would be tested next, because " (round.opportunity) "." }
                 (table(&["What users would see", "Your decision"], rows, ""))
                 div.actions { (submit("review", "Approve all but the rejected", "primary")) }

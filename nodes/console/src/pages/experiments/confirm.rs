@@ -10,9 +10,12 @@ use crate::pages::segments;
 
 /// What a result found in a group of users, with the button that tests it again.
 pub fn finding(cx: &Context, experiment: &v1::Experiment, segment: &v1::NotableSegment) -> Markup {
+    let sentence = cx
+        .names
+        .in_effect(&segment.text, &segment.variant, &experiment.primary_metric);
     html! {
         div.stack {
-            p { (ui::prose(&segment.text)) }
+            p { (ui::prose(&sentence)) }
             (button(cx, experiment, segment))
         }
     }

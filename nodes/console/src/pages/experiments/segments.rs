@@ -23,10 +23,17 @@ pub fn show(
     });
 
     let notable = analysis.result.iter().flat_map(|result| &result.segments);
-    let empty = if search.unavailable.is_empty() {
-        "No segment stands out.".to_owned()
-    } else {
+    let first = search.findings.first().map(|first| {
+        let sentence = segment_text(&search, first, &conditions_text(first));
+        cx.names
+            .in_effect(&sentence, &first.variant, &search.metric)
+    });
+    let empty = if !search.unavailable.is_empty() {
         text::sentence(&search.unavailable)
+    } else if search.units == 0 {
+        "This result was not searched for segments. You can still break it down above.".to_owned()
+    } else {
+        "No segment stands out.".to_owned()
     };
 
     card(
@@ -36,8 +43,8 @@ pub fn show(
                 @for segment in notable {
                     (super::confirm::finding(cx, experiment, segment))
                 }
-            } @else if let Some(first) = search.findings.first() {
-                p { (segment_text(&search, first, &conditions_text(first))) }
+            } @else if let Some(first) = first {
+                p { (first) }
             }
             @if let Some(warning) = segments_warning(analysis) {
                 p { (warning) }
@@ -45,9 +52,10 @@ pub fn show(
             @if search.units > 0 {
                 p.muted {
                     (text::plural(search.candidates, "segment")) " tested on "
-                    (text::plural(search.units, "sampled user")) ". Effects are absolute changes in "
-                    (cx.metric_name(&search.metric))
-                    ". Confirm a finding with a new experiment before acting on it."
+                    (text::plural(search.units, "sampled user")) "."
+                    @if !search.findings.is_empty() {
+                        " Effects are absolute changes in " (cx.metric_name(&search.metric)) "."
+                    }
                 }
             }
             (table(&["Segment", "Variant", "#Users", "#Effect", "#Effect on others", "#p-value"], rows, empty))

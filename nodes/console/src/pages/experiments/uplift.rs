@@ -180,10 +180,10 @@ fn report(
 
     html! {
         (ui::banner(Tone::Info, title, html! {
-            p { (report.summary) }
+            p { (cx.names.in_effect(&report.summary, &report.treatment, &report.outcome)) }
             (ui::method_notes("About this model", &report.notes))
         }))
-        (card(&format!("Effect of {} on {}", cx.variant_name(&report.treatment), cx.metric_name(&report.outcome)), html! {
+        (card(&format!("How {} changes {}", cx.names.quoted_variant(&report.treatment), cx.metric_name(&report.outcome)), html! {
             dl.facts {
                 (fact("Users", text::count(report.users.into())))
                 (fact("Average effect", text::estimate(bounds(report.average_effect), format)))
@@ -208,7 +208,7 @@ fn report(
                     (rules(&report.rules))
                     div.actions { (target_button(cx, experiment, &report.rules)) }
                 }
-                (table(&["Trait", "#Most responsive fifth", "#Others"], traits, ""))
+                (table(&["Trait", "#Average in the most responsive fifth", "#Average among the others"], traits, ""))
             }))
         }
         @for fairness in &report.fairness {
