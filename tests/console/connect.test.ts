@@ -68,6 +68,20 @@ test("Home counts the partly released flags that it does not list", async () => 
   await tab.see("7 flags in production");
 });
 
+test("Home lists a flag to clean up, until someone keeps it", async () => {
+  const features = [{ name: "old-banner", enabled: true, stale: true, strategies: [{ name: "default" }] }];
+  writeFileSync(join(project, "unleash.json"), JSON.stringify({ version: 2, features }));
+  node.run("flag import", join(project, "unleash.json"));
+  await tab.go("");
+  const card = cardOf("Flags to clean up");
+  assert.match(await card.innerText(), /old-banner[^]*stale[^]*Review/);
+  await card.getByRole("link", { name: "old-banner" }).click();
+  await tab.confirm("Keep for 90 days", { Reason: "For the winter sale" });
+  await tab.follow("Home");
+  await tab.see("Recent changes");
+  assert.equal(await card.count(), 0);
+});
+
 test("a server's token stays through every language, and never enters a page's code", async () => {
   await tab.go("sign-in?with=token");
   node.token = await node.createToken("admin", "ADMIN");
