@@ -139,9 +139,9 @@ class Pages(NodeTest):
         node.run("flag on leaf")
         node.run("flag force base --unit ada --variant off")
         self.assertNotIn("for everyone", console_page(node, "environments"))
-        self.assertRegex(
-            console_page(node, "flags/base/environments"), "The same rules as.*overrides differ.*its own segments"
-        )
+        comparison = console_page(node, "flags/base/environments")
+        self.assertRegex(comparison, "<ins>.*Override for ada.*its own segments")
+        self.assertNotIn("The same", comparison)
         node.run('segment set crew --clause \'targetingKey in ["ada", "kim"]\'')
         node.run("segment add crew --unit ada")
         self.assertIn("2 named, 1 uploaded", console_page(node, "segments/crew"))
