@@ -284,7 +284,7 @@ class Models(unittest.TestCase):
             self.replies = [variations("Why Nobody Talks About This Coffee", "Our coffee range")]
             found = node.read(f"variation generate '{element}' --current 'Coffee for your morning' --count 2")
             self.assertEqual(["prior" in each for each in found["variations"]], [False, False])
-            self.assertEqual("search-by-meaning on" in str(found.get("notes")), has_note)
+            self.assertEqual("model for search by meaning" in str(found.get("notes")), has_note)
 
     def test_a_design_prompt_has_the_metrics_and_past_tests(self) -> None:
         node = self.start()

@@ -298,6 +298,15 @@ fn proposal_option(id: &str, has_model: bool) -> String {
     }
 }
 
+/// How to follow the notes of these variations on the command line.
+#[doc(hidden)]
+#[must_use]
+pub fn variations_hint(set: &VariationSet) -> Option<String> {
+    let mut notes = set.notes.iter();
+    let needs_model = notes.any(|note| note == featureops_memory::headlines::NEEDS_MODEL_NOTE);
+    needs_model.then(|| super::embeddings::HOW_TO_ADD_HINT.to_owned())
+}
+
 pub fn variations(set: &VariationSet) -> String {
     let mut lines = vec![format!(
         "Variations for flag {}:",

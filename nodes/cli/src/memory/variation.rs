@@ -164,6 +164,7 @@ pub async fn run(
     let option = text::variations_option(&set);
     session.show(&set, |page| {
         page.lines(Tone::Plain, text::variations(&set).lines());
+        page.lines(Tone::Plain, text::variations_hint(&set));
         if !args.apply {
             page.line(
                 Tone::Faint,

@@ -47,32 +47,34 @@ const COMMANDS: [(&str, &str); 19] = [
 
 /// The command that does more than a response of this kind could, to a step that was understood.
 pub fn of_step(step: &Step, kind: Kind) -> Option<String> {
-    let flag = &step.intent.flag;
-    Some(match (kind, step.verb, step.intent.action) {
+    let hint = match (kind, step.verb, step.intent.action) {
         (Kind::Answer, Verb::SampleSize, _) => {
-            "For another baseline, a mean, or the days that it takes, use `featureops design sample-size` and `design duration`.".to_owned()
+            "For another baseline, a mean, or the days that it takes, use `featureops design sample-size` and `design duration`."
         }
         (Kind::Answer, Verb::WinRate, _) => {
-            "`featureops memory stats` also counts by variant, and `featureops memory import` adds earlier experiments.".to_owned()
+            "`featureops memory stats` also counts by variant, and `featureops memory import` adds earlier experiments."
         }
         (Kind::Plan, Verb::Flag, Action::Pause) => {
-format!("To take a rollout back instead, run `featureops rollout cancel {flag}`.")
-}
-(Kind::Plan, Verb::CreateExperiment, _) => "To edit the draft, use `featureops experiment edit`.".to_owned(),
+            "To take a rollout back instead, run `featureops rollout cancel FLAG`."
+        }
+        (Kind::Plan, Verb::CreateExperiment, _) => {
+            "To edit the draft, use `featureops experiment edit`."
+        }
         (Kind::Clarification, Verb::AddToSegment | Verb::RemoveFromSegment, _) => {
-            "To edit a segment's conditions, use `featureops segment set`.".to_owned()
+            "To edit a segment's conditions, use `featureops segment set`."
         }
         (Kind::Clarification, Verb::Flag, Action::Revert) => {
-            format!("To restore an earlier version, use `featureops flag revert {flag}`.")
+            "To restore an earlier version, use `featureops flag revert FLAG`."
         }
-        (Kind::Clarification, Verb::Flag, Action::Enable | Action::Disable | Action::Rollout) => format!(
-            "`featureops flag on {flag}` takes --for, --share and --by, and `featureops flag set {flag} --update` edits everything."
-        ),
+        (Kind::Clarification, Verb::Flag, Action::Enable | Action::Disable | Action::Rollout) => {
+            "`featureops flag on FLAG` takes --for, --share and --by, and `featureops flag set FLAG --update` edits everything."
+        }
         (Kind::Clarification, Verb::Flag, Action::Kill | Action::Guard) => {
-            format!("To set its safe variant, use `featureops flag set {flag} --update --safe VARIANT`.")
+            "To set a safe variant, use `featureops flag set FLAG --update --safe VARIANT`."
         }
         _ => return None,
-    })
+    };
+    Some(hint.to_owned())
 }
 
 /// `None` if no word points to a command. A flag's key says nothing about the request.

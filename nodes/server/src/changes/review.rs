@@ -497,7 +497,7 @@ fn side_effects(old: &Flag, new: &Flag, hints: &mut Vec<String>) -> Vec<String> 
             named.joined("; ")
         ));
         hints.push(format!(
-            "To turn it on as it was, run 'featureops flag on {key} --restore'."
+            "To keep the rules, turn the flag on first, with 'flag on {key} --restore'."
         ));
     }
 
