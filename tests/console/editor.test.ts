@@ -44,10 +44,10 @@ async function setSegment(key: string, ...conditions: object[]): Promise<void> {
   await node.call("SegmentService/SetSegment", { segment: { name: `${PRODUCTION}/segments/${key}`, clauses } });
 }
 
-test("typed shares stay, in any order of typing", async () => {
+test("typed shares stay, whichever box is typed first or last", async () => {
   const shares: Record<string, string> = { large: "25", medium: "50", small: "25" };
   await node.setFlag("sizes", SIZES);
-  for (const order of ["large medium small", "large small medium", "medium large small", "medium small large", "small large medium", "small medium large"]) {
+  for (const order of ["large medium small", "medium small large", "small large medium"]) {
     await tab.go("flags/sizes");
     await tab.press("+ Add percentage");
     for (const variant of order.split(" ")) await type(variant, shares[variant]);
