@@ -147,10 +147,10 @@ def main() -> None:
     words = {word.lower() for text in texts.values() for word in re.findall(r"\b[A-Za-z]+\b(?!…|\.\.\.)", text)}
 
     found = [f"{source}: {fault}" for source, text in texts.items() for fault in faults(text, words)]
-    # The pages of metrics show their keys, which applications send.
+    # Incoming events go by their own names, and a page knows only its own environment's metrics.
     without_metrics = Rules([])
     for path, page in pages.items():
-        shows_keys = re.match("/console/(?:metrics|connect|new/metrics)", path)
+        shows_keys = path.startswith("/console/connect") or "env=staging" in path
         found += [f"{path}: {fault}" for fault in (without_metrics if shows_keys else rules).faults(page)]
     if journeys.returncode:
         found.append("a journey failed; see above")

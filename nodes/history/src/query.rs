@@ -124,7 +124,7 @@ fn metric_notes(plan: &Plan, metric: &MetricPlan, figures: &Figures) -> Vec<Quer
     let mut notes = Vec::new();
     let is_unreached = figures.left_out > 0 && !plan.complete_windows;
     if is_unreached {
-        let key = &metric.key;
+        let key = metric_name(metric);
         let users = plural(figures.left_out, "user");
         notes.push(note(
             FindingId::Early.as_str(),
@@ -150,7 +150,7 @@ fn metric_notes(plan: &Plan, metric: &MetricPlan, figures: &Figures) -> Vec<Quer
             "cap",
             format!(
                 "{}: each user's {part} is capped at {}",
-                metric.key,
+                metric_name(metric),
                 number_text(cap)
             ),
         ));
@@ -159,8 +159,24 @@ fn metric_notes(plan: &Plan, metric: &MetricPlan, figures: &Figures) -> Vec<Quer
     notes
 }
 
+/// What a note calls a measure: its metric's display name, or else its key.
+fn measure_name(measure: &Measure) -> &str {
+    match measure.metric.display_name.as_str() {
+        "" => &measure.key,
+        name => name,
+    }
+}
+
+/// A metric of several parts goes by its key.
+fn metric_name(metric: &MetricPlan) -> &str {
+    match metric.measures.as_slice() {
+        [only] if only.key == metric.key => measure_name(only),
+        _ => &metric.key,
+    }
+}
+
 fn early_note(metric: &MetricPlan, plan: &Plan, young: u64) -> QueryNote {
-    let key = &metric.key;
+    let key = metric_name(metric);
     let users = plural(young, "user");
     if plan.complete_windows {
         return note(
@@ -225,7 +241,7 @@ fn selection_notes(selection: &Selection, plan: &Plan) -> Vec<QueryNote> {
 }
 
 fn describe(measure: &Measure, tally: &Tally, result: &mut QueryResult) {
-    let key = &measure.key;
+    let key = measure_name(measure);
     let event = &measure.event;
     let mut say = |id: &str, count: u64, text: String| {
         result

@@ -234,19 +234,17 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
     match view.reallocate {
         AutonomyLevel::A4Bounded | AutonomyLevel::A5Autopilot => {}
         level => {
-            let code = level.as_str_name().split('_').next().unwrap_or_default();
+            let name = level.as_str_name().rsplit('_').next().unwrap_or_default();
             reasons.push(format!(
-                "autonomy is {code}; traffic increases automatically only at A4 or A5"
+                "autonomy is {}; traffic increases automatically only at the levels bounded and autopilot",
+                name.to_lowercase()
             ));
         }
     }
 
     // A cool-down takes at most 30 days, and a guardrail's hold has no set end.
     if view.cool_down_until_ms - view.inputs.log_time_ms > 31 * DAY_MS {
-        reasons.push(format!(
-            "a guardrail holds the flag; see 'featureops guardrail get {}'",
-            view.experiment.flag
-        ));
+        reasons.push(featureops_text::internal::hints::GUARDRAIL_HOLDS.to_owned());
     } else if view.cool_down_until_ms > 0 {
         reasons.push("cool-down after a manual change".to_owned());
     }

@@ -75,7 +75,7 @@ fn generated_variants(environment: &str, state: &State, campaign: &Campaign) -> 
 pub fn action(environment: &str, state: &State, command: &Command) -> String {
     flag_action(environment, state, command)
         .or_else(|| experiment_action(environment, state, command))
-        .or_else(|| protection_action(command))
+        .or_else(|| protection_action(environment, state, command))
         .or_else(|| environment_action(environment, command))
         .unwrap_or_else(|| "make another change".to_owned())
 }
@@ -307,9 +307,16 @@ fn experiment_action(environment: &str, state: &State, command: &Command) -> Opt
 }
 
 /// What a command does to a rollout, to guardrails, or to what the system may decide.
-fn protection_action(command: &Command) -> Option<String> {
+fn protection_action(environment: &str, state: &State, command: &Command) -> Option<String> {
+    let named = |rules: &[GuardRule]| {
+        let name_of = |key: &str| state.metric_name(environment, key);
+        let name = |rule: &GuardRule| featureops_guard::wording::named_rule(rule, &name_of);
+        guardrails(&Vec::from_iter(rules.iter().map(name)))
+    };
+    let describe = |rollout: &Rollout| describe_rollout(rollout, named(&rollout.guardrails));
+
     Some(match command {
-        Command::StartRollout(start) => start.rollout.iter().map(describe_rollout).collect(),
+        Command::StartRollout(start) => start.rollout.iter().map(describe).collect(),
         Command::ChangeRollout(change) => {
             let verb = match change.action() {
                 RolloutAction::Pause | RolloutAction::Unspecified => "pause",
@@ -329,7 +336,7 @@ fn protection_action(command: &Command) -> Option<String> {
             format!(
                 "guard the experiment {} by {}",
                 key(&put.name),
-                guardrails(&guard.rules)
+                named(&guard.rules)
             )
         }
         Command::PutRecord(put)
@@ -436,8 +443,8 @@ pub fn guardrails(rules: &[GuardRule]) -> String {
     rules.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
-fn describe_rollout(rollout: &Rollout) -> String {
-    let guarded = match guardrails(&rollout.guardrails) {
+fn describe_rollout(rollout: &Rollout, guardrails: String) -> String {
+    let guarded = match guardrails {
         text if text.is_empty() => "with no guardrails of its own".to_owned(),
         text if rollout.on_harm() == OnHarm::Undo => {
             format!("guarded by {text}, whose rollback undoes only the rollout")

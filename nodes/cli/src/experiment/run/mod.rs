@@ -546,17 +546,13 @@ impl Plan<'_> {
 
         let recording = Recording::default();
         self.record(&recording, false)?;
-        let Experiment {
-            flag,
-            primary_metric,
-            ..
-        } = &self.experiment;
+        let flag = &self.experiment.flag;
 
         let reason = self
             .args
             .hypothesis
             .clone()
-            .unwrap_or_else(|| format!("Test {flag} on {primary_metric}"));
+            .unwrap_or_else(|| format!("Test {flag}"));
 
         let change = ChangeRequest {
             reason,

@@ -206,9 +206,10 @@ fn detail(record: &v1::AuditRecord) -> Markup {
     }
 
     let readable = match AuditAction::of(record) {
-        // Their details have resource paths or the keys of generated variants. The linked pages say the same in words.
+        // Their details have resource paths, or the keys of metrics and generated variants. The linked pages say the same in words.
         Some(
             AuditAction::FlagPromote
+            | AuditAction::CampaignCreate
             | AuditAction::CampaignPropose
             | AuditAction::CampaignReview
             | AuditAction::CampaignStartRound

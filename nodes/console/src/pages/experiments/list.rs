@@ -56,7 +56,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
         rows.push(row![
             ui::titled(
                 cx.link("experiments", &experiment.name),
-                html! { (ui::chip(key_of(&experiment.name))) " " (experiment.hypothesis) }
+                html! {
+                    (ui::chip(key_of(&experiment.name))) " " (super::hypothesis(cx, &experiment.hypothesis))
+                }
             ),
             ui::titled(
                 super::exact_status(cx, experiment).await?,

@@ -86,7 +86,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let summary = html! {
         (ui::chip(cx.key())) " "
         @if !experiment.hypothesis.is_empty() {
-            (experiment.hypothesis) " · "
+            (hypothesis(cx, &experiment.hypothesis)) " · "
         }
         @if experiment.external.is_some() {
             "Assigned by another system"
@@ -347,4 +347,18 @@ async fn final_analysis(
         .read_or_empty(v1::GetExperimentSummaryRequest { name })
         .await?;
     Ok(summary.analysis.filter(|_| summary.archived))
+}
+
+/// A campaign stores its rounds' hypothesis with the key of its metric.
+fn hypothesis(cx: &Context, stored: &str) -> String {
+    use featureops_text::stored::{MetricWords, display_with};
+    let words = MetricWords {
+        name: &|key| cx.metric_name(key),
+        ..MetricWords::KEYS
+    };
+    if stored.starts_with("A new variant improves ") {
+        display_with(stored, words)
+    } else {
+        stored.to_owned()
+    }
 }
