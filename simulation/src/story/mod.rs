@@ -14,7 +14,6 @@ mod connection;
 mod network;
 mod peer;
 mod person;
-mod restored;
 
 use std::cell::RefCell;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use featureops_api::rpc::relay_service_client::RelayServiceClient;
 use featureops_cluster::Fold as _;
 use featureops_core::access::secret;
 use featureops_proto::v1;
-use featureops_simulation::story::Story;
+use featureops_simulation::story::{SECOND, Story};
 use prost::Message as _;
 
 use super::browser::{Browser, first_request, secret_of, sign_in_request};
@@ -121,8 +121,13 @@ fn no_answer_and_no_relay_gets_a_hash_and_the_state_has_no_secret() {
 
 #[test]
 fn only_an_unlimited_admin_invites_and_only_people_are_invited() {
-    play(|_, root, browser| {
+    play(|story, root, browser| {
         let session = add_ada(root, browser);
+        let by_editor = browser.call(&session, invitation_for("root"));
+        assert_eq!(reason(by_editor), "ROLE_MISSING");
+        story.wait(SECOND);
+        assert_says(&root.run("audit list --action request"), ADAS_ID);
+
         root.run("environment set staging");
         for (name, rights) in [
             ("local-admin", "--role admin --in staging"),
@@ -136,12 +141,7 @@ fn only_an_unlimited_admin_invites_and_only_people_are_invited() {
                 assert_says(&refused.stderr, &format!("token '{name}'"));
             }
         }
-        assert_eq!(
-            reason(browser.call(&session, invitation_for("root"))),
-            "ROLE_MISSING"
-        );
         assert!(browser.person(&session).is_some());
-        assert_says(&root.run("audit list --action request"), ADAS_ID);
 
         root.run("token create shop --role evaluate --role view");
         for arguments in ["tuner", "shop", "bot --role agent", "site --role browser"] {
@@ -164,16 +164,21 @@ fn a_session_follows_its_persons_roles_and_never_approves_their_own_request() {
         let session = browser.join(&invite(root, "ben"), PASSWORD).unwrap();
         let colleague = add_ada(root, browser);
         root.run("flag create sale");
+        root.run("change policy --require-approval");
         author.run("change submit --id launch --reason why -- flag on sale");
+        let name = "environments/production/changes/launch";
+        let request = v1::GetChangeRequest { name: name.into() };
+        let etag = root.call(request).unwrap().etag;
 
         let approve = |session: &str| {
             let request = v1::ReviewChangeRequest {
-                name: "environments/production/changes/launch".into(),
+                name: name.into(),
+                etag: etag.clone(),
                 ..Default::default()
             };
             browser.call(session, request)
         };
-        assert_eq!(reason(approve(&session)), "NOT_PERMITTED");
+        assert_says(approve(&session).unwrap_err().message(), "your own change");
         assert_eq!(reason(approve(&colleague)), "ROLE_MISSING");
         root.run(&format!("token update {ADA} --add-role approve"));
         approve(&colleague).unwrap();

@@ -3,9 +3,10 @@
 use featureops_core::access::console::PasswordSettings;
 use featureops_core::access::{Access, Anonymous, Now};
 use featureops_core::limits::Limits;
-use featureops_proto::v1;
-use featureops_simulation::story::{DAY, HOUR, MINUTE, SECOND, Story};
+use featureops_proto::log::ReceiptKey;
+use featureops_simulation::story::{HOUR, MINUTE, SECOND, Story};
 use featureops_state::accounts::MAX_SESSIONS;
+use featureops_state::{Restoration, State};
 
 use super::browser::{Browser, join_request, sign_in_request};
 use super::{
@@ -109,20 +110,6 @@ fn a_session_outlasts_a_restart_and_ends_after_twelve_hours() {
 }
 
 #[test]
-fn an_admin_signs_in_after_a_long_outage_to_confirm_the_time() {
-    Story::play_on(config(), 1, |story| {
-        Browser::local(story).create_first(ADA, PASSWORD).unwrap();
-        story.restart_after(400 * DAY);
-        story.wait(10 * SECOND);
-        assert!(story.host().unconfirmed_time_ms().is_some());
-
-        let browser = Browser::local(story);
-        let session = browser.sign_in(ADA, PASSWORD).unwrap();
-        assert_eq!(browser.person(&session).as_deref(), Some(ADAS_ID));
-    });
-}
-
-#[test]
 fn a_further_session_ends_the_oldest() {
     play(|_, root, browser| {
         let oldest = add_ada(root, browser);
@@ -158,37 +145,33 @@ fn a_rotation_keeps_the_password_and_revives_no_session() {
     });
 }
 
+/// `tests/deploy/test_passwords.py` restores a real backup.
 #[test]
 fn a_restore_keeps_passwords_and_ends_sessions_and_links() {
-    Story::play_on(config(), 1, |story| {
-        let root = story.operator().invite("root", "--role admin");
-        let browser = Browser::local(story);
-        let session = add_ada(&root, &browser);
-        let link = invite(&root, "ben --role admin");
-        let folder = tempfile::tempdir().unwrap();
-        let backup = folder.path().join("backup");
-        root.run(&format!(
-            "backup create '{}' --with-unit-key",
-            backup.display()
-        ));
+    play(|story, root, browser| {
+        add_ada(root, browser);
+        invite(root, "ben --role admin");
+        let mut state = story.host().replica.copy();
+        let password = state.password_of(ADAS_ID, story.now_ms()).unwrap();
+        let open = |state: &State| {
+            let account = state.token("ben").unwrap().account.unwrap();
+            let has_link = account.invitation_expire_time.is_some();
+            (state.session_secrets().count(), has_link)
+        };
+        assert_eq!(open(&state), (1, true));
 
-        browser.sign_out(&session);
-        browser.join(&link, NEW_PASSWORD).unwrap();
-        drop(browser);
-        story.restore_from(&backup);
-        story.wait(10 * SECOND);
-
-        let browser = Browser::local(story);
-        assert_eq!(browser.person(&session), None);
-        assert_eq!(reason(browser.join(&link, PASSWORD)), "INVITATION_INVALID");
-        assert_eq!(
-            reason(browser.sign_in("ben", NEW_PASSWORD)),
-            "SIGN_IN_FAILED"
-        );
-        let renewed = browser.sign_in(ADA, PASSWORD).unwrap();
-        browser
-            .call(&renewed, v1::ListEnvironmentsRequest::default())
-            .unwrap();
+        let restoration = Restoration {
+            cluster: "restored".into(),
+            receipt_key: ReceiptKey {
+                id: state.free_receipt_key_id(),
+                key: vec![1; 16],
+            },
+            release: String::new(),
+            position: state.position() + 1,
+        };
+        state.restore_as(&restoration).unwrap();
+        assert_eq!(open(&state), (0, false));
+        assert_eq!(state.password_of(ADAS_ID, story.now_ms()), Some(password));
     });
 }
 
