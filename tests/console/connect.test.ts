@@ -11,7 +11,7 @@ import { Tab, launch } from "./browser.js";
 import { Node, freePort } from "./node.js";
 
 const site = `http://127.0.0.1:${await freePort()}`;
-const [node, browser] = await Promise.all([new Node().start(`cors_origins=["${site}"]`), launch()]);
+const [node, browser] = await Promise.all([new Node().start(`cors_origins=${site}`), launch()]);
 after(() => browser.close().then(() => node.stop()));
 const tab = await Tab.open(browser, node.url);
 const project = join(node.folder, "project");
@@ -56,25 +56,26 @@ test("without authentication, the code needs no token", async () => {
 });
 
 test("Home counts the partly released flags that it does not list", async () => {
-  for (let index = 1; index <= 7; index++) {
+  // Changes within one tick of the log's clock are ordered by key, so the newest flag gets the first key.
+  for (let index = 7; index >= 1; index--) {
     const variants = [{ variant: "on", weightBasisPoints: index * 1000 }, { variant: "off", weightBasisPoints: 10_000 - index * 1000 }];
     await node.setFlag(`share-${index}`, { rules: [{ id: "share", split: { variants } }] });
   }
   await tab.go("");
-  assert.match(await cardOf("Partly released").innerText(), /share-7[^]*70% of users[^]*share-2[^]*See all 7/);
-  assert.match(await cardOf("Recent changes").innerText(), /Create the flag share-7[^]*These are the newest/);
+  assert.match(await cardOf("Partly released").innerText(), /share-1[^]*10% of users[^]*share-6[^]*See all 7/);
+  assert.match(await cardOf("Recent changes").innerText(), /Create the flag share-1[^]*These are the newest/);
   await tab.check();
   await tab.follow("See all 7");
   await tab.see("7 flags in production");
 });
 
 test("Home lists a flag to clean up, until someone keeps it", async () => {
-  const features = [{ name: "old-banner", enabled: true, stale: true, strategies: [{ name: "default" }] }];
+  const features = [{ name: "old-banner", type: "release", createdAt: "2020-01-01T00:00:00Z", enabled: true, strategies: [{ name: "default" }] }];
   writeFileSync(join(project, "unleash.json"), JSON.stringify({ version: 2, features }));
   node.run("flag import", join(project, "unleash.json"));
   await tab.go("");
   const card = cardOf("Flags to clean up");
-  assert.match(await card.innerText(), /old-banner[^]*stale[^]*Review/);
+  assert.match(await card.innerText(), /old-banner[^]*On for everyone[^]*Review/);
   await card.getByRole("link", { name: "old-banner" }).click();
   await tab.confirm("Keep for 90 days", { Reason: "For the winter sale" });
   await tab.follow("Home");
@@ -114,7 +115,7 @@ test("a name that is taken keeps the language and the input", async () => {
   await choose("Go");
   await tab.fill({ "Application name": "shop" });
   await tab.press("Create token");
-  assert.match(await tab.page.innerText("[role=alert]"), /shop/);
+  assert.match(await tab.page.innerText("[role=alert]"), /already exists/);
   assert.match(await shown("code"), /^package main/);
   assert.equal(await tab.field("Application name").inputValue(), "shop");
   tab.problems.length = 0;
