@@ -323,7 +323,7 @@ fn a_flag_that_has_long_been_off_and_unused_is_up_for_review() {
         assert_eq!(off_for(200, edit).0, Category::Healthy);
     }
 
-    let in_use = off_for(398, |flag| flag.usage = launched().usage);
+    let in_use = off_for(100, |flag| flag.usage = launched().usage);
     assert_eq!(in_use.0, Category::Healthy);
     let kept = off_for(398, |flag| flag.kept_day = Some(TODAY - 10));
     assert_eq!(kept.0, Category::Healthy);

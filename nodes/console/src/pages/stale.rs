@@ -64,7 +64,7 @@ async fn owner_filter(cx: &Context) -> Result<Markup> {
 
     Ok(html! {
         @if !owners.is_empty() || !chosen.is_empty() {
-            form.actions data-instant action="/console/stale" {
+            form.search data-instant action="/console/stale" {
                 (hidden("env", &cx.environment))
                 select name="owner" aria-label="Owner" { (ui::options(choices, chosen)) }
                 button { "Filter" }
