@@ -77,7 +77,7 @@ impl Copying {
         cx.url_with("environments/copy", &self.fields())
     }
 
-    /// The same copy with the segments too, if one that the flag needs has other users here.
+    /// A copy that also replaces segments, if one that the flag needs has other users here.
     async fn with_segments(&self, cx: &Context, plain: &v1::ChangeRequest) -> Option<Self> {
         if self.replaces_segments || self.flag.is_empty() {
             return None;

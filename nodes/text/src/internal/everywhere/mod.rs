@@ -255,7 +255,7 @@ async fn refusal(node: &impl Node, environment: &str, ready: &Ready, whole: Prob
 /// What the change requests of all environments share.
 #[derive(Debug, Clone, Default)]
 pub struct Submission {
-    /// The same when a command or a form is repeated.
+    /// The id of each change request. A repeated command or form gives it again.
     pub id: String,
     pub reason: String,
     pub apply_time: Option<prost_types::Timestamp>,
