@@ -1,14 +1,14 @@
 //! Gathers the inputs of an impact assessment: the replayed sample, the flag's past, and recent metrics.
 
 mod answer;
+mod revenue_sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::gather::{Gathered, Question, gaps_text};
-use featureops_core::refusal::Hinted as _;
 use featureops_core::usage::rule_attributes::covers;
 use featureops_core::usage::sample::Replayable;
-use featureops_core::usage::{daily_users, read, sample};
+use featureops_core::usage::{read, sample};
 use featureops_core::{Core, refusal};
 use featureops_decision::moments::{self, Scope};
 use featureops_learning::Kind;
@@ -28,6 +28,7 @@ use prost_types::value::Kind as ValueKind;
 use tonic::Status;
 
 use self::answer::{message, why_nobody_is_affected};
+use self::revenue_sources::RevenueSources;
 use super::draft::{self, Comparison, Percentage};
 use super::revenue::Recorded;
 use super::stale::fixed_value;
@@ -840,69 +841,4 @@ fn suggest_no_rollout(assessment: &mut ImpactAssessment) {
         0,
         "The draft only takes the flag away from users, so no rollout is suggested.".to_owned(),
     );
-}
-
-/// Where the revenue per user can come from: recorded events, or else past experiments.
-struct RevenueSources<'a> {
-    core: &'a Core,
-    history: &'a History,
-    environment: &'a str,
-    baselines: &'a BTreeMap<String, (Metric, f64)>,
-}
-
-impl RevenueSources<'_> {
-    /// Adds the revenue per user to the replay, and notes its source. `named` is the metric that the request names, if any.
-    fn estimate(
-        &self,
-        named: &str,
-        replay: &mut Replay,
-        known: &mut Knowledge,
-        notes: &mut Vec<String>,
-    ) -> Result<(), Status> {
-        let Self {
-            core,
-            history,
-            environment,
-            baselines,
-        } = *self;
-        let state = core.replica.copy();
-        let metric = if named.is_empty() { REVENUE } else { named };
-        let recorded = Recorded::read(history, &state, environment, named);
-        let failure = recorded
-            .as_ref()
-            .err()
-            .map(|status| format!("The recorded revenue cannot be read: {}.", status.message()));
-
-        notes.extend(failure.clone());
-        if let Ok(Some(recorded)) = recorded {
-            known.exposed_revenue = replay.exposed_revenue(&recorded);
-            let users = daily_users(&state, environment).max(replay.inputs.sample.len() as f64);
-            replay.inputs.revenue_per_user = (users >= 1.0).then(|| recorded.per_day / users);
-            notes.push(recorded.note);
-            if known.exposed_revenue.is_none() && !replay.inputs.sample.is_empty() {
-                notes.push(
-                    "Too few of those users are sampled, so affected users are taken to be average."
-                        .to_owned(),
-                );
-            }
-        } else if let Some(each) = baselines
-            .get(metric)
-            .map(|(metric, days)| metric.mean.max(0.0) / days)
-        {
-            replay.inputs.revenue_per_user = Some(each);
-            notes.push(format!(
-                "Revenue of {each:.2} per user and day is estimated from the metric `{metric}`."
-            ));
-        } else if named.is_empty() || failure.is_some() {
-            notes.push(
-                "The revenue at risk needs a revenue per user, so it is not estimated.".to_owned(),
-            );
-        } else {
-            let message = "has no recorded values in the last 14 days";
-            return Err(refusal::invalid("revenue_metric", named, message)
-                .hint("see 'featureops event list'"));
-        }
-
-        Ok(())
-    }
 }

@@ -115,7 +115,7 @@ impl Accounts {
         Err(refusal::failed_precondition("PASSWORDS_OFF", message))
     }
 
-    /// The same callers as may create the first token.
+    /// Whether this caller could create the first token.
     fn may_create_first(&self, call: ConsoleCall) -> bool {
         self.host.access.is_open() && !call.is_proxied
     }
