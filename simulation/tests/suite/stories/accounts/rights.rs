@@ -153,7 +153,7 @@ fn only_an_unlimited_admin_invites_and_only_people_are_invited() {
             "no such person",
         );
         let taken = root.attempt(&format!("token invite {ADA} --role admin"));
-        assert_says(&taken.stderr, "there is such a token");
+        assert_says(&taken.stderr, "already exists");
     });
 }
 
