@@ -389,10 +389,10 @@ impl State {
 
     /// Refuses a limited member's command unless all that it concerns is their teams'.
     pub(crate) fn check_teams(&self, ctx: &Context, command: &C) -> Result<(), Refusal> {
-        // The steps of a change are checked when they apply, and an assignment has rules of its own.
+        // The steps of a change are checked when they apply. An assignment and an account have rules of their own.
         let is_checked_later = matches!(
             command,
-            C::SubmitChange(_) | C::ReviewChange(_) | C::AssignTeam(_)
+            C::SubmitChange(_) | C::ReviewChange(_) | C::AssignTeam(_) | C::ChangeAccount(_)
         );
 
         if is_checked_later || !self.is_limited_in(&ctx.principal, command) {

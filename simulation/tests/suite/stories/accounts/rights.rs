@@ -184,3 +184,26 @@ fn a_session_follows_its_persons_roles_and_never_approves_their_own_request() {
         approve(&colleague).unwrap();
     });
 }
+
+#[test]
+fn everyone_who_can_be_invited_can_join_and_sign_in_and_out() {
+    play(|_, root, browser| {
+        root.run("environment set staging");
+        root.run("team set web --member in-team");
+        for (name, rights) in [
+            ("in-team", "--role member --role edit"),
+            ("no-team", "--role member"),
+            ("on-call", "--role member --role edit --role operate/all"),
+            ("local", "--role admin --in staging"),
+        ] {
+            let link = invite(root, &format!("{name} {rights}"));
+            browser.join(&link, PASSWORD).unwrap();
+            let session = browser.sign_in(name, PASSWORD).unwrap();
+            assert_eq!(browser.person(&session).as_deref(), Some(name));
+            browser.call(&session, invitation_for("root")).unwrap_err();
+
+            browser.sign_out(&session);
+            assert_eq!(browser.person(&session), None, "{name}");
+        }
+    });
+}
