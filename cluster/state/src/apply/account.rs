@@ -12,12 +12,12 @@ use featureops_proto::log::change_account::{
 use featureops_proto::log::{
     AccountRecord, ChangeAccount, CreateToken, InvitationRecord, Refusal, SessionRecord,
 };
-use featureops_proto::timestamp;
 use featureops_proto::v1::Token;
 use featureops_proto::v1::token::Role;
+use featureops_proto::{ErrorCode, timestamp};
 
 use super::token::id_of;
-use super::{Context, Outcome, done, invalid, not_found, not_permitted, wrong_state};
+use super::{Context, Outcome, done, invalid, not_found, not_permitted, refuse, wrong_state};
 use crate::State;
 use crate::access::accounts::{
     DEFAULT_INVITATION_SECONDS, MAX_INVITATION_SECONDS, MAX_SESSIONS, SESSION_MS,
@@ -118,6 +118,7 @@ impl State {
 
         if let Some(token) = &invite.token {
             check_person(token, &command.name)?;
+            self.check_only_spelling(&command.name)?;
             let create = creation(command, token.clone(), invite.token_secret.as_ref());
             let created = self.create_token(ctx, &create, effects)?;
             let account = AccountRecord {
@@ -147,6 +148,21 @@ impl State {
         account.sessions.clear();
         let detail = format!("the password and all sessions ended; {until}");
         Ok((account, detail))
+    }
+
+    /// Refuses a new person whose name differs from a token's only in case. With both, they could approve their own
+    /// changes, and would keep their access after one was removed.
+    fn check_only_spelling(&self, name: &str) -> Result<(), Refusal> {
+        let id = id_of(name, "token.name")?;
+        let mut held = self.tokens.keys();
+        let Some(other) = held.find(|other| other.as_str() != id && other.eq_ignore_ascii_case(id))
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "there is such a token, spelled {other}; invite that name without a role, or choose another name"
+        );
+        refuse(ErrorCode::AlreadyExists, "token.name", name, message)
     }
 
     fn cancel_invitation(&self, ctx: &Context, command: &ChangeAccount) -> Changed {

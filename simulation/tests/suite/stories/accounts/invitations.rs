@@ -234,3 +234,18 @@ fn assert_no_passwords(story: &Story, expected: Passwords, cause: &str) {
     assert_eq!(reason(browser.sign_in(ADA, PASSWORD)), "PASSWORDS_OFF");
     assert!(browser.person(root.secret().unwrap()).is_some());
 }
+
+#[test]
+fn someone_whose_token_has_capitals_does_not_become_a_second_person() {
+    play(|_, root, browser| {
+        root.run("token create Ada:Example.com --role edit");
+        let refused = root.attempt("token invite Ada@Example.com --role approve");
+        assert_says(&refused.stderr, "spelled Ada:Example.com");
+
+        browser
+            .join(&invite(root, "Ada:Example.com"), PASSWORD)
+            .unwrap();
+        let session = browser.sign_in(ADA, PASSWORD).unwrap();
+        assert_eq!(browser.person(&session).as_deref(), Some("Ada:Example.com"));
+    });
+}
