@@ -494,7 +494,16 @@ impl<'a> Check<'a> {
         }
         let tokens = self.core.replica.read(|state| state.tokens("", usize::MAX));
         let known = tokens.iter().map(|token| key_of(&token.name).to_owned());
-        self.additions(subject, NameKind::Person, new, old, &known.collect());
+        let mut known: BTreeSet<String> = known.collect();
+
+        // An invited person's token has a colon in place of the address's @.
+        for address in new.iter().filter(|name| name.contains('@')) {
+            let id = address.replace('@', ":");
+            if known.iter().any(|held| held.eq_ignore_ascii_case(&id)) {
+                known.insert(address.clone());
+            }
+        }
+        self.additions(subject, NameKind::Person, new, old, &known);
     }
 
     /// Compares the names that a list has gained.

@@ -207,3 +207,17 @@ fn everyone_who_can_be_invited_can_join_and_sign_in_and_out() {
         }
     });
 }
+
+#[test]
+fn a_team_knows_an_invited_person_by_their_address() {
+    play(|_, root, _| {
+        invite(root, &format!("{ADA} --role edit"));
+        let warnings = |member: &str| {
+            let answer = root.attempt(&format!("team set web --member {member}"));
+            assert_eq!(answer.exit_code, 0, "{}", answer.stderr);
+            answer.stderr
+        };
+        assert!(!warnings(ADA).contains("No token has"));
+        assert_says(&warnings("ada:example.con"), "No token has");
+    });
+}
