@@ -10,7 +10,6 @@ const COMMANDS: [(&str, &str); 19] = [
     ("promot copy compare differ", "environment promote --help"),
     ("incident outage regress", "incident list"),
     ("risk", "impact assess FLAG"),
-    ("event", "event list"),
     ("campaign autopilot", "campaign --help"),
     (
         "guardrail threshold alert limit",
@@ -43,6 +42,7 @@ const COMMANDS: [(&str, &str); 19] = [
         "enabl give releas percent compan account share version",
         "flag on FLAG --for CONDITION --share PERCENT",
     ),
+    ("event many", "event list"),
 ];
 
 /// The command that does more than a response of this kind could, to a step that was understood.
