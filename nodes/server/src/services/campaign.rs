@@ -5,16 +5,18 @@ use std::sync::Arc;
 use featureops_api::rpc::campaign_service_server::CampaignService;
 use featureops_automation::campaigns::actor::generate_with_notes;
 use featureops_automation::campaigns::{describe, digest};
-use featureops_core::access::grant::{check, granted};
+use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::request::Reply;
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, capture, refusal, request, store};
 use featureops_proto::ErrorCode;
+use featureops_proto::internal::token::adds;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::value::number_of;
 use featureops_proto::log::ChangeCampaign;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::log::entry::Command;
+use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
     AutonomyLevel, Campaign, CampaignVariant, ChangeCampaignRequest, CreateCampaignRequest,
     DecisionDigest, Flag, GetCampaignRequest, GetDecisionDigestRequest, ListCampaignsRequest,
@@ -111,6 +113,20 @@ fn nothing_to_test(flag: &Flag) -> String {
     )
 }
 
+/// The role `operate` may resume a campaign, but must not put new values before users that way.
+fn check_may_add_ideas(grant: &Grant, environment: &str) -> Result<(), Status> {
+    let has =
+        |role| grant.roles().contains(&role) || adds(grant.environment_roles(), role, environment);
+    if has(Role::Operate) && !has(Role::Edit) {
+        let message = format!(
+            "token '{}' needs the role edit to add variants to a campaign",
+            grant.id()
+        );
+        return Err(refusal::permission_denied("ROLE_MISSING", message));
+    }
+    Ok(())
+}
+
 impl Campaigns {
     async fn change(
         &self,
@@ -126,6 +142,10 @@ impl Campaigns {
                     .value
                     .flag,
             )?;
+        }
+
+        if let Some(grant) = from.grant.as_ref().filter(|_| !request.ideas.is_empty()) {
+            check_may_add_ideas(grant, environment)?;
         }
 
         let command = Command::ChangeCampaign(ChangeCampaign {
@@ -196,8 +216,9 @@ impl CampaignService for Campaigns {
                 if require_variants {
                     return Err(refusal::coded(ErrorCode::InvalidArgument, problem));
                 }
-                capture::warn(Some(problem));
-                candidate_notes = notes;
+                capture::warn(Some(problem.clone()));
+                candidate_notes.push(problem);
+                candidate_notes.extend(notes);
             } else if candidates.len() < size {
                 candidate_notes = notes;
             }

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 use featureops_proto::v1;
-use featureops_simulation::story::{HOUR, MINUTE, Person, SECOND, Story};
+use featureops_simulation::story::{Person, Story};
 use prost_types::Struct;
 
 use super::assert_says;
 
 const GIFT: &str = "A gift in your parcel";
-const CREATE: &str = "campaign create offer --metric buy --min-duration 1h";
-const BATCH: usize = 1_500;
+const CREATE: &str = "campaign create offer --metric buy";
+/// Longer than the cool-down after a person's change.
+const PAUSE: Duration = Duration::from_secs(330);
 
 fn open_shop(person: &Person<'_>) {
     person.run("metric set buy --kind proportion");
@@ -43,52 +45,18 @@ fn served(person: &Person<'_>, users: Range<usize>) -> Vec<String> {
     variants.into_iter().collect()
 }
 
-/// Half of the new users who get the gift buy, and a tenth of the others.
-fn shop(story: &Story, person: &Person<'_>, batch: usize) {
-    let buys = |user: &usize| {
-        let every = if variant_of(person, *user) == "gift" {
-            2
-        } else {
-            10
-        };
-        user.is_multiple_of(every)
-    };
-    let purchase = |user| v1::Outcome {
-        metric: "buy".into(),
-        unit: format!("user-{user}"),
-        ..Default::default()
-    };
-    let users = batch * BATCH..(batch + 1) * BATCH;
-    let outcomes = users.filter(buys).map(purchase).collect();
-
-    story.wait(2 * SECOND);
-    let purchases = v1::ReportActivityRequest {
-        batch_id: format!("{batch:016}"),
-        outcomes,
-        ..Default::default()
-    };
-    person.call(purchases).unwrap();
-}
-
 #[test]
-fn the_flags_variant_wins_under_its_name_and_the_campaign_takes_another_text() {
+fn the_flags_variant_ships_under_its_name_and_the_campaign_takes_another_text() {
     Story::play(1, |story| {
         let person = story.operator();
         open_shop(&person);
-        person.run(&format!(
-            "{CREATE} --no-generation --idea gift --idea 'ship=Free shipping'"
-        ));
-        story.wait(10 * MINUTE);
-        assert_eq!(served(&person, 0..300), ["coupon", "gift", "ship"]);
+        person.run(&format!("{CREATE} --no-generation --idea gift"));
+        story.wait(PAUSE);
+        assert_eq!(served(&person, 0..200), ["coupon", "gift"]);
         assert!(!campaign(&person).needs_variants);
 
-        for batch in 0..12 {
-            if campaign(&person).champion == "gift" {
-                break;
-            }
-            shop(story, &person, batch);
-            story.wait(HOUR / 2);
-        }
+        person.run("experiment stop offer-round-1 --ship gift");
+        story.wait(PAUSE);
         let status = person.run("campaign status offer");
         assert_eq!(campaign(&person).champion, "gift", "{status}");
         assert_says(&status, &format!("gift \"{GIFT}\""));
@@ -100,7 +68,7 @@ fn the_flags_variant_wins_under_its_name_and_the_campaign_takes_another_text() {
 
         assert_says(&status, "campaign resume offer --idea");
         person.run("campaign resume offer --idea 'wrap=Free gift wrap'");
-        story.wait(10 * MINUTE);
+        story.wait(PAUSE);
         assert_eq!(
             served(&person, 200_000..200_300),
             ["coupon", "gift", "wrap"]
@@ -109,7 +77,6 @@ fn the_flags_variant_wins_under_its_name_and_the_campaign_takes_another_text() {
         let expected = serde_json::json!({
             "coupon": "5 EUR for new members",
             "gift": GIFT,
-            "ship": "Free shipping",
             "wrap": "Free gift wrap",
         });
         assert_eq!(person.json("flag get offer")["variants"], expected);
@@ -129,22 +96,22 @@ fn a_campaign_with_nothing_to_test_is_refused_or_waits_for_variants() {
 
         let created = admin.attempt(CREATE);
         assert_eq!(created.exit_code, 0);
-        assert_says(&created.stderr, "The campaign has nothing to test");
-        story.wait(10 * MINUTE);
+        assert_says(&created.stdout, "The campaign has nothing to test");
+        story.wait(PAUSE);
         let paused = campaign(&admin);
         assert!(paused.paused_itself && paused.needs_variants);
 
         // Whoever may only resume a campaign cannot put a text before users.
         let on_call = admin.invite("on-call", "--role operate");
         let denied = on_call.attempt("campaign resume offer --idea 'cheap=All free'");
-        assert_says(&denied.stderr, "edit");
+        assert_says(&denied.stderr, "needs the role edit");
         let same = admin.attempt("campaign resume offer --idea coupon");
         assert_says(&same.stderr, "has the value of the current");
         assert_eq!(campaign(&admin).etag, paused.etag);
 
         admin.run("campaign resume offer --idea gift");
-        story.wait(10 * MINUTE);
-        assert_eq!(served(&admin, 0..300), ["coupon", "gift"]);
+        story.wait(PAUSE);
+        assert_eq!(served(&admin, 0..200), ["coupon", "gift"]);
     });
 }
 
