@@ -9,8 +9,9 @@ use featureops_proto::internal::targeting::{
 };
 use featureops_proto::unix_ms;
 use featureops_proto::v1::edit_flag_request::Edit;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::Action;
-use featureops_proto::v1::{Condition, Flag, Schedule, ScheduleIntent, ScheduledChange};
+use featureops_proto::v1::{Condition, Flag, Rule, Schedule, ScheduleIntent, ScheduledChange};
 use featureops_state::State;
 use featureops_text::format::key_of;
 use featureops_text::three_way::{self, Conflict, Item};
@@ -18,7 +19,7 @@ use featureops_text::words;
 
 use super::end::{audience, basis_points, by_rules};
 use super::exclusion::excludes;
-use super::share::{ALL, parts};
+use super::share::{ALL, parts, same_conditions};
 use super::{edit, intent};
 use crate::definition;
 
@@ -58,6 +59,55 @@ impl Standing {
     #[must_use]
     pub fn rises(before: &Flag, after: &Flag, audience: &[Condition]) -> bool {
         Self::of(after, audience) > Self::of(before, audience).max(Self::Share(0))
+    }
+}
+
+/// Whether a rule gives some variant to fewer users than `other` does, and none to more. The variant that means off does not count.
+fn serves_less(flag: &Flag, rule: &Rule, other: &Rule) -> bool {
+    let shares_of = |only: &Rule| {
+        let alone = Flag {
+            rules: vec![only.clone()],
+            ..by_rules(flag)
+        };
+        let mut shares = lint::shares(&alone, &only.conditions);
+        shares.retain(|variant, _| Some(variant) != off_variant(flag));
+        shares
+    };
+
+    let (less, more) = (shares_of(rule), shares_of(other));
+    let compared =
+        |variant: &String| basis_points(&less, variant).cmp(&basis_points(&more, variant));
+    less.keys().all(|variant| compared(variant).is_le())
+        && more.keys().any(|variant| compared(variant).is_lt())
+}
+
+/// Keeps an end from raising a share that has been lowered since its edit wrote the rules `written`.
+fn keep_lowered_shares(ended: &mut Flag, written: &[Rule], current: &Flag) {
+    let variants = &ended.variants;
+    let can_stay = |rule: &Rule| match &rule.serve {
+        Some(Serve::Split(split)) => split
+            .variants
+            .iter()
+            .all(|part| variants.contains_key(&part.variant)),
+        _ => true,
+    };
+
+    for restored in &mut ended.rules {
+        let is_alike = |rule: &&Rule| same_conditions(&rule.conditions, &restored.conditions);
+        let now = current
+            .rules
+            .iter()
+            .filter(is_alike)
+            .find(|rule| rule.id == restored.id);
+        let edited = written.iter().find(is_alike);
+
+        if let Some((now, edited)) = now.zip(edited)
+            && can_stay(now)
+            && serves_less(current, now, edited)
+            && serves_less(current, now, restored)
+        {
+            restored.serve.clone_from(&now.serve);
+        }
     }
 }
 
@@ -303,7 +353,8 @@ impl Timeline {
             })
     }
 
-    /// The flag with a change of its fields. An end also takes back a rule whose share someone has changed since.
+    /// The flag with a change of its fields. An end also takes back a rule whose share someone has changed since, but
+    /// never raises a share that they lowered.
     ///
     /// # Errors
     /// Names the conflicts with other people's edits.
@@ -319,9 +370,12 @@ impl Timeline {
                 }
             )
         };
-        merged
-            .conflicts
-            .retain(|conflict| !(is_end && is_rule(conflict)));
+        if is_end && merged.conflicts.iter().any(is_rule) {
+            merged.conflicts.retain(|conflict| !is_rule(conflict));
+            if let Some(written) = &change.base {
+                keep_lowered_shares(&mut merged.value, &written.rules, &self.flag);
+            }
+        }
 
         // Each check reads the flag's history, and one conflict is enough to fail.
         let is_expected = |conflict: &&Conflict| self.is_meant_to_replace(change, conflict);

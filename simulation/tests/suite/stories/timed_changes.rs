@@ -104,6 +104,42 @@ fn the_end_of_an_edit_restores_the_rules_unless_that_gives_users_the_flag_in_a_f
 }
 
 #[test]
+fn the_end_of_an_edit_never_raises_a_share_that_a_colleague_has_lowered() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let rule =
+            |percent: u32| format!("all: always -> split on={percent}%,off={}%", 100 - percent);
+
+        // The edit goes from 50% to 90%. Each flag has the colleague's share, and the one that the end must leave.
+        let flags = [("stopped", 0, 0), ("cut", 20, 20), ("trimmed", 70, 50)];
+        let mut expected = Vec::new();
+        for (key, lowered, left) in flags {
+            let set_share = |percent: u32| {
+                operator.run(&format!(
+                    "flag set {key} --update --rule '{}'",
+                    rule(percent)
+                ));
+            };
+            operator.run(&format!("flag create {key}"));
+            set_share(left);
+            expected.push(users_with(&operator, key, USERS));
+
+            set_share(50);
+            let raised = featureops_text::rule::parse_rule(&rule(90), "all").unwrap();
+            set_rules_for_a_day(story, key, vec![raised]);
+            set_share(lowered);
+        }
+
+        story.skip(DAY + MINUTE);
+        let served = flags.map(|(key, _, _)| users_with(&operator, key, USERS));
+        assert_eq!(expected, served);
+        for (key, _, _) in flags {
+            assert_state(&operator, key, "APPLIED");
+        }
+    });
+}
+
+#[test]
 fn a_failed_end_shows_in_everyones_inbox() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
