@@ -114,6 +114,7 @@ test("move traffic: Optimize starts with the split that it states, and a shipped
   await tab.see(/Plan for \+\d+.* more conversions a month \([\d,]+ to [\d,]+\)/);
   assert.equal(await node.variant("buy-button"), "sticky");
   await openMenu("Home", "Activity");
+  await tab.follow("Automatic decisions");
   await tab.follow("Ship sticky on Buy button");
   await tab.press("Revert");
   await tab.see("Decision reverted");

@@ -5,7 +5,7 @@ import { type Node, PRODUCTION, until } from "./node.js";
 
 export const PAGES = [
   "",
-  ...`ask inbox activity activity/all digest memory/import flags flags/dark-mode/release?to=off bulk/flags?flag=dark-mode&do=archive environments/copy?env=staging&from=production new/flags flags/new-checkout flags/new-checkout/usage flags/new-checkout/explain
+  ...`ask inbox decisions activity/all digest memory/import flags flags/dark-mode/release?to=off bulk/flags?flag=dark-mode&do=archive environments/copy?env=staging&from=production new/flags flags/new-checkout flags/new-checkout/usage flags/new-checkout/explain
   flags/new-checkout/history flags/new-checkout/settings flags/wallet-pay/guardrails guardrails incidents incidents/1
   stale stale/dark-mode experiments new/experiments new/experiments?flag=dark-mode experiments/button-text
   experiments/button-text/segments experiments/button-text/uplift experiments/button-text/setup decisions decisions/1

@@ -570,6 +570,8 @@
     showRelevantFields();
     offerReviews();
   });
+  // What an editor lacked may have been created in another tab.
+  addEventListener("focus", () => all("[data-on-return]")[0]?.click());
   // Going back may restore what was typed.
   addEventListener("pageshow", () => setTimeout(enhance));
   // Typing then replaces a share that the user did not type.

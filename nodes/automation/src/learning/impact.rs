@@ -1,6 +1,7 @@
 //! Gathers the inputs of an impact assessment: the replayed sample, the flag's past, and recent metrics.
 
 mod answer;
+mod named;
 mod revenue_sources;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -284,6 +285,8 @@ struct Replay {
     unseen: Option<String>,
     /// Says whose traffic is missing, unless `unseen` does.
     gaps: Option<String>,
+    /// What happens to named users, if no replayed user changes.
+    named: Option<String>,
 }
 
 /// Replays the flag's sampled users, or takes the listed users where those tell more.
@@ -391,8 +394,15 @@ fn replay(
         unseen = gaps.take();
     }
 
+    let named = if inputs.sample.iter().any(|user| user.changed) {
+        None
+    } else {
+        named::note(core, environment, flags)?
+    };
+
     Ok(Replay {
         gaps,
+        named,
         inputs,
         percentage,
         sampled,
@@ -454,6 +464,11 @@ fn as_sample(listed: &ListedUsers, daily_users: u64, stage: f64) -> Vec<Replayed
 }
 
 impl Replay {
+    /// Whether nothing is known to change that the replayed users do not show.
+    fn is_complete(&self) -> bool {
+        self.unseen.is_none() && self.named.is_none() && self.sampled.ignored.is_empty()
+    }
+
     fn notes(&self, is_disabled: bool) -> Option<String> {
         let Sampled {
             users,
@@ -666,6 +681,7 @@ pub fn assess_gathered(
 
     let listed = request.listed_users.as_ref();
     let mut replay = replay(core, gathered, environment, [current, &next], listed)?;
+    notes.extend(replay.named.clone());
     notes.extend(creation.clone());
     notes.extend(replay.notes(gathered.settings().disabled));
     notes.extend(replay.gaps.clone());
@@ -721,18 +737,16 @@ pub fn assess_gathered(
         .map_err(|error| refusal::invalid("request", key, error))?;
     let subject = subject_of(key, new_flag, &replay, request.listed_users);
 
-    let no_change = no_change.map(str::to_owned).or_else(|| match forecast.reach {
-        Reach::Nobody { at_most }
-            if replay.unseen.is_none() && !is_hidden && replay.sampled.ignored.is_empty() =>
-        {
-            Some(format!(
+    let no_change = no_change
+        .map(str::to_owned)
+        .or_else(|| match forecast.reach {
+            Reach::Nobody { at_most } if replay.is_complete() && !is_hidden => Some(format!(
                 "None of {} replayed users gets another value. Up to {:.2}% of all users could.",
                 count_text(subject.sampled_users),
                 at_most * 100.0
-            ))
-        }
-        _ => None,
-    });
+            )),
+            _ => None,
+        });
 
     if let Some(note) = no_change {
         let notes = [note]

@@ -59,8 +59,9 @@ mod prelude {
 pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
     match cx.path.split('/').collect::<Vec<_>>().as_slice() {
         [""] => home::show(cx).boxed(),
-        // `decisions`, `digest` and `audit` are the earlier addresses of these two views.
-        ["activity" | "decisions" | "digest"] => activity::decisions(cx).boxed(),
+        // `digest` and `audit` are the earlier addresses of its two views.
+        ["activity"] => activity::show(cx).boxed(),
+        ["decisions" | "digest"] => activity::decisions(cx).boxed(),
         ["activity", "all"] | ["audit"] => activity::everything(cx).boxed(),
         ["ask"] => ready(Ok(ask::show(cx))).boxed(),
         ["bulk", "flags"] => flags::bulk::show(cx).boxed(),
@@ -149,7 +150,7 @@ pub fn part(cx: &Context) -> BoxFuture<'_, Result<Markup>> {
 pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     match cx.path.split('/').collect::<Vec<_>>().as_slice() {
         ["ask"] => ask::act(cx).boxed(),
-        ["activity", "all"] | ["audit"] => activity::audit::verify(cx).boxed(),
+        ["activity", "all"] | ["activity" | "audit"] => activity::audit::verify(cx).boxed(),
         ["campaigns", _] => campaigns::act(cx).boxed(),
         ["decisions", _] => decisions::act(cx).boxed(),
         ["design"] => design::act(cx).boxed(),

@@ -410,13 +410,51 @@ pub async fn update(cx: &Context, chosen: Option<Vec<ScopedRole>>, done: &str) -
 }
 
 /// Creates a token that is named by the field `name`. The response has its secret.
-pub async fn issue(
+async fn issue(cx: &Context, roles: &[Role], token: v1::Token) -> Result<v1::CreateTokenResponse> {
+    issue_as(cx, &new_token_id(cx, "name")?, roles, token).await
+}
+
+/// As [`issue`], for an application, which may have a token in each environment. Also returns the application's name.
+pub async fn issue_for_application(
     cx: &Context,
+    roles: &[Role],
+    token: v1::Token,
+) -> Result<(String, v1::CreateTokenResponse)> {
+    const NUMBER_MAX: usize = 9;
+
+    let application = new_token_id(cx, "name")?;
+    let qualified = format!("{application}-{}", cx.environment);
+    let mut ids = vec![application.clone(), qualified.clone()];
+    ids.extend((2..=NUMBER_MAX).map(|number| format!("{qualified}-{number}")));
+
+    for id in ids {
+        let name = format!("tokens/{id}");
+        let holder = cx.optional(v1::GetTokenRequest { name }).await?;
+        let is_of_here = holder.map(|held| held.environments == token.environments);
+        if is_of_here == Some(false) {
+            continue;
+        }
+
+        let created = Box::pin(issue_as(cx, &id, roles, token.clone())).await;
+        // An admin with limits may not see the token that has the name.
+        let is_taken = created
+            .as_ref()
+            .is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
+        if !is_taken || is_of_here.is_some() {
+            return Ok((application, created?));
+        }
+    }
+    Err(invalid("name", "is taken; choose another name"))
+}
+
+async fn issue_as(
+    cx: &Context,
+    id: &str,
     roles: &[Role],
     token: v1::Token,
 ) -> Result<v1::CreateTokenResponse> {
     let token = v1::Token {
-        name: format!("tokens/{}", new_token_id(cx, "name")?),
+        name: format!("tokens/{id}"),
         client_flags_only: roles == [Role::Browser]
             && cx.caller.feature_level >= levels::STRICT_APPROVAL,
         roles: roles.iter().copied().map(i32::from).collect(),

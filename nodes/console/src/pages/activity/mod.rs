@@ -26,8 +26,8 @@ const STATES: [(State, &str); 5] = [
 fn page(cx: &Context, shows_everything: bool, content: Markup) -> Page {
     let flag = [("q", cx.form.raw("q"))];
     let views = [
-        ("activity", "Automatic decisions", !shows_everything),
         ("activity/all", "Everything", shows_everything),
+        ("decisions", "Automatic decisions", !shows_everything),
     ];
     let tabs = html! {
         nav.tabs aria-label="Filters" {
@@ -38,6 +38,19 @@ fn page(cx: &Context, shows_everything: bool, content: Markup) -> Page {
     };
 
     Page::new("Activity", content).tabs(tabs).live()
+}
+
+/// Everything, or only the decisions for someone who may not read the audit log.
+pub async fn show(cx: &Context) -> Result<Page> {
+    let request = v1::ListAuditRequest {
+        page_size: 1,
+        ..Default::default()
+    };
+    if cx.optional(request).await?.is_some() {
+        Box::pin(everything(cx)).await
+    } else {
+        Box::pin(decisions(cx)).await
+    }
 }
 
 pub async fn everything(cx: &Context) -> Result<Page> {
@@ -104,7 +117,7 @@ fn filters(cx: &Context, period: i32, status: i32) -> Markup {
     const FLAG: &str = "A flag's exact key";
 
     html! {
-        form.search role="search" data-instant action="/console/activity" {
+        form.search role="search" data-instant action="/console/decisions" {
             (hidden("env", &cx.environment))
             input type="search" name="q" value=(cx.form.raw("q")) placeholder=(FLAG) aria-label=(FLAG) aria-keyshortcuts="/";
             select name="filter" aria-label="Status" {

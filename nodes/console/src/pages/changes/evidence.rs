@@ -10,6 +10,10 @@ const SEGMENTS_MAX: usize = 5;
 const SAMPLED_USERS_MIN: u64 = 20;
 /// The metric or event from which the API takes the revenue at risk.
 const REVENUE: &str = "revenue";
+/// How the API's note on named users begins.
+const NAMED_USERS: &str = "Named users";
+/// How its notes begin that rule out a change for every user, and not only for the sampled ones.
+const NOBODY: [&str; 2] = ["The draft does not change", "The flag stays disabled"];
 
 fn estimate(interval: Option<Interval>) -> f64 {
     interval.map_or(f64::NAN, |interval| interval.estimate)
@@ -29,6 +33,9 @@ pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
             @if review.statuses.len() > 1 {
                 (cx.flag_name(flag)) ": "
             }
+            @if let Some(note) = note_on(assessment, NAMED_USERS) {
+                (note) " "
+            }
             (affected(assessment)) " "
             @if let Some(note) = featureops_text::internal::review::missing_traffic(assessment) {
                 (note) " "
@@ -37,18 +44,30 @@ pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
     }
 }
 
+fn note_on<'a>(assessment: &'a v1::ImpactAssessment, start: &str) -> Option<&'a String> {
+    assessment.notes.iter().find(|note| note.starts_with(start))
+}
+
 fn affected(assessment: &v1::ImpactAssessment) -> String {
+    let is_certain = NOBODY
+        .iter()
+        .any(|start| note_on(assessment, start).is_some());
+    let users =
+        note_on(assessment, NAMED_USERS).map_or("affected users", |_| "other affected users");
     let unknown = assessment.unknown_attributes.join(" or ");
     let Some(stage) = last_stage(assessment) else {
         return match assessment.risk_level.as_str() {
-            "none" => "No user gets another variant.".to_owned(),
-            _ if !unknown.is_empty() => format!(
-                "The number of affected users is unknown, because the sample of users does not keep {unknown}."
+            "none" if is_certain => "No user gets another variant.".to_owned(),
+            "none" => format!(
+                "None of the {} seen lately gets another variant. Other users may.",
+                text::plural(assessment.sampled_users, "user")
             ),
-            _ => {
-                "The number of affected users is unknown, because too few users have been sampled."
-                    .to_owned()
-            }
+            _ if !unknown.is_empty() => format!(
+                "The number of {users} is unknown, because the sample of users does not keep {unknown}."
+            ),
+            _ => format!(
+                "The number of {users} is unknown, because too few users have been sampled."
+            ),
         };
     };
 

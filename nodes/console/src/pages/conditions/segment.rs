@@ -81,14 +81,14 @@ pub fn row(
     }
 }
 
-/// The link opens a new tab, so that the edit is not lost.
+/// The link opens a new tab, so that the edit is not lost. The script presses the button when the user returns.
 fn none_yet(cx: &Context) -> Markup {
     html! {
         span.muted {
             "There is no segment to choose yet. "
             a href=(cx.url("new/segments")) target="_blank" { "Create one in a new tab" }
-            ", then"
+            "."
         }
-        button.suggestion name="action" value="redraw" formnovalidate { "Refresh the list" }
+        button.suggestion name="action" value="redraw" data-on-return formnovalidate { "Refresh the list" }
     }
 }

@@ -32,7 +32,7 @@ fn sdk(application: &v1::Application) -> String {
 fn application_row(cx: &Context, application: &v1::Application) -> Vec<Markup> {
     let mode = match application.mode() {
         Mode::Unspecified => "",
-        Mode::Remote => "Asks a node",
+        Mode::Remote => "Asks featureops for each value",
         Mode::InProcess => "Evaluates by itself",
     };
     let old_secret = html! {
@@ -134,7 +134,10 @@ pub async fn status(cx: &Context, token: &str, key: &str) -> Result<Markup> {
         .filter(|application| match token {
             "" => seen_ms(application) > Some(cx.now_ms - CONNECTED_MS),
             // An admin with limits may create a token, but sees no application's.
-            _ if listed.tokens_hidden => application.name == token,
+            _ if listed.tokens_hidden => {
+                application.name == token
+                    || token.starts_with(&format!("{}-{}", application.name, cx.environment))
+            }
             _ => application.token == token,
         })
         .collect();

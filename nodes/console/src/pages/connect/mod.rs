@@ -28,6 +28,8 @@ struct Subject {
 
 /// A token that this request has created.
 struct Issued {
+    application: String,
+    /// The application's name, unless another token has that.
     id: String,
     secret: String,
     warnings: Vec<String>,
@@ -114,8 +116,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
     // Nothing may fail after the write, because the secret would be lost.
     let subject = subject(cx).await?;
-    let created = tokens::issue(cx, roles, token).await?;
+    let (application, created) = Box::pin(tokens::issue_for_application(cx, roles, token)).await?;
     let issued = Issued {
+        application,
         id: key_of(&created.token.unwrap_or_default().name).to_owned(),
         secret: created.secret,
         warnings: created.warnings,
@@ -202,11 +205,17 @@ fn token_form(cx: &Context) -> Markup {
 fn new_token(cx: &Context, issued: &Issued) -> Markup {
     html! {
         p {
-            "This is the token of " strong { (issued.id) } " in " (cx.environment)
+            "This is the token of " strong { (issued.application) } " in " (cx.environment)
             ". The steps below already use it. "
             strong { "Copy it before you leave this page: it will not be shown again." }
         }
         (ui::secret("token", &issued.secret))
+        @if issued.id != issued.application {
+            p.muted {
+                "The token is named " (issued.id) ", because another token is already named "
+                (issued.application) "."
+            }
+        }
         @for warning in &issued.warnings {
             p.banner.warning { (text::sentence(warning)) "." }
         }
@@ -227,7 +236,7 @@ fn language_steps(
     let values = Values {
         url: &cx.origin,
         environment: &cx.environment,
-        application: issued.map_or(EXAMPLE_APPLICATION, |issued| issued.id.as_str()),
+        application: issued.map_or(EXAMPLE_APPLICATION, |issued| issued.application.as_str()),
         token: issued
             .map(|issued| issued.secret.as_str())
             .or(example_token),

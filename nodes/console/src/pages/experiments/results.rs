@@ -86,7 +86,7 @@ pub async fn show(
             }
             @if !current.last_decision.is_empty() {
                 p {
-                    a href=(cx.url_with("activity", &[("q", &experiment.flag)])) { "See all decisions on this flag" }
+                    a href=(cx.url_with("decisions", &[("q", &experiment.flag)])) { "See all decisions on this flag" }
                 }
             }
         }))

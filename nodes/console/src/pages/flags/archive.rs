@@ -15,6 +15,11 @@ pub fn restore_button(cx: &Context, flag: &v1::Flag) -> Markup {
     link(cx, flag, "restore", "Restore", "primary")
 }
 
+/// For a row of the list.
+pub fn restore_link(cx: &Context, flag: &v1::Flag) -> Markup {
+    link(cx, flag, "restore", "Restore", "quiet")
+}
+
 fn link(cx: &Context, flag: &v1::Flag, action: &str, label: &str, style: &str) -> Markup {
     html! {
         @if cx.may_request(&cx.environment) {

@@ -7,7 +7,7 @@ use v1::flag_status::Kind;
 use v1::list_flag_matches_request::{Filter, Order};
 use v1::list_flag_matches_response::Summary;
 
-use super::{bulk, kill_switch, switch};
+use super::{archive, bulk, kill_switch, switch};
 use crate::pages::prelude::*;
 use crate::pages::{changes, create_button};
 
@@ -257,6 +257,30 @@ fn name(cx: &Context, flag: &v1::Flag, may_select: bool) -> Markup {
     }
 }
 
+/// A summary has no status for an environment that lacks the flag, or has archived it.
+async fn without_status(cx: &Context, environment: &str, flag: &v1::Flag) -> Result<Markup> {
+    if environment == cx.environment {
+        return Ok(html! {
+            div.status {
+                (super::status(cx, flag))
+                @if flag.archived {
+                    (archive::restore_link(cx, flag))
+                }
+            }
+        });
+    }
+
+    let key = key_of(&flag.name);
+    let name = resource_names::resource(environment, "flags", key);
+    let there = cx.optional(v1::GetFlagRequest { name }).await?;
+    Ok(html! {
+        @match &there {
+            Some(there) => (super::status(cx, there)),
+            None => a.muted href=(url_in(environment, &format!("flags/{key}"), &[])) { "Not there" },
+        }
+    })
+}
+
 /// The flag's switch and status in one environment.
 async fn state(
     cx: &Context,
@@ -267,11 +291,7 @@ async fn state(
     let key = key_of(&flag.name);
     let is_here = environment == cx.environment;
     let Some(status) = summary.statuses.get(environment) else {
-        return Ok(if is_here {
-            super::status(cx, flag)
-        } else {
-            html! { a.muted href=(url_in(environment, &format!("flags/{key}"), &[])) { "Not there" } }
-        });
+        return Box::pin(without_status(cx, environment, flag)).await;
     };
 
     // A status does not tell the kill switch from a rollback.

@@ -85,7 +85,7 @@ pub async fn show(
         }
         small {
             "In the last " (DAYS) " days. The ranges are 95% intervals. "
-            a href=(cx.url("activity")) { "See all decisions" } " or "
+            a href=(cx.url("decisions")) { "See all decisions" } " or "
             a href=(cx.url("memory")) { "all past results" } "."
         }
     }))
