@@ -18,6 +18,7 @@ use tonic::codegen::{Service, StdError, http};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
+use tonic_types::StatusExt as _;
 
 pub type Exchange = Pin<Box<dyn Future<Output = Result<http::Response<Body>, StdError>> + Send>>;
 
@@ -101,8 +102,7 @@ pub async fn call(server: &Node, name: &str, json: Value) -> Result<Value, Strin
     let response = tokio::time::timeout(server.timeout, exchange)
         .await
         .map_err(|_| "the featureops node did not answer in time")?;
-    let response = response
-        .map_err(|status| format!("featureops node: {:?}: {}", status.code(), status.message()))?;
+    let response = response.map_err(|status| refusal_text(&status))?;
     let options = SerializeOptions::new().skip_default_fields(false);
     let mut reply = response
         .get_ref()
@@ -111,6 +111,16 @@ pub async fn call(server: &Node, name: &str, json: Value) -> Result<Value, Strin
 
     add_consequences(&mut reply, response.metadata())?;
     Ok(reply)
+}
+
+/// A refusal, with the command or option that would help on a line of its own.
+fn refusal_text(status: &Status) -> String {
+    let text = format!("featureops node: {:?}: {}", status.code(), status.message());
+    let info = status.get_details_error_info();
+    match info.as_ref().and_then(|info| info.metadata.get("hint")) {
+        Some(hint) => format!("{text}\nhint: {hint}"),
+        None => text,
+    }
 }
 
 /// Adds what a write has disturbed to the reply's warnings.
@@ -166,5 +176,28 @@ impl Decoder for DynamicCodec {
         DynamicMessage::decode(self.0.clone(), buffer)
             .map(Some)
             .map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic_types::ErrorDetails;
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_keeps_its_hint() {
+        let hint = [("hint".to_owned(), "see 'featureops team list'".to_owned())];
+        let details = ErrorDetails::with_error_info("NOT_FOUND", "featureops", hint);
+        let status = Status::with_error_details(tonic::Code::NotFound, "no such team", details);
+
+        assert_eq!(
+            refusal_text(&status),
+            "featureops node: NotFound: no such team\nhint: see 'featureops team list'"
+        );
+        assert_eq!(
+            refusal_text(&Status::not_found("no such team")),
+            "featureops node: NotFound: no such team"
+        );
     }
 }

@@ -136,6 +136,19 @@ pub fn add_to_result(findings: &[HygieneFinding], result: Option<&mut Experiment
     result.warnings.extend(missing);
 }
 
+/// Puts the flag's obstacles first. As in [`add_history_findings`], only the finding in `hygiene` has the commands.
+fn add_obstacles(
+    (mut found, hint): (Vec<HygieneFinding>, String),
+    hygiene: &mut Vec<HygieneFinding>,
+    result: Option<&mut ExperimentResult>,
+) {
+    add_to_result(&found, result);
+    if let Some(last) = found.last_mut() {
+        last.text = featureops_text::internal::hints::join(&last.text, &hint);
+    }
+    hygiene.splice(..0, found);
+}
+
 /// Adds what the inbox says of an experiment that will lose its history. The result's warning names no command,
 /// because the console shows it. The finding in `hygiene` also has the next step.
 fn add_history_findings(
@@ -202,16 +215,8 @@ pub fn annotate_status_with(
     mut status: ExperimentStatus,
 ) -> ExperimentStatus {
     if let Some(experiment) = &status.experiment {
-        status.hygiene.splice(
-            ..0,
-            obstacles::findings(
-                core,
-                gathered,
-                environment,
-                experiment,
-                status.exposed_units,
-            ),
-        );
+        let found = obstacles::findings(core, gathered, environment, experiment, status.exposed_units);
+        add_obstacles(found, &mut status.hygiene, status.result.as_mut());
         let id = featureops_text::format::key_of(&experiment.name);
         add_history_findings(
             core,
@@ -247,10 +252,8 @@ pub fn annotate_analysis_with(
 ) {
     if let Some(experiment) = core.replica.read(|state| state.experiment(environment, id)) {
         let enrolled = analysis.arms.iter().map(|arm| arm.units).sum();
-        analysis.hygiene.splice(
-            ..0,
-            obstacles::findings(core, gathered, environment, &experiment, enrolled),
-        );
+        let found = obstacles::findings(core, gathered, environment, &experiment, enrolled);
+        add_obstacles(found, &mut analysis.hygiene, analysis.result.as_mut());
         add_history_findings(
             core,
             (environment, id),

@@ -106,21 +106,21 @@ fn causes(flag: &Flag) -> Vec<Cause> {
         .collect()
 }
 
-/// The findings for an experiment's status and analysis. None of them blocks a verdict.
+/// The findings for an experiment's status and analysis, and a hint that covers them all. None of them blocks a verdict.
 pub(super) fn findings(
     core: &Core,
     gathered: &Gathered,
     environment: &str,
     experiment: &Experiment,
     enrolled: u64,
-) -> Vec<HygieneFinding> {
+) -> (Vec<HygieneFinding>, String) {
     let is_stopped = experiment.state() == experiment::State::Stopped;
     let shipped = &experiment.shipped_variant;
     if is_stopped && shipped.is_empty() {
-        return Vec::new();
+        return (Vec::new(), String::new());
     }
     let Some(mut obstacles) = Obstacles::of(core, gathered, environment, &experiment.flag) else {
-        return Vec::new();
+        return (Vec::new(), String::new());
     };
     let finding = |id: &str, text| HygieneFinding {
         id: id.to_owned(),
@@ -132,10 +132,8 @@ pub(super) fn findings(
         let point = obstacles
             .shipping(shipped)
             .filter(|point| point.open && obstacles.still_ships(shipped));
-        return point
-            .map(|point| finding("partly_shipped", point.text))
-            .into_iter()
-            .collect();
+        let found = point.map(|point| finding("partly_shipped", point.text));
+        return (Vec::from_iter(found), text::hint(&obstacles));
     }
 
     // The rules of `--for` keep users out on purpose.
@@ -157,10 +155,8 @@ pub(super) fn findings(
         );
     }
 
-    texts
-        .into_iter()
-        .map(|text| finding("flag_obstacle", text))
-        .collect()
+    let found = texts.into_iter().map(|text| finding("flag_obstacle", text));
+    (found.collect(), text::hint(&obstacles))
 }
 
 /// The checklist's points: `flag` for what keeps users from the experiment, and `ship.VARIANT` for each variant that

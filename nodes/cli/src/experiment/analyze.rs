@@ -201,7 +201,7 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis, is_de
 
     match analysis.result.clone().filter(|_| is_default_test) {
         Some(mut result) => {
-            hints::add_history_steps(&mut result, &analysis.hygiene);
+            results::add_commands(&mut result, &analysis.hygiene);
             results::describe(page, &result, analysis.log_time);
         }
         None => report(page, analysis),

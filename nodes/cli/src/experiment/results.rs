@@ -1,6 +1,6 @@
 //! Prints the result message, for every command that shows one.
 
-use featureops_proto::v1::ExperimentResult;
+use featureops_proto::v1::{ExperimentResult, HygieneFinding};
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::progress;
@@ -10,6 +10,19 @@ use featureops_text::internal::result as text;
 pub use featureops_tools::analyze::result_table::reading_cell;
 use featureops_tools::analyze::result_table::{table, tone};
 use prost_types::Timestamp;
+
+/// Gives the warnings about an experiment's history and its flag's obstacles their commands, which its findings have.
+pub fn add_commands(result: &mut ExperimentResult, findings: &[HygieneFinding]) {
+    hints::add_history_steps(result, findings);
+    for warning in &mut result.warnings {
+        let continues = |finding: &&HygieneFinding| {
+            finding.id == warning.id && finding.text.starts_with(&warning.text)
+        };
+        if let Some(finding) = findings.iter().find(continues) {
+            warning.text.clone_from(&finding.text);
+        }
+    }
+}
 
 /// Starts with a blank line. `now` gives the result's age.
 pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestamp>) {

@@ -67,7 +67,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     super::conclusion::describe(page, status.conclusion.as_ref());
 
     let mut result = fallback::of_status(status).into_owned();
-    featureops_text::internal::hints::add_history_steps(&mut result, &status.hygiene);
+    results::add_commands(&mut result, &status.hygiene);
     result.variants.truncate(arms_in_use(status) - 1);
     result
         .metrics

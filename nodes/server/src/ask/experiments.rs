@@ -10,11 +10,13 @@ use featureops_language::request::Step;
 use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits};
 use featureops_text::internal::cut::Cut;
+use featureops_text::internal::hints::note as hinted_note;
 use featureops_text::internal::result;
 use featureops_text::results::fallback;
 use featureops_text::words;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
 pub use super::outcomes::listing;
 use super::reports::{self, list, word};
@@ -101,7 +103,26 @@ fn heading(experiment: &Experiment) -> String {
     )
 }
 
-fn findings(analysis: &v1::ExperimentAnalysis) -> Vec<String> {
+/// The commands that go with a result's lines. One of `findings` may continue a warning with its command.
+fn result_hints(result: &v1::ExperimentResult, findings: &[v1::HygieneFinding]) -> Vec<String> {
+    let mut hints = Vec::new();
+    for note in result.warnings.iter().chain(&result.notes) {
+        let hinted = featureops_text::internal::hints::warning(result, note);
+        let same = findings.iter().filter(|finding| finding.id == note.id);
+        let texts = same.map(|finding| &finding.text).chain([&hinted]);
+        let rests = texts.filter_map(|text| text.strip_prefix(note.text.as_str()));
+        hints.extend(rests.map(|rest| rest.trim_start_matches(['.', ' ']).to_owned()));
+    }
+    for segment in &result.segments {
+        hints.extend(result::segment_lines(segment).skip(1));
+    }
+    hints
+}
+
+fn findings(analysis: &v1::ExperimentAnalysis, hints: &mut Vec<String>) -> Vec<String> {
+    let found = fallback::of_analysis(analysis);
+    hints.extend(result_hints(&found, &analysis.hygiene));
+
     let users: Vec<_> = analysis
         .arms
         .iter()
@@ -110,10 +131,7 @@ fn findings(analysis: &v1::ExperimentAnalysis) -> Vec<String> {
 
     let mut lines =
         Vec::from_iter((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
-    lines.extend(result::lines(
-        &fallback::of_analysis(analysis),
-        analysis.log_time,
-    ));
+    lines.extend(result::lines(&found, analysis.log_time));
 
     lines.extend(
         analysis
@@ -253,7 +271,7 @@ async fn chances_of_being_best(caller: &Caller, experiment: &Experiment) -> Resu
 }
 
 /// What `experiment check` says about a draft.
-async fn readiness(caller: &Caller, experiment: &Experiment) -> Result<Vec<String>, Status> {
+async fn readiness(caller: &Caller, experiment: &Experiment, hints: &mut Vec<String>) -> Result<Vec<String>, Status> {
     caller.may_call("Insights/CheckExperiment")?;
     let request = caller.request(v1::CheckExperimentRequest {
         name: experiment.name.clone(),
@@ -266,6 +284,8 @@ async fn readiness(caller: &Caller, experiment: &Experiment) -> Result<Vec<Strin
         .into_inner();
 
     let open = check.points.iter().filter(|point| point.open).count();
+    let open_points = check.points.iter().filter(|point| point.open);
+    hints.extend(open_points.map(|point| point.hint.clone()));
     let mut lines = vec![match open {
         0 => "Ready to start: no check needs attention".to_owned(),
         open => format!("Not ready to start; checks that need attention: {open}"),
@@ -283,17 +303,17 @@ async fn readiness(caller: &Caller, experiment: &Experiment) -> Result<Vec<Strin
 }
 
 /// Everything about one experiment, so that any question about it is answered.
-pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+pub async fn report(caller: &Caller, step: &Step, hints: &mut Vec<String>) -> Result<Vec<String>, Status> {
     let key = &step.key;
     let experiment = read(caller, &step.key);
     let mut lines = vec![format!("{key} is {}.", heading(&experiment))];
     let mut items = match experiment.start_time {
         None => vec!["It has not started, so it has no results.".to_owned()],
-        Some(_) => findings(&analysis(caller, key).await?),
+        Some(_) => findings(&analysis(caller, key).await?, hints),
     };
 
     match experiment.start_time {
-        None => items.extend(Box::pin(readiness(caller, &experiment)).await?),
+        None => items.extend(Box::pin(readiness(caller, &experiment, hints)).await?),
         Some(_) => items.extend(
             Box::pin(chances_of_being_best(caller, &experiment))
                 .await
@@ -343,7 +363,7 @@ pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
         );
 
         if experiment.start_time.is_some() {
-            lines.extend(Box::pin(breakdown(caller, &others)).await?);
+            lines.extend(Box::pin(breakdown(caller, &others, hints)).await?);
         }
     }
 
@@ -351,7 +371,7 @@ pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
 }
 
 /// Results from the event history: by an attribute, or for a metric that was not declared.
-pub async fn breakdown(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+pub async fn breakdown(caller: &Caller, step: &Step, hints: &mut Vec<String>) -> Result<Vec<String>, Status> {
     caller.may_call("HistoryService/QueryExperiment")?;
     let key = &step.key;
     let by = &step.value;
@@ -380,12 +400,15 @@ pub async fn breakdown(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
                 Code::FailedPrecondition | Code::InvalidArgument
             ) =>
         {
+            let info = status.get_details_error_info();
+            hints.extend(info.and_then(|mut info| info.metadata.remove(featureops_core::refusal::HINT)));
             return Ok(vec![format!("Cannot show {subject}: {}", status.message())]);
         }
         Err(status) => return Err(status),
     };
 
     if let Some(whole) = &found.result {
+        hints.extend(result_hints(whole, &[]));
         let lines = result::lines(whole, None)
             .into_iter()
             .map(|line| format!("  {}", line.replace(char::is_control, " ")));
@@ -427,6 +450,7 @@ pub async fn breakdown(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
     );
 
     lines.extend(found.notes.iter().map(|note| format!("  {}", note.text)));
+    hints.extend(found.notes.iter().map(|note| hinted_note(&note.id, "")));
     lines.extend(
         (!found.complete)
             .then(|| "  The event history has gaps, so these numbers are incomplete.".to_owned()),

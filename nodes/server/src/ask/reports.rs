@@ -82,8 +82,7 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
         Verb::WinRate => Box::pin(super::outcomes::win_rate(caller)).await?,
         Verb::Dependencies => super::search::dependencies::give(caller, &step.intent.flag),
         Verb::Freezes => freezes(caller, step)?,
-        Verb::Results => Box::pin(experiments::report(caller, step)).await?,
-        Verb::Breakdown => Box::pin(experiments::breakdown(caller, step)).await?,
+        Verb::Results | Verb::Breakdown => return Box::pin(experiment_report(caller, step)).await,
         Verb::SampleSize => experiments::sample_size(caller, step).await?,
         Verb::Incidents => return Box::pin(incident_report(caller, step)).await,
         Verb::Decisions => Box::pin(all_decisions(caller, step)).await?,
@@ -624,6 +623,21 @@ async fn all_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
 async fn digest(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
     let mut hints = Vec::new();
     let lines = Box::pin(activity::digest(caller, step, &mut hints)).await?;
+    Ok(AskResponse {
+        hints,
+        ..answer(&lines)
+    })
+}
+
+async fn experiment_report(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
+    let mut hints = Vec::new();
+    let lines = match step.verb {
+        Verb::Breakdown => Box::pin(experiments::breakdown(caller, step, &mut hints)).await?,
+        _ => Box::pin(experiments::report(caller, step, &mut hints)).await?,
+    };
+
+    let mut seen = std::collections::BTreeSet::new();
+    hints.retain(|hint| !hint.is_empty() && seen.insert(hint.clone()));
     Ok(AskResponse {
         hints,
         ..answer(&lines)
