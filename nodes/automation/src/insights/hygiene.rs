@@ -215,7 +215,13 @@ pub fn annotate_status_with(
     mut status: ExperimentStatus,
 ) -> ExperimentStatus {
     if let Some(experiment) = &status.experiment {
-        let found = obstacles::findings(core, gathered, environment, experiment, status.exposed_units);
+        let found = obstacles::findings(
+            core,
+            gathered,
+            environment,
+            experiment,
+            status.exposed_units,
+        );
         add_obstacles(found, &mut status.hygiene, status.result.as_mut());
         let id = featureops_text::format::key_of(&experiment.name);
         add_history_findings(

@@ -1,7 +1,7 @@
 //! Prints the result message, for every command that shows one.
 
-use featureops_proto::v1::{ExperimentResult, HygieneFinding};
 use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::{ExperimentResult, HygieneFinding};
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::progress;
 use featureops_text::format;

@@ -11,25 +11,46 @@ const PHRASES: [(&str, &str); 17] = [
         ", so removing them from its list has no effect",
     ),
     ("; --segment-prefix keeps both", ""),
-    ("; --overwrite takes the file's", "; to replace it, choose to take the file's"),
+    (
+        "; --overwrite takes the file's",
+        "; to replace it, choose to take the file's",
+    ),
     (
         "'flag revert' takes that back, and --keep prevents it",
         "the flag's history can take that back, and choosing to keep it as it is here prevents it",
     ),
     (" with `flag import --select SET --environment SET`", ""),
-    (" To change it for all flags, use `environment set --evaluator`", ""),
+    (
+        " To change it for all flags, use `environment set --evaluator`",
+        "",
+    ),
     // Numbers in a sheet.
     (
         "use --decimal-point if numbers are written like 1,234.5 or --decimal-comma if like 1.234,5",
         "choose what numbers look like",
     ),
-    ("choose with --decimal-point or --decimal-comma", "choose what numbers look like"),
-    ("use --decimal-point", "choose that numbers look like 1,234.5"),
-    ("use --decimal-comma", "choose that numbers look like 1.234,5"),
+    (
+        "choose with --decimal-point or --decimal-comma",
+        "choose what numbers look like",
+    ),
+    (
+        "use --decimal-point",
+        "choose that numbers look like 1,234.5",
+    ),
+    (
+        "use --decimal-comma",
+        "choose that numbers look like 1.234,5",
+    ),
     // Conditions.
     ("; use --file for longer ones", ""),
-    ("leave a segment out with --exclude-segment", "an experiment can leave a segment out"),
-    ("and use --exclude-segment", "and leave that out of the experiment"),
+    (
+        "leave a segment out with --exclude-segment",
+        "an experiment can leave a segment out",
+    ),
+    (
+        "and use --exclude-segment",
+        "and leave that out of the experiment",
+    ),
     // Queries of the history.
     (
         "Join it from a table of your users with --users. If evaluations send it, keep it from now on with \
@@ -45,7 +66,9 @@ pub fn without_options(sentence: &str) -> String {
     }
     PHRASES
         .iter()
-        .fold(sentence.to_owned(), |text, (phrase, instead)| text.replace(phrase, instead))
+        .fold(sentence.to_owned(), |text, (phrase, instead)| {
+            text.replace(phrase, instead)
+        })
 }
 
 #[cfg(test)]
@@ -63,6 +86,10 @@ mod tests {
     fn a_condition_that_is_too_long_names_no_option() {
         let error = featureops_text::rule::parse_clause(&"a".repeat(1 << 20)).unwrap_err();
 
-        assert!(without_options(&error.message).ends_with("bytes"), "{}", error.message);
+        assert!(
+            without_options(&error.message).ends_with("bytes"),
+            "{}",
+            error.message
+        );
     }
 }

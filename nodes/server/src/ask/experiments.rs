@@ -271,7 +271,11 @@ async fn chances_of_being_best(caller: &Caller, experiment: &Experiment) -> Resu
 }
 
 /// What `experiment check` says about a draft.
-async fn readiness(caller: &Caller, experiment: &Experiment, hints: &mut Vec<String>) -> Result<Vec<String>, Status> {
+async fn readiness(
+    caller: &Caller,
+    experiment: &Experiment,
+    hints: &mut Vec<String>,
+) -> Result<Vec<String>, Status> {
     caller.may_call("Insights/CheckExperiment")?;
     let request = caller.request(v1::CheckExperimentRequest {
         name: experiment.name.clone(),
@@ -303,7 +307,11 @@ async fn readiness(caller: &Caller, experiment: &Experiment, hints: &mut Vec<Str
 }
 
 /// Everything about one experiment, so that any question about it is answered.
-pub async fn report(caller: &Caller, step: &Step, hints: &mut Vec<String>) -> Result<Vec<String>, Status> {
+pub async fn report(
+    caller: &Caller,
+    step: &Step,
+    hints: &mut Vec<String>,
+) -> Result<Vec<String>, Status> {
     let key = &step.key;
     let experiment = read(caller, &step.key);
     let mut lines = vec![format!("{key} is {}.", heading(&experiment))];
@@ -371,7 +379,11 @@ pub async fn report(caller: &Caller, step: &Step, hints: &mut Vec<String>) -> Re
 }
 
 /// Results from the event history: by an attribute, or for a metric that was not declared.
-pub async fn breakdown(caller: &Caller, step: &Step, hints: &mut Vec<String>) -> Result<Vec<String>, Status> {
+pub async fn breakdown(
+    caller: &Caller,
+    step: &Step,
+    hints: &mut Vec<String>,
+) -> Result<Vec<String>, Status> {
     caller.may_call("HistoryService/QueryExperiment")?;
     let key = &step.key;
     let by = &step.value;
@@ -401,7 +413,9 @@ pub async fn breakdown(caller: &Caller, step: &Step, hints: &mut Vec<String>) ->
             ) =>
         {
             let info = status.get_details_error_info();
-            hints.extend(info.and_then(|mut info| info.metadata.remove(featureops_core::refusal::HINT)));
+            hints.extend(
+                info.and_then(|mut info| info.metadata.remove(featureops_core::refusal::HINT)),
+            );
             return Ok(vec![format!("Cannot show {subject}: {}", status.message())]);
         }
         Err(status) => return Err(status),

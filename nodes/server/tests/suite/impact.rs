@@ -90,7 +90,9 @@ async fn an_unsampled_attribute_is_unknown_until_users_are_listed_or_a_rule_read
     let request = || draft(with_rule(r#"teamId = "t3" -> on"#));
     let blind = assess(&fixture, request()).await.unwrap();
     assert!(
-        blind.risk_level == "unknown" && blind.unknown_reason.contains("teamId") && blind.hints.concat().contains("--add teamId"),
+        blind.risk_level == "unknown"
+            && blind.unknown_reason.contains("teamId")
+            && blind.hints.concat().contains("--add teamId"),
         "{blind:?}"
     );
 

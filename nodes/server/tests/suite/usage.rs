@@ -249,7 +249,9 @@ async fn affected_users_are_within_two_points_of_the_truth() {
 
     let blind = assess(&fixture, r#"email = "e" -> on"#).await.unwrap();
     assert!(
-        blind.sampled_users == 0 && blind.notes.concat().contains("email") && blind.hints.concat().contains("--add email"),
+        blind.sampled_users == 0
+            && blind.notes.concat().contains("email")
+            && blind.hints.concat().contains("--add email"),
         "{blind:?}"
     );
 

@@ -49,6 +49,7 @@ pub struct Told {
 pub struct Overview {
     pub now_ms: i64,
     pub status: String,
+    /// Without the card Recent changes, which names a flag whether or not anything is under way.
     pub home: String,
     pub inbox: Vec<v1::inbox::Item>,
 }
@@ -233,7 +234,7 @@ fn overview(world: &World<'_>) -> Overview {
     Overview {
         now_ms: world.story.now_ms(),
         status: reader.run("status"),
-        home: Browser::sign_in(world.story, reader).read(""),
+        home: Browser::sign_in(world.story, reader).read_without("", "Recent changes"),
         inbox: reader.call(v1::GetInboxRequest {}).unwrap().items,
     }
 }

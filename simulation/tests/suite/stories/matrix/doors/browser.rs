@@ -190,6 +190,19 @@ impl<'a> Browser<'a> {
         words(content(&self.open(page)))
     }
 
+    /// As [`Self::read`], without the card that has this title.
+    pub fn read_without(&mut self, page: &str, title: &str) -> String {
+        let page = self.open(page);
+        let page = content(&page);
+        match page.split_once(&format!("<h2>{title}</h2>")) {
+            Some((before, rest)) => {
+                let (_, after) = rest.split_once("</section>").unwrap();
+                words(&format!("{before}{after}"))
+            }
+            None => words(page),
+        }
+    }
+
     /// What a page says after typing into its form and pressing a button that stays on it.
     pub fn read_after(&mut self, page: &str, button: &str, typed: &[(&str, &str)]) -> String {
         let page = self.open(page);
