@@ -7,7 +7,7 @@ import { Node, PRODUCTION, until } from "./node.js";
 const [node, browser] = await Promise.all([new Node().start(), launch()]);
 after(() => browser.close().then(() => node.stop()));
 const tab = await Tab.open(browser, node.url);
-node.run("environment create staging");
+node.run("--environment staging flag create sandbox --here");
 
 const view = () => tab.page.innerText(".tabs[aria-label=Filters] [aria-current]");
 

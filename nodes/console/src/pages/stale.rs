@@ -73,6 +73,11 @@ async fn owner_filter(cx: &Context) -> Result<Markup> {
     })
 }
 
+/// A safety rule may keep a flag, whatever the model says.
+fn shows_chance(flag: &v1::StaleAssessment) -> bool {
+    flag.category() <= v1::stale_assessment::Category::Review
+}
+
 fn flag_row(cx: &Context, flag: &v1::StaleAssessment, may_select: bool) -> Vec<Markup> {
     let reason = ui::prose(flag.reasons.first().map_or("", String::as_str));
     let name = html! {
@@ -86,8 +91,7 @@ fn flag_row(cx: &Context, flag: &v1::StaleAssessment, may_select: bool) -> Vec<M
         }
     };
 
-    // A safety rule may keep a flag, whatever the model says.
-    let chance = if flag.category() <= v1::stale_assessment::Category::Review {
+    let chance = if shows_chance(flag) {
         chart::meter(flag.probability, &text::probability(flag.probability))
     } else {
         html! { (text::MISSING) }
@@ -110,6 +114,12 @@ pub async fn list(cx: &Context) -> Result<Page> {
             .then(is_unused(b).cmp(&is_unused(a)))
             .then(b.probability.total_cmp(&a.probability))
     });
+
+    if !report.flags.iter().any(shows_chance) {
+        report
+            .notes
+            .retain(|note| !note.starts_with("Probabilities "));
+    }
 
     let total = |category: &str| {
         text::count(

@@ -111,7 +111,9 @@ fn flag_action(environment: &str, state: &State, command: &Command) -> Option<St
                 revert.to_version
             )
         }
-        Command::ResumeFlag(resume) => format!("resume the flag {}", key(&resume.name)),
+        Command::ResumeFlag(resume) => {
+            format!("undo the kill switch or rollback of {}", key(&resume.name))
+        }
         Command::SetSegment(_) => format!(
             "save the segment {}",
             segment_of(command).unwrap_or_default()

@@ -32,10 +32,20 @@ fn unchanged_values(old: &SegmentClause, new: &SegmentClause) -> Option<BTreeSet
     (unchanged.len() >= MIN_UNCHANGED).then_some(unchanged)
 }
 
+/// Without the line for an empty list, which would seem to count the named users above it.
+fn text(segment: &Segment) -> String {
+    let whole = words::segment(segment);
+    let rest = whole.strip_suffix("List: 0 users\n");
+    match rest {
+        Some("") if segment.clauses.is_empty() => "Includes nobody\n".to_owned(),
+        _ => rest.unwrap_or(&whole).to_owned(),
+    }
+}
+
 /// The values that stay in a long list are counted in a line that both texts have.
 pub fn compared(old: Option<&Segment>, new: Option<&Segment>) -> [Option<String>; 2] {
     let (Some(mut old), Some(mut new)) = (old.cloned(), new.cloned()) else {
-        return [old, new].map(|segment| segment.map(words::segment));
+        return [old, new].map(|segment| segment.map(text));
     };
 
     let mut counts = String::new();
@@ -61,5 +71,5 @@ pub fn compared(old: Option<&Segment>, new: Option<&Segment>) -> [Option<String>
     }
 
     // A clause without conditions has no line.
-    [old, new].map(|segment| Some(words::segment(&segment) + &counts))
+    [old, new].map(|segment| Some(text(&segment) + &counts))
 }

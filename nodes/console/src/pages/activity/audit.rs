@@ -196,7 +196,13 @@ fn flags(record: &v1::AuditRecord) -> Markup {
         .iter()
         .filter(|flag| *flag != key_of(&record.resource))
         .collect();
-    ui::first(others, FLAGS_MAX, |flag| html! { " " (ui::chip(flag)) })
+    let label = match others.len() {
+        0 => "",
+        1 => " · Flag:",
+        _ => " · Flags:",
+    };
+    let chips = ui::first(others, FLAGS_MAX, |flag| html! { " " (ui::chip(flag)) });
+    html! { (label) (chips) }
 }
 
 fn detail(record: &v1::AuditRecord) -> Markup {
@@ -240,10 +246,21 @@ fn detail(record: &v1::AuditRecord) -> Markup {
         Some(AuditAction::ExperimentSetLayerShare | AuditAction::HoldoutSet) => {
             Some(detail::show_shares(&detail, text::share))
         }
-        _ => Some(detail),
+        _ => Some(with_reason_apart(&detail).unwrap_or(detail)),
     };
 
     ui::prose(&text::sentence(&with_labels(&readable.unwrap_or_default())))
+}
+
+/// A change's detail runs its summary, which is one sentence, and its reason together.
+fn with_reason_apart(detail: &str) -> Option<String> {
+    detail::read_change_request(detail)?;
+    let mut parts = detail
+        .match_indices(". ")
+        .map(|(at, stop)| detail.split_at(at + stop.len()));
+    let (summary, reason) =
+        parts.find(|(summary, _)| summary.matches('"').count().is_multiple_of(2))?;
+    Some(format!("{summary}Reason: {reason}"))
 }
 
 /// A detail is hashed into the log as released versions wrote it, with the API's names of levels and decisions.

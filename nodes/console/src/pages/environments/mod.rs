@@ -71,11 +71,14 @@ pub async fn list(cx: &Context) -> Result<Page> {
 
         for id in &compared {
             cells.push(match flag_in(cx, id, key).await? {
-                Some(other) if is_same(&other, flag) => {
-                    flags::list::serving(cx, &other)
-                }
+                Some(other) if is_same(&other, flag) => flags::list::serving(cx, &other),
                 Some(other) => {
-                    html! { (flags::list::serving(cx, &other)) p { (ui::badge(Tone::Warning, "Differs")) } }
+                    let label = format!("In: {}", flags::definition::differences(flag, &other));
+                    html! {
+                        (flags::list::serving(cx, &other))
+                        p { (ui::badge(Tone::Warning, "Differs")) }
+                        small { (label) }
+                    }
                 }
                 None => html! { span.muted { "Not there" } },
             });
@@ -176,7 +179,7 @@ fn own_lines(flag: &v1::Flag, others: &[&v1::Flag]) -> Markup {
     let marked: String = lines
         .flat_map(|(line, is_marked)| [if is_marked { "+ " } else { "  " }, line, "\n"])
         .collect();
-    ui::diff(&marked)
+    ui::diff(&flags::definition::as_in_targeting(&marked, flag, flag))
 }
 
 fn uses_segments(flag: &v1::Flag) -> bool {

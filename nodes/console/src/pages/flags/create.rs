@@ -35,6 +35,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (cx.field("type", "Type").select(types.map(|(kind, label)| (kind as i32, label))))
             (cx.field("purpose", "Purpose").select(PURPOSES))
         }
+        p.muted data-when="type" data-is="1" { "A boolean flag starts off." }
         div.stack data-when="type" data-is="2 3 4" {
             h2 { "Variants" }
             (variant_rows::fields(cx, None, variants, "The first is the default and the safe variant."))
@@ -56,7 +57,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     Ok(
         Page::new("Create flag", html! { div.narrow { (card("", form)) } })
-            .summary("A boolean flag starts off. You can add targeting next."),
+            .summary("You can add targeting next."),
     )
 }
 

@@ -7,7 +7,7 @@ use v1::flag_status::Kind;
 use v1::list_flag_matches_request::{Filter, Order};
 use v1::list_flag_matches_response::Summary;
 
-use super::{archive, bulk, kill_switch, switch};
+use super::{archive, bulk, switch};
 use crate::pages::prelude::*;
 use crate::pages::{changes, create_button};
 
@@ -294,8 +294,9 @@ async fn state(
         return Box::pin(without_status(cx, environment, flag)).await;
     };
 
-    // A status does not tell the kill switch from a rollback.
-    let there = if !is_here && status.kind() == Kind::RolledBack {
+    // A status does not tell the kill switch from a rollback, or what a share is of.
+    let is_unclear = status.kind() == Kind::RolledBack || super::is_unclear_share(flag, status);
+    let there = if !is_here && is_unclear {
         let name = resource_names::resource(environment, "flags", key);
         cx.optional(v1::GetFlagRequest { name }).await?
     } else {
@@ -311,8 +312,8 @@ async fn state(
                 Some(flag) => (switch::toggle(cx, environment, flag)),
                 None => (switch::toggle_at(cx, environment, flag, status.kind())),
             }
-            @match known.and_then(|flag| flag.trip.as_ref()) {
-                Some(trip) => (kill_switch::badge(Some(trip))),
+            @match known.filter(|_| is_unclear) {
+                Some(flag) => (super::status(cx, flag)),
                 None => (super::served_badge(status, served.as_ref())),
             }
         }

@@ -4,6 +4,7 @@ pub mod archive;
 pub mod bulk;
 mod copy_and_rename;
 pub mod create;
+pub mod definition;
 mod everywhere;
 mod exceptions;
 mod explain;
@@ -191,12 +192,26 @@ pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
     if flag.trip.is_some() && !flag.archived {
         return kill_switch::badge(flag.trip.as_ref());
     }
+    let status = featureops_evaluation::lint::status(flag, cx.now_ms);
+    if is_unclear_share(flag, &status) {
+        let share = featureops_text::internal::review::status(&status);
+        let label = featureops_proto::internal::flag::off_variant(flag).map_or_else(
+            || format!("{share} get a variant"),
+            |off| format!("{share} other than {}", names::of_variant(flag, off)),
+        );
+        return ui::badge(Tone::Info, &label);
+    }
     served_badge(
-        &featureops_evaluation::lint::status(flag, cx.now_ms),
+        &status,
         featureops_text::title::served(flag, cx.now_ms)
             .map(|variant| names::of_variant(flag, &variant))
             .as_ref(),
     )
+}
+
+/// Only of a boolean flag is it plain what a share of users gets.
+fn is_unclear_share(flag: &v1::Flag, status: &v1::FlagStatus) -> bool {
+    status.kind() == v1::flag_status::Kind::Share && flag.r#type() != v1::ValueType::Boolean
 }
 
 /// `served` is the variant that everyone gets, where the status would not tell it.

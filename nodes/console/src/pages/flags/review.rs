@@ -265,9 +265,10 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
 
 /// The changed lines with some context; empty if the definitions are equal.
 pub fn diff(before: Option<&v1::Flag>, after: &v1::Flag) -> String {
-    featureops_diff::lines(
+    let lines = featureops_diff::lines(
         &before.map(words::flag).unwrap_or_default(),
         &words::flag(after),
         Some(DIFF_CONTEXT_LINES),
-    )
+    );
+    super::definition::as_in_targeting(&lines, before.unwrap_or(after), after)
 }
