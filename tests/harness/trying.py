@@ -59,7 +59,9 @@ def harmless_arguments(suggestion: suggestions.Suggestion) -> list[str]:
     if not re.search(r"^ +--dry-run\b", options, re.MULTILINE) or "--" in words:
         return []
     # A change that needs approval also needs a reason, which only the person can write.
-    lacks_reason = "--reason <" in options and "--reason" not in words
+    # Where a command has `--all-environments`, its reason belongs to that option.
+    takes_reason = "--reason <" in options and ("--all-environments" not in options or "--all-environments" in words)
+    lacks_reason = takes_reason and "--reason" not in words
     return [*words, "--dry-run", *(["--reason=suggested"] if lacks_reason else [])]
 
 
