@@ -22,7 +22,7 @@ use crate::Automation;
 
 pub const HOW_TO_ADD: &str = "An admin can turn on search by meaning.";
 /// How to follow [`HOW_TO_ADD`] on the command line.
-pub const HOW_TO_ADD_HINT: &str =
+pub(crate) const HOW_TO_ADD_HINT: &str =
     "To also search by meaning, run `featureops memory search-by-meaning on`.";
 /// The time that one search spends on embedding. The built-in model goes on in the background, a remote one with the next search.
 const BUDGET: Duration = Duration::from_secs(5);
