@@ -16,7 +16,6 @@ use featureops_text::results::fallback;
 use featureops_text::words;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
-use tonic_types::StatusExt as _;
 
 pub use super::outcomes::listing;
 use super::reports::{self, list, word};
@@ -412,10 +411,7 @@ pub async fn breakdown(
                 Code::FailedPrecondition | Code::InvalidArgument
             ) =>
         {
-            let info = status.get_details_error_info();
-            hints.extend(
-                info.and_then(|mut info| info.metadata.remove(featureops_core::refusal::HINT)),
-            );
+            hints.extend(super::proposal::hint_of(&status));
             return Ok(vec![format!("Cannot show {subject}: {}", status.message())]);
         }
         Err(status) => return Err(status),

@@ -207,14 +207,21 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
             return Err(status);
         }
         Err(status) => {
-            return Ok(clarification(format!(
-                "That change is not possible: {}",
-                status.message()
-            )));
+            let text = format!("That change is not possible: {}", status.message());
+            return Ok(AskResponse {
+                hints: Vec::from_iter(hint_of(&status)),
+                ..clarification(text)
+            });
         }
     }
 
     Ok(response)
+}
+
+/// How to follow a refusal on the command line.
+pub fn hint_of(status: &Status) -> Option<String> {
+    let mut info = tonic_types::StatusExt::get_details_error_info(status)?;
+    info.metadata.remove(featureops_core::refusal::HINT)
 }
 
 fn hints_of(consequences: &featureops_proto::v1::Consequences) -> Vec<String> {
