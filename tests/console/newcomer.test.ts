@@ -69,6 +69,8 @@ test("an archived row shows every environment as archived, and restores the flag
 });
 
 test("one application name works in each environment", async () => {
+  // A live page would reload itself when authentication begins.
+  await tab.go("sign-in?with=token");
   node.token = await node.createToken("admin", "ADMIN");
   await signIn(node.token);
   for (const environment of ["production", "staging"]) {
