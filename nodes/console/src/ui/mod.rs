@@ -5,7 +5,6 @@ mod copy;
 mod fields;
 pub mod layout;
 mod navigation;
-mod phrases;
 pub mod problem;
 pub mod text;
 
@@ -241,7 +240,7 @@ pub fn fact(label: &str, value: impl Render) -> Markup {
 
 /// A sentence from the API, with its `quoted` parts set as code.
 pub fn prose(text: &str) -> Markup {
-    let text = text::naming_kill_switch(&phrases::without_options(text));
+    let text = text::naming_kill_switch(text);
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }

@@ -141,9 +141,7 @@ pub fn finished(sentence: &str) -> String {
         return String::new();
     }
 
-    let sentence = capitalized(&text::naming_kill_switch(&super::phrases::without_options(
-        sentence,
-    )));
+    let sentence = capitalized(&text::naming_kill_switch(sentence));
     if sentence.ends_with(['.', '?']) {
         sentence
     } else {
