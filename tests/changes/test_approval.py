@@ -13,7 +13,7 @@ BOOLEAN = {"type": "VALUE_TYPE_BOOLEAN", "variants": {"on": True, "off": False}}
 STEPS = 260
 # These write nothing that evaluation reads, or are an admin's.
 OTHER_SERVICES = (
-    "Backup Clock Cluster Connector History Impact Incident Memory Model "
+    "Account Backup Clock Cluster Connector History Impact Incident Memory Model "
     "StaleFlag Summary Telemetry Token Upgrade Uplift Webhook"
 )
 

@@ -75,6 +75,7 @@ class Limits(Catalogue):
         wait_for("an incident", lambda: node.call("IncidentService/ListIncidents", {"parent": HERE})["incidents"])
         incident = self.names("IncidentService/ListIncidents", "incidents")[0]
         requests = {
+            "AccountService/InvitePerson": {"token": {"name": "tokens/ben", "roles": ["ADMIN"]}},
             "BackupService/RecordBackup": {"backup": {"position": 1}},
             "ClockService/ConfirmTime": {"time": soon(0)},
             "ClusterService/InitializeCluster": {},
