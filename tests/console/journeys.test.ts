@@ -203,7 +203,7 @@ test("manage flags in plain English: a request is applied after its plan is show
 });
 
 test("remove stale flags: an unused flag is archived, and restored", async () => {
-  await tab.follow("Flags can be removed");
+  await openMenu("Flags", "Stale flags");
   await tab.follow("legacy-search");
   await tab.review("Archive flag", "Archive flag");
   await tab.see("Flag archived");

@@ -115,12 +115,6 @@ pub async fn list(cx: &Context) -> Result<Page> {
             .then(b.probability.total_cmp(&a.probability))
     });
 
-    if !report.flags.iter().any(shows_chance) {
-        report
-            .notes
-            .retain(|note| !note.starts_with("Probabilities "));
-    }
-
     let total = |category: &str| {
         text::count(
             report
