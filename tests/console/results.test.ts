@@ -60,8 +60,13 @@ test("each reading says what to do, in the list too", async () => {
     await tab.seeAtOnce(action);
   }
   await tab.go("experiments");
-  for (const name of [/^offer-test.*Mixed result.*refund is up 400%/, /^reviews-test.*Better/, /^gift-wrap-test.*Early/, /^upsell-test.*Blocked/])
-    assert.equal(await tab.page.getByRole("row", { name }).count(), 1, `${name}`);
+  const rows = [
+    /^Offer test offer-test.*Mixed result.*refund is up 400%/,
+    /^Reviews test reviews-test.*Better/,
+    /^Gift wrap test gift-wrap-test.*Early/,
+    /^Upsell test upsell-test.*Blocked/,
+  ];
+  for (const name of rows) assert.equal(await tab.page.getByRole("row", { name }).count(), 1, `${name}`);
 });
 
 test("among fifteen metrics, every harmed one shows without scrolling", async () => {
