@@ -21,6 +21,7 @@ use crate::inputs::{fewest_users, holdout_arm, is_retired, variant};
 use crate::means::Estimator;
 use crate::moments::{Scope, both};
 use crate::weights::WHOLE;
+use crate::number::amount;
 
 /// Name and version in the records.
 pub(crate) const POLICY: &str = "guardrail/3";
@@ -219,8 +220,6 @@ impl Guardrail<'_> {
 
     /// The two means as a result states them, with names and units. `None` for a decision, whose inputs have no names.
     fn named_means(&self, judged: &Judgement) -> Option<String> {
-        use crate::result::text::amount;
-
         let name = self.inputs.metric_names.get(&self.metric.metric)?;
         let unit = self.inputs.metric_units.get(&self.metric.metric);
         let in_unit = |mean: f64| match unit.filter(|unit| !unit.is_empty()) {

@@ -2,6 +2,17 @@
 
 use featureops_proto::v1;
 
+/// A value for a result's sentences, with about four significant digits.
+pub(crate) fn amount(value: f64) -> String {
+    let places = (3.0 - libm::floor(libm::log10(value.abs().max(1e-9)))).clamp(0.0, 9.0) as usize;
+    let text = format!("{value:.places$}");
+    if places == 0 {
+        text
+    } else {
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    }
+}
+
 /// A finite value with ten significant digits; `inf`, `-inf` and `nan` by name. Zero has no sign.
 #[must_use]
 pub fn ten_digits(value: f64) -> String {

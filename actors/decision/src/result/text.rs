@@ -14,21 +14,11 @@ use crate::assessment::USERS_MIN;
 use crate::estimator;
 use crate::estimator::interval::{ALPHA, Look, Margin};
 use crate::harms::Harm;
+pub(super) use crate::number::amount;
 use crate::sums::{followed, users};
 use crate::timing::span;
 
 pub(super) const DROPPED: &str = " It was dropped, because it is unlikely to be the best variant.";
-
-/// With about four significant digits.
-pub(crate) fn amount(value: f64) -> String {
-    let places = (3.0 - libm::floor(libm::log10(value.abs().max(1e-9)))).clamp(0.0, 9.0) as usize;
-    let text = format!("{value:.places$}");
-    if places == 0 {
-        text
-    } else {
-        text.trim_end_matches('0').trim_end_matches('.').to_owned()
-    }
-}
 
 /// `+12.3% (95% interval +4.0% to +21.2%)`, or the same of the difference if there is no lift.
 fn change(form: Form, cell: &MetricCell, alpha: f64) -> String {
