@@ -20,8 +20,8 @@ use crate::guardrails::{Judgement, LIMIT_BASIS_POINTS, UNITS_MIN, judge};
 use crate::inputs::{fewest_users, holdout_arm, is_retired, variant};
 use crate::means::Estimator;
 use crate::moments::{Scope, both};
-use crate::weights::WHOLE;
 use crate::number::amount;
+use crate::weights::WHOLE;
 
 /// Name and version in the records.
 pub(crate) const POLICY: &str = "guardrail/3";

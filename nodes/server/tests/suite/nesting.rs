@@ -146,7 +146,7 @@ fn flag(environment: &str, id: &str) -> Json {
 }
 
 /// A request that succeeds as it is, about the existing flag `id`.
-fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json {
+fn valid_request(method: &str, environment: &str, id: &str) -> Json {
     let parent = format!("environments/{environment}");
     let name = |collection: &str| format!("{parent}/{collection}/{id}");
     let conditions = json!([{ "attribute": "plan", "operator": "EQUALS", "values": ["pro"] }]);
@@ -155,7 +155,7 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
     let change = json!({ "flag": {}, "updateMask": "description" });
     let schedule = json!({ "name": name("schedules"), "flag": id, "time": "2999-01-01T00:00:00Z", "change": change });
     let outcomes = json!([{ "metric": "revenue", "unit": id, "value": 1 }]);
-    match method.name() {
+    match method {
         "SetFlag" => json!({ "flag": flag(environment, id) }),
         "ImportFlags" => json!({
             "parent": parent,
@@ -181,6 +181,7 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
             "name": name("campaigns"), "flag": id, "primaryMetric": "revenue",
             "noGeneration": true, "ideas": [{ "variant": "on" }],
         } }),
+        "PauseCampaign" | "ResumeCampaign" | "StopCampaign" => json!({ "name": name("campaigns") }),
         "ImportMemory" => json!({ "name": format!("{parent}/memory-imports/past"), "entries": [
             { "id": id, "effects": [{ "metric": "revenue", "variant": "on", "lift": 0.1, "standardError": 0.1 }] },
         ] }),
@@ -204,6 +205,16 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
             "batchId": format!("relay-{environment}-{id}-0123456789"), "outcomes": outcomes,
         } }] }),
         other => panic!("{other} can carry nested values: add a valid request for it"),
+    }
+}
+
+/// The calls that prepare what a method changes.
+fn earlier_methods(method: &str) -> &'static [&'static str] {
+    match method {
+        "UpdateExperiment" => &["CreateExperiment"],
+        "PauseCampaign" | "StopCampaign" => &["CreateCampaign"],
+        "ResumeCampaign" => &["CreateCampaign", "PauseCampaign"],
+        _ => &[],
     }
 }
 
@@ -419,14 +430,12 @@ async fn no_depth_in_any_write_stops_the_node() {
                 .call_json("SetFlag", json!({ "flag": flag(&environment, &id) }))
                 .await;
             created.unwrap_or_else(|status| panic!("before {field} at depth {depth}: {status}"));
-            let request = valid_request(method, &environment, &id);
-            if method.name() == "UpdateExperiment" {
-                client
-                    .call_json("CreateExperiment", request.clone())
-                    .await
-                    .unwrap();
+            for earlier in earlier_methods(method.name()) {
+                let request = valid_request(earlier, &environment, &id);
+                client.call_json(earlier, request).await.unwrap();
             }
 
+            let request = valid_request(method.name(), &environment, &id);
             let mut request = DynamicMessage::deserialize(method.input(), request).unwrap();
             if depth == 0 {
                 client
