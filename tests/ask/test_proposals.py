@@ -81,13 +81,14 @@ class Proposals(unittest.TestCase):
         self.assertEqual(len(self.prompts), 1)
 
     def test_what_ask_lists_is_what_its_command_saves(self):
-        ideas = ask(self.node, "How can we increase signups?")["text"]
+        ideas = "\n".join(ask(self.node, "How can we increase signups?")["hints"])
         command = re.search(r"featureops (design goal .*)", ideas).group(1)
         self.assertIn("herons", self.node.read(command.replace("NUMBER", "2"))["hypothesis"])
 
-        texts = ask(self.node, 'Write 3 variations of the greeting "Made for everyone"')["text"]
+        answer = ask(self.node, 'Write 3 variations of the greeting "Made for everyone"')
+        texts, hints = answer["text"], "\n".join(answer["hints"])
         asked = len(self.prompts)
-        saved = self.node.read(shlex.join(shlex.split(re.search(r"featureops (variation .*)", texts).group(1))))
+        saved = self.node.read(shlex.join(shlex.split(re.search(r"featureops (variation .*)", hints).group(1))))
         self.assertTrue(saved["reused"])
         for variation in saved["variations"]:
             self.assertIn(variation["value"], texts)
