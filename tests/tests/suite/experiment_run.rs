@@ -163,7 +163,7 @@ fn a_recorded_segment_change_waits_for_its_change_request() {
 
             shop.says(
                 8,
-                "existing flags",
+                "an existing flag",
                 &format!("change submit --dry-run --at +1d --reason x -- {command}"),
             );
 

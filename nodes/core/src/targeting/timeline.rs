@@ -74,7 +74,8 @@ fn serves_less(flag: &Flag, rule: &Rule, other: &Rule) -> bool {
         shares
     };
 
-    let (less, more) = (shares_of(rule), shares_of(other));
+    let less = shares_of(rule);
+    let more = shares_of(other);
     let compared =
         |variant: &String| basis_points(&less, variant).cmp(&basis_points(&more, variant));
     less.keys().all(|variant| compared(variant).is_le())
