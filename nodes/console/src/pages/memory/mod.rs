@@ -85,7 +85,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
             .collect();
         let name = html! {
             @if entry.source.is_empty() {
-                (cx.link("experiments", &entry.id))
+                (cx.link("experiments", &entry.id)) " " (ui::chip(&entry.id))
             } @else {
                 strong { (entry.id) } " " span.tag { (entry.source) }
             }
