@@ -208,11 +208,12 @@ fn a_first_load_that_starts_late_is_named_until_its_start_is_declared() {
             test.table(|user| (user >= 800 && is_among(user, [6, 10])).then_some((10_000, 1)));
 
         test.run(&format!("event load {file} --event signup"));
-        let fix = format!("--from {}T00:00:00Z", date(story, 20));
+        let start = format!("from {}T00:00:00Z", date(story, 20));
         assert_eq!(test.result().reading(), Reading::Blocked);
-        assert_says(&test.result().warnings[0].text, &fix);
+        assert_says(&test.result().warnings[0].text, &start);
+        assert_says(&test.run("experiment status test"), "--from sets the start");
 
-        test.run(&format!("event load {file} --event signup {fix}"));
+        test.run(&format!("event load {file} --event signup --{start}"));
         assert_eq!(totals(story), [180.0, 300.0]);
     });
 }

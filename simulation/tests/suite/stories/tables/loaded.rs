@@ -56,7 +56,11 @@ fn a_changing_split_is_blocked_until_it_is_called_a_ramp() {
         let is_treated = |user| user % if user < 1_200 { 10 } else { 2 } == 0;
         assert_says(
             &load_exposures(story, is_treated, "--share on=30"),
-            "--ramped-until 2025-12-07",
+            "ramped until 2025-12-07",
+        );
+        assert_says(
+            &story.operator().run("experiment status test"),
+            "--ramped-until",
         );
 
         assert_eq!(status(story).result.unwrap().reading(), Reading::Blocked);
