@@ -316,7 +316,7 @@ fn attribute_row(
 }
 
 /// Folds away `others` and the type of each condition's values, unless one of the types is set.
-/// The script keeps the fold with this `id` open when it draws the form again.
+/// When the script redraws the form, it uses `id` to keep this section open.
 pub fn more_options(
     id: &str,
     prefix: &str,
