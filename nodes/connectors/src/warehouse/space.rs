@@ -40,10 +40,10 @@ impl Space {
         self.total == 0 || self.free >= bytes.saturating_add(self.reserve())
     }
 
-    /// Whether less than a fifth is free. A large volume is low only under 5 GiB or a twentieth, whichever is more.
+    /// Whether less than a fifth is free, and less than 5 GiB. A large volume with a small share free still has room.
     #[must_use]
     pub fn is_low(self) -> bool {
-        self.free < (self.total / 5).min(5 * GIB).max(self.total / 20)
+        self.free < (self.total / 5).min(5 * GIB)
     }
 }
 
@@ -62,13 +62,24 @@ mod tests {
         for total in (20..50).map(|power| 1_u64 << power) {
             let with_free = |free| Space { free, total };
             let reserve = with_free(0).reserve();
-            let warned = with_free((2 * reserve).max(total / 20) - 1);
+            let warned = with_free(2 * reserve - 1);
 
             assert!(warned.is_low(), "{warned:?}");
             assert!(warned.has_room(reserve / 2), "{warned:?}");
             assert!(!with_free(reserve).has_room(1));
             assert!(!with_free(total / 5).is_low());
         }
+    }
+
+    #[test]
+    fn a_large_volume_is_low_only_below_five_gibibytes() {
+        let with_free = |free| Space {
+            free,
+            total: 1000 * GIB,
+        };
+
+        assert!(!with_free(10 * GIB).is_low());
+        assert!(with_free(4 * GIB).is_low());
     }
 
     #[test]
