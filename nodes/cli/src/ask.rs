@@ -58,7 +58,8 @@ pub async fn run(session: &Session, args: AskArgs) -> Result<(), Failure> {
         .await
         {
             Err(failure) if matches!(failure.exit, Exit::Usage | Exit::Refused) => {
-                progress(&failure.message)
+                progress(&failure.message);
+                failure.notes.iter().for_each(|note| progress(note));
             }
             result => result?,
         }

@@ -247,11 +247,25 @@ fn note_replaced_lists(before: &v1::Segment, after: &v1::Segment, args: &SetArgs
     }
 }
 
+/// The failure for a rule or a clause that cannot be parsed.
+pub(crate) fn unreadable(
+    option: &str,
+    text: &str,
+    error: &featureops_text::rule::RuleError,
+) -> Failure {
+    let failure = Failure::usage(format!("{option}: {error}"));
+    if text.len() > featureops_text::rule::MAX_RULE_BYTES {
+        failure.note("use --file for longer ones")
+    } else {
+        failure
+    }
+}
+
 fn parse_clauses(option: &str, texts: &[String]) -> Result<Vec<v1::SegmentClause>, Failure> {
     let clause = |(at, text): (usize, &String)| {
         parse_clause(text)
             .map(|conditions| v1::SegmentClause { conditions })
-            .map_err(|error| Failure::usage(format!("{option} {}: {error}", at + 1)))
+            .map_err(|error| unreadable(&format!("{option} {}", at + 1), text, &error))
     };
     texts.iter().enumerate().map(clause).collect()
 }

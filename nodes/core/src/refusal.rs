@@ -140,12 +140,17 @@ pub trait Hinted {
 
 impl Hinted for Status {
     fn hint(self, hint: impl ToString) -> Self {
+        let hint = hint.to_string();
+        if hint.is_empty() {
+            return self;
+        }
+
         let mut details = self.get_error_details();
         let info = details.error_info();
         let reason = info.map(|info| info.reason.clone()).unwrap_or_default();
         let mut metadata = info.map(|info| info.metadata.clone()).unwrap_or_default();
 
-        let hint = shortened(&hint.to_string(), MESSAGE_CHARACTERS / 2);
+        let hint = shortened(&hint, MESSAGE_CHARACTERS / 2);
         metadata.insert(HINT.to_owned(), hint);
         details.set_error_info(reason, DOMAIN, metadata);
         Self::with_error_details(self.code(), self.message(), details)

@@ -13,8 +13,46 @@ use crate::batch::{Column, Kind};
 use crate::values::{boolean, is_missing};
 
 const CURRENCIES: [char; 5] = ['$', '€', '£', '¥', '₹'];
-pub const AMBIGUOUS: &str = "is ambiguous: it may contain a thousands separator; use --decimal-point if numbers \
-    are written like 1,234.5 or --decimal-comma if like 1.234,5";
+
+/// Where a person chooses the decimal mark.
+#[derive(Debug, Clone, Copy)]
+pub enum ChosenIn {
+    Options,
+    Form,
+}
+
+/// Why a cell is no number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    NotANumber,
+    OtherCurrency,
+    Ambiguous,
+    OtherMark,
+}
+
+impl Fault {
+    pub fn text(self, chosen_in: ChosenIn) -> String {
+        let choose = match chosen_in {
+            ChosenIn::Options => {
+                "use --decimal-point if numbers are written like 1,234.5 or --decimal-comma if like 1.234,5"
+            }
+            ChosenIn::Form => "choose what numbers look like",
+        };
+        match self {
+            Self::NotANumber => "is not a number".to_owned(),
+            Self::OtherCurrency => {
+                "is in a different currency than earlier rows; convert the column to one currency"
+                    .to_owned()
+            }
+            Self::Ambiguous => {
+                format!("is ambiguous: it may contain a thousands separator; {choose}")
+            }
+            Self::OtherMark => format!(
+                "does not match the column's decimal mark and thousands separator; write all numbers the same way, or {choose}"
+            ),
+        }
+    }
+}
 
 /// How one column writes its numbers.
 #[derive(Debug)]
@@ -29,6 +67,7 @@ pub struct NumberFormat {
 struct Choice {
     /// `None` if the column is ambiguous.
     decimal: Option<u8>,
+    /// How a doubtful number was read, and what would make that wrong.
     note: Option<String>,
 }
 
@@ -42,13 +81,20 @@ impl NumberFormat {
         }
     }
 
-    pub fn note(&self) -> Option<&str> {
-        self.choice.get()?.note.as_deref()
+    pub fn note(&self, chosen_in: ChosenIn) -> Option<String> {
+        let choice = self.choice.get()?;
+        let choose_other = match (chosen_in, choice.decimal?) {
+            (ChosenIn::Options, b'.') => "use --decimal-comma",
+            (ChosenIn::Options, _) => "use --decimal-point",
+            (ChosenIn::Form, b'.') => "choose that numbers look like 1.234,5",
+            (ChosenIn::Form, _) => "choose that numbers look like 1,234.5",
+        };
+        Some(format!("{}, {choose_other}", choice.note.as_ref()?))
     }
 
     /// The number in a cell; NaN if it is missing.
     #[inline]
-    pub fn parse(&self, column: &Column, row: usize) -> Result<f64, &'static str> {
+    pub fn parse(&self, column: &Column, row: usize) -> Result<f64, Fault> {
         let (kind, text) = column.cell(row);
         if let [digit @ b'0'..=b'9'] = text.as_bytes() {
             return Ok(f64::from(digit - b'0'));
@@ -65,7 +111,7 @@ impl NumberFormat {
         self.parse_formatted(text.trim(), column)
     }
 
-    fn parse_formatted(&self, text: &str, column: &Column) -> Result<f64, &'static str> {
+    fn parse_formatted(&self, text: &str, column: &Column) -> Result<f64, Fault> {
         if let Some(value) = boolean(text).filter(|_| !text.contains('.')) {
             return Ok(f64::from(u8::from(value)));
         }
@@ -74,13 +120,11 @@ impl NumberFormat {
         }
         let point = formatted(text, b'.');
         let comma = formatted(text, b',');
-        let either = point.or(comma).ok_or("is not a number")?;
+        let either = point.or(comma).ok_or(Fault::NotANumber)?;
         if let Some(symbol) = text.chars().find(|each| CURRENCIES.contains(each))
             && *self.currency.get_or_init(|| symbol) != symbol
         {
-            return Err(
-                "is in a different currency than earlier rows; convert the column to one currency",
-            );
+            return Err(Fault::OtherCurrency);
         }
 
         if !text.contains(['.', ',']) {
@@ -90,12 +134,9 @@ impl NumberFormat {
             .choice
             .get_or_init(|| self.choose(column))
             .decimal
-            .ok_or(AMBIGUOUS)?;
+            .ok_or(Fault::Ambiguous)?;
 
-        (if decimal == b'.' { point } else { comma }).ok_or(
-            "does not match the column's decimal mark and thousands separator; write all numbers the same \
-             way, or choose with --decimal-point or --decimal-comma",
-        )
+        (if decimal == b'.' { point } else { comma }).ok_or(Fault::OtherMark)
     }
 
     fn choose(&self, column: &Column) -> Choice {
@@ -141,12 +182,6 @@ impl NumberFormat {
         };
 
         let note = decimal.filter(|_| doubtful).and_then(|decimal| {
-            let option = if decimal == b'.' {
-                "--decimal-comma"
-            } else {
-                "--decimal-point"
-            };
-
             let other = if decimal == mark {
                 "a thousands separator"
             } else {
@@ -155,7 +190,7 @@ impl NumberFormat {
 
             let number = formatted(example, decimal)?;
             Some(format!(
-                "'{example}' was read as {number}; if '{}' is {other}, use {option}",
+                "'{example}' was read as {number}; if '{}' is {other}",
                 char::from(mark)
             ))
         });

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::batch::{Batch, Column, Kind};
 use crate::formats::{self, Sink};
-use crate::numbers::{AMBIGUOUS, NumberFormat};
+use crate::numbers::{ChosenIn, Fault, NumberFormat};
 use crate::options::{Options, same_name};
 use crate::values::{self, excerpt};
 
@@ -27,6 +27,7 @@ pub struct Table {
     pub(crate) batch: Batch,
     next: usize,
     decimal: Option<u8>,
+    chosen_in: ChosenIn,
     formats: Vec<NumberFormat>,
 }
 
@@ -41,6 +42,14 @@ impl Table {
     pub fn from_bytes(bytes: impl Into<Vec<u8>>, options: &Options) -> Result<Self, String> {
         let bytes = bytes.into();
         Self::start(options, move |sink| formats::read_bytes(&bytes, sink))
+    }
+
+    /// This table, with errors and notes for a person who chooses the decimal mark in a form. They name no option.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_form(mut self) -> Self {
+        self.chosen_in = ChosenIn::Form;
+        self
     }
 
     fn start(
@@ -60,6 +69,7 @@ impl Table {
             batch: Batch::default(),
             next: 0,
             decimal: options.decimal,
+            chosen_in: ChosenIn::Options,
             formats: Vec::new(),
         };
 
@@ -158,8 +168,9 @@ impl Table {
     /// What the reader had to assume so far. Commands show these to the user.
     pub fn notes(&self) -> Vec<String> {
         let numbers = self.columns().iter().zip(&self.formats);
-        let numbers = numbers
-            .filter_map(|(name, format)| Some(format!("column '{name}': {}", format.note()?)));
+        let numbers = numbers.filter_map(|(name, format)| {
+            Some(format!("column '{name}': {}", format.note(self.chosen_in)?))
+        });
         self.batch
             .metadata
             .notes
@@ -283,14 +294,15 @@ impl<'a> Row<'a> {
                 column,
                 "is infinite; remove the row or write a finite number",
             )),
-            Err(reason) => Err(self.invalid(column, reason)),
+            Err(fault) => Err(self.invalid(column, &fault.text(self.table.chosen_in))),
         }
     }
 
     /// Whether the cell is a number whose decimal mark is unknown. It must not be mistaken for a category.
     pub fn is_ambiguous(&self, column: usize) -> bool {
         let parsed = self.cells(column).zip(self.table.formats.get(column));
-        parsed.is_some_and(|(cells, format)| format.parse(cells, self.index) == Err(AMBIGUOUS))
+        parsed
+            .is_some_and(|(cells, format)| format.parse(cells, self.index) == Err(Fault::Ambiguous))
     }
 
     pub fn boolean(&self, column: usize) -> Result<Option<bool>, String> {

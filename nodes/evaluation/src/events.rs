@@ -95,30 +95,48 @@ pub struct Filter {
     attributes: Vec<Path>,
 }
 
+fn names_segment(condition: &Condition) -> bool {
+    matches!(
+        condition.operator(),
+        Operator::InSegment | Operator::NotInSegment
+    )
+}
+
+fn reads_id(condition: &Condition) -> bool {
+    ["targetingKey", "anonymousId"].contains(&condition.attribute.as_str())
+}
+
 impl Filter {
+    /// The option that does what these conditions cannot do in a filter. Empty if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hint(given: &[Condition]) -> &'static str {
+        if given
+            .iter()
+            .any(|condition| names_segment(condition) || reads_id(condition))
+        {
+            "leave a segment out with --exclude-segment"
+        } else {
+            ""
+        }
+    }
+
     /// # Errors
     /// A condition is invalid, or references a segment.
     pub fn new(given: &[Condition], path: &str) -> Result<Self, CompileError> {
-        if given.iter().any(|condition| {
-            matches!(
-                condition.operator(),
-                Operator::InSegment | Operator::NotInSegment
-            )
-        }) {
+        if given.iter().any(names_segment) {
             return refused(
                 path,
                 "segment",
-                "a filter compares values; leave a segment out with --exclude-segment",
+                "a filter compares values; an experiment or a query can leave a segment out",
             );
         }
 
-        if let Some(id) = given.iter().find(|condition| {
-            ["targetingKey", "anonymousId"].contains(&condition.attribute.as_str())
-        }) {
+        if let Some(id) = given.iter().find(|condition| reads_id(condition)) {
             return refused(
                 path,
                 &id.attribute,
-                "user ids are kept only as hashes; list them in a segment and use --exclude-segment",
+                "user ids are kept only as hashes; list them in a segment, and leave that out",
             );
         }
 

@@ -83,6 +83,8 @@ pub struct Import {
     /// The first `notes` are about this many segments that are not imported.
     pub skipped_segment_count: usize,
     pub without_safe: Vec<String>,
+    /// Some flag keeps the form of an earlier import, which [`Target::convert`] would change.
+    pub keeps_earlier_form: bool,
 }
 
 /// Reads an entry of a flagd document as the server would.
@@ -220,7 +222,7 @@ fn keep_names(flags: &mut [Flag], live: &[Flag], is_unnamed: bool) {
 fn native_flags<'b>(
     out: &'b Builder,
     target: &Target<'_>,
-    notes: &mut Vec<Note>,
+    import: &mut Import,
 ) -> BTreeMap<&'b str, (Result<Flag>, bool)> {
     // An earlier import's form stays, unless the flag is to be converted.
     let live: BTreeMap<&str, &Flag> = target
@@ -238,16 +240,14 @@ fn native_flags<'b>(
         }
         let held = live.get(converted.key.as_str()).copied();
         if held.is_some_and(|flag| !flag.targeting.is_empty()) && converted.logic.is_ok() {
-            return Err(
-                "it was imported as JsonLogic before, and keeps its buckets; --convert gives it the vendor's"
-                    .to_owned(),
-            );
+            import.keeps_earlier_form = true;
+            return Err("it was imported as JsonLogic before, and keeps its buckets".to_owned());
         }
 
         let flag = flag_of(&converted.key, &converted.entry, target.environment)?;
         let mut rule = converted.native.clone()?;
         let mut copies = BTreeSet::new();
-        groups.copy_into(&mut rule, held, &mut copies);
+        let keeps_copy = groups.copy_into(&mut rule, held, &mut copies);
         let flag = with_rules(flag, &rule)?;
         segments::add_named(
             out,
@@ -256,7 +256,8 @@ fn native_flags<'b>(
             &mut checked_segments,
         )?;
 
-        notes.extend(copies.into_iter().map(|message| Note {
+        import.keeps_earlier_form |= keeps_copy;
+        import.notes.extend(copies.into_iter().map(|message| Note {
             path: format!("flags.{}", converted.key),
             message,
         }));
@@ -275,7 +276,7 @@ fn native_flags<'b>(
 }
 
 fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
-    let mut flags = native_flags(out, target, &mut import.notes);
+    let mut flags = native_flags(out, target, import);
     skip_dependants(&mut flags);
 
     let mut document = serde_json::Map::new();

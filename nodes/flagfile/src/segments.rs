@@ -246,22 +246,29 @@ impl<'a> Groups<'a> {
     }
 
     /// Puts the groups' values in their place where that is needed, and says so in `notes`. `live` is the flag as it is here.
-    pub fn copy_into(&self, rule: &mut Value, live: Option<&Flag>, notes: &mut BTreeSet<String>) {
+    /// Returns whether a copy is made only because `live` has one.
+    pub fn copy_into(
+        &self,
+        rule: &mut Value,
+        live: Option<&Flag>,
+        notes: &mut BTreeSet<String>,
+    ) -> bool {
         let named = rule.at(SEGMENT).as_str();
         if let Some((id, group)) = named.and_then(|id| self.out.groups.get_key_value(id))
             && let Ok(test) = self.out.segment_test(id)
         {
-            let reason = if self.unfit.contains(id.as_str()) {
+            let is_unfit = self.unfit.contains(id.as_str());
+            let reason = if is_unfit {
                 "which does not fit in a segment"
             } else if live.is_some_and(|flag| has_copy(flag, id, &test)) {
-                "as from an earlier import; --convert makes it use the segment"
+                "as from an earlier import"
             } else {
-                return;
+                return false;
             };
 
             notes.insert(format!("has a copy of saved group '{group}', {reason}"));
             *rule = test;
-            return;
+            return !is_unfit;
         }
 
         let inner: Vec<&mut Value> = match rule {
@@ -269,11 +276,13 @@ impl<'a> Groups<'a> {
             Value::Object(fields) if !fields.contains_key(CONDITION) => {
                 fields.values_mut().collect()
             }
-            _ => return,
+            _ => return false,
         };
+        let mut keeps_copy = false;
         for part in inner {
-            self.copy_into(part, live, notes);
+            keeps_copy |= self.copy_into(part, live, notes);
         }
+        keeps_copy
     }
 }
 

@@ -13,6 +13,7 @@ use prost_types::Value;
 use crate::Result;
 use crate::dates::Dates;
 use crate::ids::IdSet;
+use crate::refusal::Refusal;
 
 /// Lists the segments that a user was in at their exposure.
 pub(crate) const SEGMENTS: &str = "#segments";
@@ -30,9 +31,10 @@ pub(crate) enum Rule {
 }
 
 impl Rule {
-    fn attribute(condition: &Condition) -> Result<Self> {
-        let filter = Filter::new(std::slice::from_ref(condition), "filter")
-            .map_err(|error| error.to_string())?;
+    fn attribute(condition: &Condition) -> Result<Self, Refusal> {
+        let given = std::slice::from_ref(condition);
+        let filter = Filter::new(given, "filter")
+            .map_err(|error| Refusal::new(error.to_string(), Filter::hint(given)))?;
         Ok(Self::Attribute(condition.clone(), filter))
     }
 
@@ -95,10 +97,21 @@ impl Audience {
     /// # Errors
     /// A condition is invalid, a segment does not exist, or it reads an attribute that the history does not have.
     pub fn new(filter: &[Condition], excluded: &[String], segments: &dyn Segments) -> Result<Self> {
+        Ok(Self::or_refusal(filter, excluded, segments)?)
+    }
+
+    /// # Errors
+    /// Those of [`Self::new`], with their hints.
+    #[doc(hidden)]
+    pub fn or_refusal(
+        filter: &[Condition],
+        excluded: &[String],
+        segments: &dyn Segments,
+    ) -> Result<Self, Refusal> {
         let mut rules = filter
             .iter()
             .map(|condition| rule_of(condition, segments, 0))
-            .collect::<Result<Vec<_>>>()?;
+            .collect::<Result<Vec<_>, _>>()?;
         for key in excluded {
             rules.push(Rule::Not(Box::new(segment(key, segments, 0)?)));
         }
@@ -135,7 +148,7 @@ impl Audience {
     /// # Errors
     /// The segment does not exist, or it reads an attribute that the history does not have.
     #[doc(hidden)]
-    pub fn exclude(&mut self, key: &str, segments: &dyn Segments) -> Result<()> {
+    pub fn exclude(&mut self, key: &str, segments: &dyn Segments) -> Result<(), Refusal> {
         let members = segment(key, segments, 0)?;
         self.rules.push(Rule::Not(Box::new(members)));
         self.excluded.push(key.to_owned());
@@ -170,12 +183,12 @@ fn names_users(condition: &Condition) -> bool {
         )
 }
 
-fn rule_of(condition: &Condition, segments: &dyn Segments, depth: usize) -> Result<Rule> {
+fn rule_of(condition: &Condition, segments: &dyn Segments, depth: usize) -> Result<Rule, Refusal> {
     let rule = match condition.operator() {
         Operator::InSegment | Operator::NotInSegment => Rule::Any(
             texts(condition)
                 .map(|key| segment(key, segments, depth + 1))
-                .collect::<Result<_>>()?,
+                .collect::<Result<_, _>>()?,
         ),
         _ if names_users(condition) => Rule::Listed(
             texts(condition)
@@ -197,10 +210,13 @@ fn rule_of(condition: &Condition, segments: &dyn Segments, depth: usize) -> Resu
     })
 }
 
-fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule> {
+fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule, Refusal> {
     let found = segments.find(key).filter(|_| depth <= MAX_DEPTH);
     let (definition, listed) = found.ok_or_else(|| {
-        format!("there is no segment '{key:.128}'; see 'featureops segment list'")
+        Refusal::new(
+            format!("there is no segment '{key:.128}'; choose one from the list of segments"),
+            "see 'featureops segment list'",
+        )
     })?;
     let mut rules = vec![Rule::Listed(
         listed.into_iter().map(u64::cast_signed).collect(),
@@ -219,9 +235,13 @@ fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule> {
         let member = plain_condition(SEGMENTS, Operator::Contains, vec![key.into()]);
         rules.push(Rule::attribute(&member)?);
     } else if let Some(unknown) = not_kept {
-        return Err(format!(
+        let message = format!(
             "cannot tell who was in segment '{key}': its conditions changed after the start, and the history does not keep \
-             '{unknown}'. Put those users' ids on a segment's list instead, with 'featureops segment add'"
+             '{unknown}'. Put those users' ids on a segment's list instead"
+        );
+        return Err(Refusal::new(
+            message,
+            "add them with 'featureops segment add'",
         ));
     }
 
@@ -233,7 +253,7 @@ fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule> {
                     .conditions
                     .iter()
                     .map(|condition| rule_of(condition, segments, depth))
-                    .collect::<Result<_>>()?,
+                    .collect::<Result<_, _>>()?,
             ));
         }
     }

@@ -11,6 +11,7 @@ use crate::job::{Job, Purpose};
 use crate::plan::Plan;
 use crate::population::{self, Directory};
 use crate::query::{Answer, answer_of, note};
+use crate::refusal::Refusal;
 use crate::sorted::Part;
 use crate::source::Source;
 use crate::{Result, passes};
@@ -103,7 +104,7 @@ impl OtherVariants {
 ///
 /// # Errors
 /// As for [`crate::query::run`].
-pub fn run(source: &Source, plan: &Plan, other: OtherVariants) -> Result<Answer> {
+pub fn run(source: &Source, plan: &Plan, other: OtherVariants) -> Result<Answer, Refusal> {
     let other_variants = other.variants.clone();
     let mut interaction = Interaction {
         experiment: other.experiment.clone(),

@@ -36,6 +36,8 @@ pub mod plan;
 mod population;
 pub mod query;
 #[doc(hidden)]
+pub mod refusal;
+#[doc(hidden)]
 pub mod replaced;
 mod sample;
 mod scan;
@@ -48,7 +50,7 @@ mod table;
 pub mod tables;
 
 /// Errors are messages for the person who asked.
-pub type Result<T> = std::result::Result<T, String>;
+pub type Result<T, E = String> = std::result::Result<T, E>;
 
 /// The UTC date of a time, as `2026-06-01`.
 #[must_use]

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::format::Table;
 use crate::job::{Job, Stage};
 use crate::population::{self, Directory, Order, Population};
+use crate::refusal::Refusal;
 use crate::scan::Scan;
 use crate::sorted::Part;
 use crate::source::Source;
@@ -14,7 +15,9 @@ use crate::{Result, scan};
 const STAGES: [Stage; 3] = [Stage::Survey, Stage::Sketch, Stage::Sum];
 const MAX_PARTS: u64 = 1 << 10;
 const TOO_LARGE: &str = "the query has too many users, or too many in one account, for a node's memory budget for queries; \
-                             run it with --sql, or set up ClickHouse with 'featureops history set --clickhouse'";
+                             an admin can set up ClickHouse for such queries";
+const TOO_LARGE_HINT: &str =
+    "run it with --sql, or set up ClickHouse with 'featureops history set --clickhouse'";
 
 /// Sees each part's users, in the order of their hashes, once their values are final.
 type Watcher<'w> = Option<&'w dyn Fn(&Scan<'_>) -> Result<()>>;
@@ -26,10 +29,10 @@ fn planned(bytes: usize) -> usize {
 
 /// # Errors
 /// The job does not fit, names an attribute that no user has, or was cancelled.
-pub fn run_one<'a>(source: &Source, mut job: Job<'a>) -> Result<Job<'a>> {
+pub fn run_one<'a>(source: &Source, mut job: Job<'a>) -> Result<Job<'a>, Refusal> {
     run(source, std::slice::from_mut(&mut job))?;
     if job.is_too_large {
-        return Err(TOO_LARGE.to_owned());
+        return Err(Refusal::new(TOO_LARGE, TOO_LARGE_HINT));
     }
     job.selection.check(job.plan).map(|()| job)
 }

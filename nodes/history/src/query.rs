@@ -16,6 +16,7 @@ use featureops_text::format::{count_text, number_text, plural};
 use crate::figures::Figures;
 use crate::job::{Job, Purpose};
 use crate::plan::{Measure, MetricPlan, Plan};
+use crate::refusal::Refusal;
 pub use crate::sample::{Sample, SampledUser, sample};
 use crate::scan::Tally;
 use crate::selection::{ALL, Selection};
@@ -46,6 +47,13 @@ pub fn note(id: &str, text: impl Into<String>) -> QueryNote {
 /// # Errors
 /// The plan names an attribute that no user has, it does not fit in memory, or the query was cancelled.
 pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
+    Ok(run_or_refusal(source, plan)?)
+}
+
+/// # Errors
+/// Those of [`run`], with their hints.
+#[doc(hidden)]
+pub fn run_or_refusal(source: &Source, plan: &Plan) -> Result<Answer, Refusal> {
     let job = passes::run_one(source, Job::new(plan, Purpose::Query))?;
     Ok(answer_of(&job))
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::interaction::{BY_EXPERIMENT, OtherVariants};
 use crate::plan::Plan;
 use crate::population::Population;
+use crate::refusal::Refusal;
 use crate::{Result, json};
 
 pub const ALL: &str = "all";
@@ -253,12 +254,12 @@ impl Selection {
     }
 
     /// Fails if the plan names an attribute or an activation event that no user has.
-    pub fn check(&self, plan: &Plan) -> Result<()> {
+    pub fn check(&self, plan: &Plan) -> Result<(), Refusal> {
         let event = &plan.audience.activation_event;
         if !event.is_empty() && self.enrolled() > 0 && self.activated == 0 {
             return Err(format!(
                 "no user had the event '{event:.128}' after their exposure; check its name in the list of events"
-            ));
+            ).into());
         }
 
         let mut asked = plan
@@ -274,10 +275,13 @@ impl Selection {
         };
 
         let have = Vec::from_iter(self.seen.iter().map(String::as_str)).join(", ");
-        Err(format!(
-            "no exposure has the user attribute '{missing:.128}' (they have: {}). Join it from a table of your users with --users. If \
-             evaluations send it, keep it from now on with 'featureops history set --keep'. To filter by an event's property, use --event-where",
+        let message = format!(
+            "no exposure has the user attribute '{missing:.128}' (they have: {}). If evaluations send it, an admin can make the \
+             history keep it from now on",
             if have.is_empty() { "none" } else { &have }
-        ))
+        );
+        let hint = "keep it with 'featureops history set --keep', or join it from a table of your users with --users. \
+                    To filter by an event's property, use --event-where";
+        Err(Refusal::new(message, hint))
     }
 }

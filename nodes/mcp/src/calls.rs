@@ -268,6 +268,21 @@ pub async fn run(
     Ok(reply)
 }
 
+/// Gives each note of an analysis or a query the command or option that follows from it, as `hint`.
+fn with_hints(mut reply: Value) -> Value {
+    for place in ["/notes", "/hygiene", "/result/notes", "/result/warnings"] {
+        let notes = reply.pointer_mut(place).and_then(Value::as_array_mut);
+        for note in notes.into_iter().flatten().filter_map(Value::as_object_mut) {
+            let id = note.get("id").and_then(Value::as_str).unwrap_or_default();
+            let hint = featureops_text::internal::hints::note(id, "");
+            if !hint.is_empty() {
+                note.insert("hint".to_owned(), hint.into());
+            }
+        }
+    }
+    reply
+}
+
 /// One call of a tool, whose arguments have been checked.
 struct Call<'a> {
     permissions: &'a Permissions,
@@ -301,11 +316,12 @@ impl Call<'_> {
 
     async fn analyze(&self, request: Value) -> Result<Value, String> {
         let Some(attribute) = self.text("by") else {
-            return self.send(request).await;
+            return self.send(request).await.map(with_hints);
         };
 
         let query = json!({"name": field(&request, "/name"), "by": attribute});
-        rpc::call(self.server, "HistoryService/QueryExperiment", query).await
+        let reply = rpc::call(self.server, "HistoryService/QueryExperiment", query).await;
+        reply.map(with_hints)
     }
 
     async fn read_code(&self, assessment: Option<Value>) -> Result<Value, String> {
@@ -419,5 +435,21 @@ pub fn drop_empty(value: &mut Value) {
             });
         }
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_gets_the_hint_of_its_id() {
+        let notes = json!([{"id": "peeking"}, {"id": "from_a_newer_release"}]);
+        let hinted = json!([{"id": "peeking", "hint": "Use --method sequential."}, {"id": "from_a_newer_release"}]);
+
+        assert_eq!(
+            with_hints(json!({"notes": notes, "result": {"warnings": notes}})),
+            json!({"notes": hinted, "result": {"warnings": hinted}})
+        );
     }
 }

@@ -344,8 +344,7 @@ struct Parser<'a> {
 impl<'a> Parser<'a> {
     fn new(text: &'a str, noun: &str) -> Result<Self, RuleError> {
         if text.len() > MAX_RULE_BYTES {
-            let message =
-                format!("a {noun} has at most {MAX_RULE_BYTES} bytes; use --file for longer ones");
+            let message = format!("a {noun} has at most {MAX_RULE_BYTES} bytes");
             return Err(RuleError {
                 text: text.chars().take(60).collect(),
                 at: 0,

@@ -18,7 +18,7 @@ use featureops_state::store::CLUSTER;
 use tonic::Status;
 
 use super::question::of_experiment;
-use super::{Question, unavailable};
+use super::{Question, refused, unavailable};
 
 struct KnownSegments<'a> {
     state: &'a State,
@@ -145,7 +145,11 @@ pub(super) fn of_result(
         let edit_ms = edit_ms(state, &subject.environment, &segment);
         let is_edited = edit_ms > subject.span.opened_ms;
         segments.push(ExcludedSegment {
-            unavailable: audience.exclude(&segment, &known).err().unwrap_or_default(),
+            unavailable: audience
+                .exclude(&segment, &known)
+                .err()
+                .map(String::from)
+                .unwrap_or_default(),
             edit_ms: if is_edited { edit_ms } else { 0 },
             users: Vec::new(),
             segment,
@@ -162,8 +166,8 @@ pub(super) fn of_query(
     request: &QueryExperimentRequest,
 ) -> Result<Audience, Status> {
     let known = KnownSegments::new(state, key, subject);
-    let mut audience =
-        Audience::new(&request.filter, &request.exclude_segments, &known).map_err(unavailable)?;
+    let mut audience = Audience::or_refusal(&request.filter, &request.exclude_segments, &known)
+        .map_err(refused)?;
 
     let segments = excluded(state, subject);
     if request.with_excluded {
@@ -178,9 +182,13 @@ pub(super) fn of_query(
     for segment in segments {
         audience.exclude(&segment, &known).map_err(|cause| {
             unavailable(format!(
-                "the result leaves out the segment '{segment}', but {cause}"
+                "the result leaves out the segment '{segment}', but {}",
+                cause.message
             ))
-            .hint("a query with --with-excluded counts everyone")
+            .hint(featureops_text::internal::hints::join(
+                "a query with --with-excluded counts everyone",
+                cause.hint,
+            ))
         })?;
     }
     Ok(audience)
@@ -219,5 +227,5 @@ pub fn check_can_exclude(state: &State, key: &UnitKey, given: &Experiment) -> Re
     let mut added = given.excluded_segments.iter().filter(is_new);
     added
         .try_for_each(|segment| Audience::default().exclude(segment, &known))
-        .map_err(unavailable)
+        .map_err(refused)
 }

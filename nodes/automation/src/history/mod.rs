@@ -72,6 +72,11 @@ pub fn unavailable(message: impl ToString) -> Status {
     refusal::coded(ErrorCode::WrongState, message)
 }
 
+/// A rejection of a query, with its hint.
+fn refused(refusal: featureops_history::refusal::Refusal) -> Status {
+    unavailable(refusal.message).hint(refusal.hint)
+}
+
 /// The parts whose files were written, oldest first.
 pub fn parts(state: &State) -> impl Iterator<Item = HistoryPart> {
     state

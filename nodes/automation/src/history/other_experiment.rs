@@ -117,7 +117,8 @@ impl OtherExperiment {
         let other_source = history.open(state, start_ms, subject.period(), progress)?;
         let variants = OtherVariants::read(&other_source, &plan, end_ms).map_err(unavailable)?;
         let missing = ledger::missing_users(state, subject, phase, variants.users);
-        let mut answer = interaction::run(source, &question.plan, variants).map_err(unavailable)?;
+        let mut answer =
+            interaction::run(source, &question.plan, variants).map_err(super::refused)?;
 
         let last_ms = subject.end_ms().min(end_ms);
         let mut gaps = gaps_of_plan(state, &plan, last_ms, &BTreeSet::new());

@@ -10,6 +10,7 @@ use featureops_core::refusal;
 use featureops_core::refusal::Hinted as _;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::internal::result::tuned_users;
+use featureops_evaluation::events::Filter;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
 use featureops_history::dates::Dates;
 use featureops_history::entries::encode_own;
@@ -374,7 +375,8 @@ impl Question {
             })?;
 
             let mut plan = MetricPlan::new(&metric, (&request.event_filter, request.cap), &find)
-                .map_err(|error| refusal::invalid("metrics", key, error))?;
+                .map_err(|error| refusal::invalid("metrics", key, error))
+                .hint(Filter::hint(&request.event_filter))?;
             plan.key.clone_from(key);
             if phase.is_none() && !request.complete_windows {
                 plan.follow_to_the_end();
@@ -494,7 +496,7 @@ impl Question {
         let source = self.open(history, Arc::clone(&progress))?;
         let mut answer = match &self.other {
             Some(other) => other.run(self, history, &source, progress)?,
-            None => query::run(&source, &self.plan).map_err(unavailable)?,
+            None => query::run_or_refusal(&source, &self.plan).map_err(super::refused)?,
         };
         answer.result.gaps.splice(..0, source.gaps());
         self.finish(answer, "local")

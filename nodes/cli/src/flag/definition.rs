@@ -364,8 +364,9 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
     }
 
     for (place, text) in args.rule.iter().enumerate() {
-        let (id, mut rule) = parse_named_rule(text)
-            .map_err(|error| Failure::usage(format!("--rule {}: {error}", place + 1)))?;
+        let (id, mut rule) = parse_named_rule(text).map_err(|error| {
+            crate::segment::unreadable(&format!("--rule {}", place + 1), text, &error)
+        })?;
         let sticky = matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if split.sticky);
         if sticky && id.is_none() {
             return Err(Failure::usage(format!(

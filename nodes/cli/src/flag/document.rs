@@ -16,7 +16,7 @@ use featureops_terminal::page::Tone;
 use featureops_terminal::render;
 use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
 use featureops_terminal::settings::Output;
-use featureops_text::format::key_of;
+use featureops_text::format::{key_of, plural};
 use prost::Message as _;
 use tonic::metadata::MetadataValue;
 
@@ -70,6 +70,8 @@ pub struct ImportArgs {
     #[command(flatten)]
     write: WriteArgs,
 }
+
+const CONVERT_HINT: &str = "--convert gives the flags of an earlier import the vendor's buckets, and segments in place of copied groups";
 
 /// The options that help with a file that cannot be imported as it is.
 const READ_HINT: &str = "hint: --select NAME chooses one of the file's environments or flag sets, and --environment where it goes. \
@@ -202,10 +204,11 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         notes.map(|note| v1::ImportWarning {
             path: note.path,
             message: note.message,
+            hint: String::new(),
         }),
     );
 
-    let hint = (!cannot_trip.is_empty()).then(|| {
+    let safe_hint = (!cannot_trip.is_empty()).then(|| {
         let count = cannot_trip.len();
         let names = shortened(&cannot_trip);
         let flags = if count == 1 { "flag" } else { "flags" };
@@ -214,19 +217,21 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         )
     });
 
-    if let Some(recording) = session.client.recording() {
-        recording.warn(
-            grouped(&done.warnings, skipped)
-                .into_iter()
-                .chain(hint.clone()),
-        );
-    }
+    let convert_hint = file.keeps_earlier_form.then(|| CONVERT_HINT.to_owned());
+    let hints = Vec::from_iter(convert_hint.into_iter().chain(safe_hint));
 
-    if let Some(hint) = hint
-        .as_ref()
-        .filter(|_| !matches!(session.settings.output, Output::Table))
-    {
-        progress(hint);
+    let recording = session.client.recording();
+    if recording.is_some() || !matches!(session.settings.output, Output::Table) {
+        hints.iter().for_each(|hint| progress(hint));
+    }
+    if let Some(recording) = recording {
+        // The console shows a change request's warnings too, so their hints are only printed.
+        recording.warn(recorded_warnings(&done.warnings, skipped, &cannot_trip));
+        let mut with_hints = done.warnings.clone();
+        with_hints.retain(|warning| !warning.hint.is_empty());
+        grouped(&with_hints, 0, hinted)
+            .iter()
+            .for_each(|line| progress(line));
     }
 
     let is_version_2 = done
@@ -254,10 +259,33 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         }
 
         describe_import(page, &done, skipped, args.write.dry_run);
-        if let Some(hint) = hint {
-            page.line(Tone::Warn, hint);
-        }
+        page.lines(Tone::Warn, &hints);
     })
+}
+
+/// The warnings that a change request keeps. They name no option.
+fn recorded_warnings(
+    warnings: &[v1::ImportWarning],
+    skipped: usize,
+    without_safe: &[String],
+) -> Vec<String> {
+    let mut lines = grouped(warnings, skipped, |warning| warning.message.clone());
+    if !without_safe.is_empty() {
+        lines.push(format!(
+            "The kill switch will not work on {} without a safe variant: {}",
+            plural(without_safe.len() as u64, "flag"),
+            shortened(without_safe)
+        ));
+    }
+    lines
+}
+
+/// A warning's message with its hint.
+fn hinted(warning: &v1::ImportWarning) -> String {
+    match warning.hint.as_str() {
+        "" => warning.message.clone(),
+        hint => format!("{}; {hint}", warning.message),
+    }
 }
 
 /// The counts of an import, the flags that it changed, and its warnings.
@@ -292,7 +320,7 @@ fn describe_import(page: &mut Page, done: &v1::ImportFlagsResponse, skipped: usi
         ("archived", shortened(&done.archived)),
     ]);
 
-    grouped(&done.warnings, skipped)
+    grouped(&done.warnings, skipped, hinted)
         .into_iter()
         .for_each(|line| page.line(Tone::Warn, line));
     if done
@@ -361,11 +389,15 @@ fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
 }
 
 /// One line for each message. The first warnings are of `skipped` flags; the rarest of the others come next.
-fn grouped(warnings: &[v1::ImportWarning], skipped: usize) -> Vec<String> {
-    let mut groups = std::collections::BTreeMap::<&str, (usize, Vec<String>)>::new();
+fn grouped(
+    warnings: &[v1::ImportWarning],
+    skipped: usize,
+    text_of: fn(&v1::ImportWarning) -> String,
+) -> Vec<String> {
+    let mut groups = std::collections::BTreeMap::<String, (usize, Vec<String>)>::new();
     for (at, warning) in warnings.iter().enumerate() {
         groups
-            .entry(&warning.message)
+            .entry(text_of(warning))
             .or_insert((at, Vec::new()))
             .1
             .push(warning.path.clone());

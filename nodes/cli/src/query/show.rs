@@ -12,8 +12,7 @@ use featureops_text::internal::sheet;
 
 use crate::experiment::results;
 
-const GAPS_HINT: &str =
-    "'featureops history set' has --on, --max-size and --keep. For the past, use --events.";
+const GAPS_HINT: &str = "'featureops history set' has --on, --max-size and --keep. For the past, use --events, or a load with --replace.";
 
 pub fn print_csv(result: &QueryResult, with_days: bool) -> Result<(), Failure> {
     let warnings = result.result.iter().flat_map(|whole| &whole.warnings);

@@ -67,6 +67,7 @@ pub fn bounded(mut warnings: Vec<v1::ImportWarning>, mut more: usize) -> Vec<v1:
         warnings.push(v1::ImportWarning {
             path: "document".to_owned(),
             message,
+            hint: String::new(),
         });
     }
     warnings
@@ -178,6 +179,7 @@ impl Warnings {
             self.kept.push(v1::ImportWarning {
                 path: path.to_string(),
                 message: message.to_string(),
+                hint: String::new(),
             });
         } else {
             self.more += 1;
@@ -211,8 +213,8 @@ fn by_key(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<BTree
                     .get(&key)
                     .is_some_and(|earlier| set(earlier) != set(&given))
                 {
-                    let fix = "is in two flag sets, and an environment holds one flag per key; import each set into \
-                               its own environment with `flag import --select SET --environment SET`";
+                    let fix = "is in two flag sets, and an environment holds one flag per key; choose one set at a time, \
+                               and import each into its own environment";
                     return refused(entry_path.key("key"), key, fix);
                 }
 

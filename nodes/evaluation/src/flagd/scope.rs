@@ -16,7 +16,13 @@ use super::import::Imported;
 /// A document without flags can only be meant to edit the shared parts, so it is applied, with a warning per flag.
 pub fn confine(read: &mut Imported, present: &Environment, others: &[Flag]) -> Vec<ImportWarning> {
     let mut warnings = Vec::new();
-    let mut warn = |path: String, message: String| warnings.push(ImportWarning { path, message });
+    let mut warn = |path: String, message: String, hint: &str| {
+        warnings.push(ImportWarning {
+            path,
+            message,
+            hint: hint.to_owned(),
+        });
+    };
     let mut used = BTreeMap::new();
     let mut metadata_differs = false;
     for flag in others {
@@ -30,6 +36,7 @@ pub fn confine(read: &mut Imported, present: &Environment, others: &[Flag]) -> V
             warn(
                 format!("flags.{id}"),
                 "uses shared rules or metadata that this document changes".to_owned(),
+                "",
             );
         }
 
@@ -53,10 +60,14 @@ pub fn confine(read: &mut Imported, present: &Environment, others: &[Flag]) -> V
             conflict = true;
             let message = format!(
                 "flag {user} is not in this file and keeps the existing rule of this name; this file's flags get \
-                 their own copy. To change it for all flags, use `environment set --evaluator`"
+                 their own copy"
             );
 
-            warn(format!("$evaluators.{name}"), message);
+            warn(
+                format!("$evaluators.{name}"),
+                message,
+                "to change it for all flags, use `environment set --evaluator`",
+            );
         }
     }
 

@@ -405,7 +405,7 @@ pub fn of(
 pub fn in_query(metric: &MetricPlan, gap: &LoadGap) -> HistoryGap {
     HistoryGap {
         text: format!(
-            "{}: {}; load that period with --replace",
+            "{}: {}; load that period again, replacing its rows",
             metric.key,
             gap_text(gap)
         ),

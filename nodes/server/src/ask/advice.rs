@@ -11,13 +11,13 @@ use featureops_text::internal::cut::Cut;
 use featureops_text::internal::proposal;
 use tonic::Status;
 
-use super::{Caller, answer, clarification};
+use super::{Caller, answer};
 use crate::services::memory::Memories;
 
 /// Memory rejects a request that lacks something, such as a current price, and says what.
 fn ask_back(status: Status) -> Result<AskResponse, Status> {
     if status.code() == tonic::Code::InvalidArgument {
-        Ok(clarification(status.message().to_owned()))
+        Ok(super::declined::Declined::by(&status).response())
     } else {
         Err(status)
     }

@@ -3,6 +3,7 @@
 use featureops_automation::webhooks;
 use featureops_core::access::grant;
 use featureops_core::definition::{changed, flag as definition};
+use featureops_core::refusal::Hinted as _;
 use featureops_core::request::required;
 use featureops_core::{consequences, refusal};
 use featureops_proto::ErrorCode;
@@ -301,7 +302,8 @@ pub async fn execute(caller: &Caller, plan: &AskPlan, request_id: &str) -> Resul
                         plan.steps.len(),
                         status.message()
                     ),
-                ));
+                )
+                .hint(super::proposal::hint_of(&status).unwrap_or_default()));
             }
             result => result?,
         }

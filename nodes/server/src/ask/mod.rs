@@ -10,6 +10,7 @@ mod causes;
 mod commands;
 mod comparison;
 mod conversation;
+mod declined;
 mod describe;
 pub mod everywhere;
 mod experiments;

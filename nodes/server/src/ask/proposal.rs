@@ -10,6 +10,7 @@ use featureops_text::internal::review;
 use featureops_text::words;
 use tonic::{Code, Status};
 
+use super::declined::Declined;
 use super::{Turn, advice, apply, clarification, operations, plan, submit};
 
 /// One line for each audience, if any of them gets something else. `variant` is what the request gives or takes.
@@ -104,7 +105,7 @@ pub async fn propose(turn: &Turn<'_>, steps: &[Step]) -> Result<AskResponse, Sta
             | Verb::SetDescription
             | Verb::CancelSchedules => {
                 plan::build(caller, step, turn.values, turn.text, &mut earlier)
-                    .unwrap_or_else(clarification)
+                    .unwrap_or_else(Declined::response)
             }
             _ => Box::pin(operations::build(caller, step, turn.values))
                 .await?
@@ -199,20 +200,15 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
 
     match checked {
         Ok(()) => {}
-        Err(status) if status.code() == Code::PermissionDenied => response.notes.push(format!(
-            "Someone else must apply this plan: {}",
-            status.message()
-        )),
+        Err(status) if status.code() == Code::PermissionDenied => {
+            let note = format!("Someone else must apply this plan: {}", status.message());
+            response.notes.push(note);
+            response.hints.extend(hint_of(&status));
+        }
         Err(status) if matches!(status.code(), Code::Internal | Code::Unavailable) => {
             return Err(status);
         }
-        Err(status) => {
-            let text = format!("That change is not possible: {}", status.message());
-            return Ok(AskResponse {
-                hints: Vec::from_iter(hint_of(&status)),
-                ..clarification(text)
-            });
-        }
+        Err(status) => return Ok(Declined::impossible(&status).response()),
     }
 
     Ok(response)

@@ -17,15 +17,16 @@ use featureops_text::format::share_text;
 use featureops_text::rule::{describe_clause, describe_rule_in_percent};
 
 use super::catalog::{Values, plain_text};
+use super::declined::Declined;
 
-pub fn edited(flag: &Flag, edit: &Edit) -> Result<Flag, String> {
+pub fn edited(flag: &Flag, edit: &Edit) -> Result<Flag, Declined> {
     edited_after(flag, &[], edit)
 }
 
 /// `past` has the flag's definitions, newest first.
-fn edited_after(flag: &Flag, past: &[Flag], edit: &Edit) -> Result<Flag, String> {
+fn edited_after(flag: &Flag, past: &[Flag], edit: &Edit) -> Result<Flag, Declined> {
     edit::apply_with_past(flag, edit, past.iter().cloned())
-        .map_err(|status| format!("That change is not possible: {}", status.message()))
+        .map_err(|status| Declined::impossible(&status))
 }
 
 #[derive(Clone)]
@@ -309,7 +310,7 @@ impl Target {
         edits
     }
 
-    pub fn apply(&self, flag: &Flag, basis_points: u32) -> Result<Flag, String> {
+    pub fn apply(&self, flag: &Flag, basis_points: u32) -> Result<Flag, Declined> {
         let served = self
             .edits(flag, basis_points)
             .iter()

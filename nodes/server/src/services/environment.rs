@@ -210,7 +210,7 @@ impl EnvironmentService for Environments {
                 let tripped = flag.trip.take().map(|_| "is tripped here; the export has its definition, which serves more than the safe variant");
                 let inexact = (!form.says_rules(flag)).then_some("has rules that flagd's format cannot say exactly; 'featureops export' keeps them");
                 let path = format!("flags.{}", id_of(&flag.name, Collection::Flags));
-                notes.extend(tripped.into_iter().chain(inexact).map(|message| ImportWarning { path: path.clone(), message: message.to_owned() }));
+                notes.extend(tripped.into_iter().chain(inexact).map(|message| ImportWarning { path: path.clone(), message: message.to_owned(), hint: String::new() }));
             }
 
             let document = flagd::export_with_segments(&flags, &environment, &segments);
@@ -262,6 +262,7 @@ fn imported(
         warnings.push(ImportWarning {
             path: format!("flags.{id}"),
             message: message.to_owned(),
+            hint: String::new(),
         });
     }
 
@@ -274,6 +275,7 @@ fn imported(
         warnings.push(ImportWarning {
             path: "request_id".to_owned(),
             message,
+            hint: String::new(),
         });
     }
 
@@ -351,8 +353,7 @@ impl Environments {
             .beside(move || taken_in(&replica, &given, &into, &present))
             .await?;
 
-        let (mut read, replaced, mut merge) =
-            read.map_err(|error| refusal::invalid(&error.path, &error.value, &error.message))?;
+        let (mut read, replaced, mut merge) = read.map_err(|error| document::refused(&error))?;
         let (imported_segments, archive) = self.0.replica.read(|state| {
             let segments = unit_key
                 .iter()
@@ -520,6 +521,7 @@ fn warning_of(left_out: LeftOut) -> ImportWarning {
     ImportWarning {
         path: format!("flags.{}", left_out.flag),
         message: left_out.message,
+        hint: String::new(),
     }
 }
 
@@ -534,6 +536,7 @@ fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec
         warnings.push(ImportWarning {
             path: path.to_owned(),
             message: message.to_owned(),
+            hint: String::new(),
         });
     }
 
@@ -552,6 +555,7 @@ fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec
         warnings.push(ImportWarning {
             path: path.to_owned(),
             message,
+            hint: String::new(),
         });
     }
 
@@ -561,6 +565,7 @@ fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec
         warnings.push(ImportWarning {
             path: format!("{path}.targeting"),
             message: message.to_owned(),
+            hint: String::new(),
         });
     }
 

@@ -21,6 +21,7 @@ use featureops_proto::v1::{Flag, ImportWarning};
 use featureops_state::State;
 use featureops_text::format::key_of;
 
+const OVERWRITE_HINT: &str = "--overwrite takes the file's";
 const BOTH_CHANGED: &str = "changed both here and in the file since the last import";
 /// With the key of one of its flags, it names a project whose export does not.
 const UNNAMED_PROJECT: &str = "that has ";
@@ -180,7 +181,8 @@ impl Merge {
     fn warn(&mut self, path: String, what: &str) {
         self.warnings.push(ImportWarning {
             path,
-            message: format!("{what}; --overwrite takes the file's"),
+            message: what.to_owned(),
+            hint: OVERWRITE_HINT.to_owned(),
         });
     }
 
@@ -355,6 +357,7 @@ impl Merge {
             self.warnings.push(ImportWarning {
                 path: path.clone(),
                 message,
+                hint: String::new(),
             });
         }
 
@@ -366,13 +369,14 @@ impl Merge {
             };
 
             let message = format!(
-                "was made here, and the file replaces its {}{turns_on}; 'flag revert' takes that back, and --keep prevents it",
+                "was made here, and the file replaces its {}{turns_on}; the flag's history can take that back",
                 replaced.join(" and ")
             );
 
             self.warnings.push(ImportWarning {
                 path: path.clone(),
                 message,
+                hint: "'flag revert' does so, and --keep prevents the replacement".to_owned(),
             });
         }
 
@@ -411,6 +415,7 @@ impl Merge {
             self.warnings.push(ImportWarning {
                 path: "document".to_owned(),
                 message,
+                hint: String::new(),
             });
         }
     }

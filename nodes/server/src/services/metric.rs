@@ -72,6 +72,7 @@ impl MetricService for Metrics {
             .read(|state| check_retention(state, &metric))?;
         featureops_evaluation::events::EventReader::new(&metric).map_err(|error| {
             refusal::invalid_fields([("metric.filter".to_owned(), error.to_string())])
+                .hint(featureops_evaluation::events::Filter::hint(&metric.filter))
         })?;
         let metric = definition(metric);
         let command = entry::Command::SetMetric(log::SetMetric {

@@ -2,6 +2,7 @@
 
 use featureops_automation::history::{Question, unavailable};
 use featureops_connectors::clickhouse;
+use featureops_core::refusal::Hinted as _;
 use featureops_history::query::{Answer, note};
 use featureops_history::source::Files as _;
 use featureops_history::sql::{Dialect, analyze};
@@ -51,9 +52,8 @@ pub fn statements(
 pub async fn run(host: &Host, question: &Question) -> Result<QueryResult, Status> {
     let url = host.replica.read(State::history_settings).clickhouse_url;
     let failed = |error: String| {
-        unavailable(format!(
-            "ClickHouse failed: {error}. To run the query on the node, add --local"
-        ))
+        unavailable(format!("ClickHouse failed: {error}"))
+            .hint("to run the query on the node, add --local")
     };
 
     let (statements, gaps) = statements(host, question, Dialect::ClickHouse)?;
@@ -68,7 +68,7 @@ pub async fn run(host: &Host, question: &Question) -> Result<QueryResult, Status
 
     answer.result.gaps = gaps;
     answer.enrolled = question.enrolled_at_most(&answer.result.rows);
-    let text = "ClickHouse returns only sums. For days, funnel steps, and checks of files and properties, add --local";
+    let text = "ClickHouse returns only sums. Days, funnel steps, and checks of files and properties need a query on the node";
     answer.result.notes.push(note("engine", text));
     question.finish(answer, "clickhouse")
 }

@@ -15,7 +15,7 @@ const LOAD_AGAIN: &str = "Use 'featureops event load --replace', or 'featureops 
 const STATE_SETTLING: &str = "A load's --settles states when rows are final.";
 
 /// By the id of a note or a finding.
-const OF_NOTES: [(&str, &str); 27] = [
+const OF_NOTES: [(&str, &str); 28] = [
     (
         "changed_split",
         "Load them with --replace and --ramped-until TIME.",
@@ -25,6 +25,7 @@ const OF_NOTES: [(&str, &str); 27] = [
         "dominated",
         "'featureops unit erase' removes a user, and 'featureops metric set --cap' caps a metric.",
     ),
+    ("engine", "Add --local."),
     (
         "events_before_exposure",
         "Load them with --replace and --time-zone.",

@@ -108,7 +108,7 @@ fn read(
         decimal: formats.decimal_mark,
         ..Options::default()
     };
-    let mut table = Table::from_bytes(text, &options)?;
+    let mut table = Table::from_bytes(text, &options)?.for_form();
     let mut reader = Reader::new(&table, source, metrics)?;
 
     if let Some(is_day_first) = formats.is_day_first {

@@ -17,6 +17,7 @@ use featureops_text::format::key_of;
 use prost_types::FieldMask;
 
 use super::Planner;
+use crate::ask::declined::Declined;
 use crate::ask::targeting::Target;
 
 const SWITCH: [&str; 2] = ["disabled", "disabled_serves_safe"];
@@ -325,12 +326,12 @@ impl Planner<'_> {
         original: &Flag,
         start: i64,
         last_stage: Option<ScheduleIntent>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Declined> {
         let Some(hours) = self.request.lasts_hours else {
             return Ok(());
         };
         if hours > MAX_LIMIT_HOURS {
-            return Err("A time limit can be at most a year.".to_owned());
+            return Err("A time limit can be at most a year.".to_owned().into());
         }
         let temporary = self
             .outcome
@@ -365,7 +366,8 @@ impl Planner<'_> {
                 return Err(format!(
                     "{} is already in that state. Say what should happen at that time instead.",
                     self.intent.flag
-                ));
+                )
+                .into());
             }
         };
 

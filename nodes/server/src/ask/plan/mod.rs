@@ -23,6 +23,7 @@ use prost_types::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::Values;
+use super::declined::Declined;
 use super::describe::{self, Setup, time_text};
 use super::{Caller, answer};
 
@@ -130,7 +131,7 @@ pub fn build(
     values: &Values,
     text: &str,
     earlier: &mut Option<Earlier>,
-) -> Result<AskResponse, String> {
+) -> Result<AskResponse, Declined> {
     let intent = &request.intent;
     let key = &intent.flag;
     let previous = earlier.take().filter(|earlier_plan| {
@@ -145,7 +146,8 @@ pub fn build(
     if before.as_ref().is_some_and(|setup| setup.flag.archived) {
         return Err(format!(
             "{key} is archived, and old code may still read it. Choose another name."
-        ));
+        )
+        .into());
     }
 
     let setup = before.clone().unwrap_or_else(|| Setup {
@@ -196,7 +198,7 @@ pub fn build(
         && (steps.is_empty() || request.restores)
     {
         let killed = before.as_ref().map_or(&setup.flag, |before| &before.flag);
-        return Err(resume_hint(killed, intent, caller.now()));
+        return Err(resume_hint(killed, intent, caller.now()).into());
     }
 
     let (outcome, variant) = outcome.unwrap_or_else(|| (setup.flag.clone(), String::new()));
@@ -268,7 +270,7 @@ pub fn build(
 
 impl Planner<'_> {
     /// Adds the steps that the request asks for. `text` is the sentence, which some steps record as their reason.
-    fn add_steps(&mut self, values: &Values, text: &str) -> Result<(), String> {
+    fn add_steps(&mut self, values: &Values, text: &str) -> Result<(), Declined> {
         let Self {
             intent, request, ..
         } = *self;

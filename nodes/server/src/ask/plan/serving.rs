@@ -22,6 +22,7 @@ use prost_types::value::Kind;
 use super::later::Overtaking;
 use super::{Planner, basis_points, later, seconds};
 use crate::ask::catalog::Values;
+use crate::ask::declined::Declined;
 use crate::ask::search::versions;
 use crate::ask::targeting::{Target, edited};
 
@@ -39,7 +40,7 @@ fn serves_anybody(flag: &Flag) -> bool {
 
 impl Planner<'_> {
     /// Serves the value, as a new variant if none has it.
-    pub(super) fn set_value(&mut self, text: &str, values: &Values) -> Result<(), String> {
+    pub(super) fn set_value(&mut self, text: &str, values: &Values) -> Result<(), Declined> {
         let value = serde_json::from_str(text)
             .map(featureops_text::json::value)
             .map_err(|_| format!("{text} is not a value."))?;
@@ -90,7 +91,7 @@ impl Planner<'_> {
     }
 
     /// Adds to or multiplies the one number that everybody gets.
-    pub(super) fn adjust_value(&mut self, values: &Values) -> Result<(), String> {
+    pub(super) fn adjust_value(&mut self, values: &Values) -> Result<(), Declined> {
         let flag = &self.setup.flag;
         let key = &self.intent.flag;
         let current = match flag
@@ -106,7 +107,8 @@ impl Planner<'_> {
             _ => {
                 return Err(format!(
                     "{key} does not serve one number to everybody. Say \"set {key} to NUMBER\"."
-                ));
+                )
+                .into());
             }
         };
 
@@ -122,14 +124,15 @@ impl Planner<'_> {
     }
 
     /// Divides the users whom no conditional rule serves.
-    pub(super) fn split(&mut self) -> Result<(), String> {
+    pub(super) fn split(&mut self) -> Result<(), Declined> {
         let flag = self.setup.flag.clone();
         let shares = &self.request.shares;
         if flag.allocation.is_some() || !flag.targeting.is_empty() || flag.disabled {
             return Err(format!(
                 "{} is off, in an experiment or targeted by JsonLogic, so I cannot split it.",
                 self.intent.flag
-            ));
+            )
+            .into());
         }
 
         let weighted = |(variant, percent): &(String, f64)| v1::WeightedVariant {
@@ -176,7 +179,7 @@ impl Planner<'_> {
         flag: &Flag,
         intent: &Intent,
         target: &Target,
-    ) -> Result<Option<(Flag, &'static str)>, String> {
+    ) -> Result<Option<(Flag, &'static str)>, Declined> {
         let is_plain = intent.audience.is_empty()
             && intent.percent.is_none()
             && intent.variant.is_none()
@@ -260,7 +263,7 @@ impl Planner<'_> {
         Ok(vec![basis_points(relative)])
     }
 
-    pub(super) fn target(&mut self, intent: &Intent, values: &Values) -> Result<(), String> {
+    pub(super) fn target(&mut self, intent: &Intent, values: &Values) -> Result<(), Declined> {
         let start = intent.start.unwrap_or_else(|| self.caller.now());
         let mut flag = self.setup.flag.clone();
         let timeline = self
@@ -348,7 +351,9 @@ impl Planner<'_> {
             && !intent.everyone
             && !flag.rules.is_empty()
         {
-            return self.set_default(flag, &target.variant);
+            return self
+                .set_default(flag, &target.variant)
+                .map_err(Declined::from);
         }
 
         let mut last_stage = None;
@@ -424,7 +429,7 @@ impl Planner<'_> {
         past: &[Flag],
         start: i64,
         last_stage: &mut Option<ScheduleIntent>,
-    ) -> Result<Vec<v1::Schedule>, String> {
+    ) -> Result<Vec<v1::Schedule>, Declined> {
         let key = &intent.flag;
         let mut flag = past.first().cloned().unwrap_or_default();
         let comes_back = self.request.restores
@@ -643,7 +648,7 @@ impl Planner<'_> {
         flag: &Flag,
         shares: &[u32],
         seconds: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), Declined> {
         let caller = self.caller;
         let last = shares.last().copied().unwrap_or(ALL);
         if target.is_exclusive || !target.exceptions.is_empty() {
@@ -702,7 +707,7 @@ impl Planner<'_> {
         let at = |share: u32| {
             let stage = target.share(&target.audiences.concat(), share.min(ALL - 1));
             let mut flag = first_stage(&flag.name, Some(&self.setup.flag), stage)
-                .map_err(|status| status.message().to_owned())?;
+                .map_err(|status| Declined::by(&status))?;
             let whole = flag
                 .rules
                 .iter_mut()
@@ -711,7 +716,7 @@ impl Planner<'_> {
             whole.for_each(|rule| {
                 rule.serve = Some(v1::rule::Serve::Variant(target.variant.clone()))
             });
-            Ok::<_, String>(flag)
+            Ok::<_, Declined>(flag)
         };
 
         let first = at(shares.first().copied().unwrap_or(0))?;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::publish::publisher::READ_MAX;
+use featureops_core::refusal::{self, Hinted as _};
 use featureops_core::replication::replica::Replica;
 use featureops_evaluation::CompileError;
 use featureops_evaluation::flagd::{self, What};
@@ -11,6 +12,7 @@ use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest, ImportWarning,
 use featureops_proto::{Collection, id_of};
 use featureops_state::learning::ORIGIN_LEVEL;
 use featureops_state::{MAX_SEGMENTS, State};
+use tonic::Status;
 
 use super::super::import_merge::Merge;
 use super::{goes, staying, warning_of};
@@ -46,11 +48,12 @@ pub(super) fn taken_in(
     let keeps_origins = level >= ORIGIN_LEVEL;
     if !keeps_origins && read.flags.iter().any(|flag| flag.origin.is_some()) {
         let message = format!(
-            "the flags' dates need feature level {ORIGIN_LEVEL}; import again after 'featureops upgrade plan'"
+            "the flags' dates need feature level {ORIGIN_LEVEL}; import again after the cluster's upgrade"
         );
         warnings.push(ImportWarning {
             path: "document".to_owned(),
             message,
+            hint: refusal::UPGRADE_HINT.to_owned(),
         });
     }
 
@@ -108,11 +111,11 @@ pub(super) fn taken_in(
         }
 
         if again == Some(&flagd::Again::OtherWeights) {
-            let message = "unchanged, because a running experiment controls its weights; use `experiment set-allocation` \
-             to change them";
+            let message = "unchanged, because a running experiment controls its weights; change them in the experiment";
             warnings.push(ImportWarning {
                 path,
                 message: message.to_owned(),
+                hint: "use `experiment set-allocation`".to_owned(),
             });
         }
 
@@ -156,6 +159,18 @@ pub(super) fn taken_in(
     read.warnings = warnings;
     read.more = more;
     Ok((read, replaced, merge))
+}
+
+/// The refusal of a document that cannot be taken in.
+pub(super) fn refused(error: &CompileError) -> Status {
+    // A listed flag's key is refused with its value only if two flag sets have it.
+    let is_listed_key = error.path.starts_with("flags[") && error.path.ends_with("].key");
+    let status = refusal::invalid(&error.path, &error.value, &error.message);
+    if is_listed_key && !error.value.is_empty() {
+        status.hint("use `flag import --select SET --environment SET`")
+    } else {
+        status
+    }
 }
 
 /// Parses the document, and adds the flags that the request gives in native form. Those win over the document's.
@@ -250,6 +265,7 @@ fn flag_set_warning(
         message: format!(
             "moves from flag set '{old}' to '{new}'; to keep both, use one environment per set"
         ),
+        hint: String::new(),
     })
 }
 

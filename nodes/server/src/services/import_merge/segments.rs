@@ -171,7 +171,11 @@ impl Merge {
 
     fn note_segment(&mut self, id: &str, message: String) {
         let path = format!("segments.{id}");
-        self.warnings.push(ImportWarning { path, message });
+        self.warnings.push(ImportWarning {
+            path,
+            message,
+            hint: String::new(),
+        });
     }
 
     /// The file's members, in the form that the segment has here.
@@ -192,9 +196,12 @@ impl Merge {
             return listed;
         }
 
-        let message = "has the file's users in a condition, as from an earlier import, where 'segment remove' does not reach them; \
-                       --convert moves them to its list";
-        self.note_segment(id, message.to_owned());
+        let message = "has the file's users in a condition, as from an earlier import, so removing them from its list has no effect";
+        self.warnings.push(ImportWarning {
+            path: format!("segments.{id}"),
+            message: message.to_owned(),
+            hint: "--convert moves them to its list".to_owned(),
+        });
         inline
     }
 
@@ -308,10 +315,11 @@ impl Merge {
             } else {
                 ", and the file's flags use that"
             };
-            self.warn(
+            self.warnings.push(ImportWarning {
                 path,
-                &format!("stays as it is for {users}{sharing}; --segment-prefix keeps both"),
-            );
+                message: format!("stays as it is for {users}{sharing}"),
+                hint: format!("--segment-prefix keeps both; {}", super::OVERWRITE_HINT),
+            });
             return false;
         }
 

@@ -150,7 +150,7 @@ pub(super) async fn record_exposures(
             ]
             .contains(&warning.id.as_str())
         })
-        .map(|warning| warning.text)
+        .map(|warning| featureops_text::internal::hints::note(&warning.id, &warning.text))
         .collect())
 }
 

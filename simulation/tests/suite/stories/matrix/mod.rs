@@ -9,6 +9,7 @@ mod completeness;
 mod crowd;
 pub mod doors;
 mod operations;
+mod options;
 mod planted;
 mod report;
 mod sentences;

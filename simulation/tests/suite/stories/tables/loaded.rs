@@ -54,10 +54,9 @@ fn a_changing_split_is_blocked_until_it_is_called_a_ramp() {
             user / 10 % 4 < if *user < 1_200 { 3 } else { 1 }
         });
         let is_treated = |user| user % if user < 1_200 { 10 } else { 2 } == 0;
-        assert_says(
-            &load_exposures(story, is_treated, "--share on=30"),
-            "ramped until 2025-12-07",
-        );
+        let loaded = load_exposures(story, is_treated, "--share on=30");
+        assert_says(&loaded, "ramped until 2025-12-07");
+        assert_says(&loaded, "--ramped-until");
         assert_says(
             &story.operator().run("experiment status test"),
             "--ramped-until",
