@@ -26,7 +26,8 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
             Some(old) => new_reason(old, new, named(new)),
             None => first_reason(new),
         }?;
-        Some(finding(new, Kind::Worse(new.clone(), reason.clone())))
+        // A write that ends a hold gives the campaign its first chance to propose a round.
+        (*reason != Reason::OutOfVariants).then(|| finding(new, Kind::Worse(new.clone(), reason.clone())))
     });
 
     let losing_history = after.standings.iter().flat_map(|(id, new)| {

@@ -148,6 +148,8 @@ pub enum Reason {
     AutonomyLimited,
     /// The environment allows a campaign too little traffic on new variants.
     NoBudget,
+    /// The campaign is between rounds, and has had the time to propose another.
+    OutOfVariants,
     /// The schedule's time has come, and a guardrail's pause holds it.
     HeldByGuardrail,
     /// The schedule's time has come, and a freeze holds it.
@@ -211,6 +213,7 @@ impl Reason {
             Self::Interrupted { .. } => ("interrupted", Waits),
             Self::AutonomyLimited => ("autonomy_limited", Waits),
             Self::NoBudget => ("no_budget", Waits),
+            Self::OutOfVariants => ("out_of_variants", Waits),
             Self::HeldByGuardrail => ("held_by_guardrail", Waits),
             Self::Overdue { .. } => ("overdue", Waits),
             Self::Restored { .. } => ("restored", Waits),
@@ -356,12 +359,16 @@ impl State {
             .filter(|record| CampaignHead::decode(record.value.as_slice()).is_ok_and(is_wanted))
             .filter_map(|record| self.stored::<Campaign>(environment, &record.id))
             .map(|stored| {
+                let mut reasons = self.campaign_reasons(environment, &stored.value);
+                if reasons.is_empty() && self.is_idle(environment, &stored.value, stored.update_ms) {
+                    reasons.push(Reason::OutOfVariants);
+                }
                 Standing::new(
                     Subject::Campaign,
                     names::resource(environment, Campaign::COLLECTION, &stored.id),
                     &stored.value.flag,
                     stored.create_ms,
-                    self.campaign_reasons(environment, &stored.value),
+                    reasons,
                 )
             })
             .collect()

@@ -23,6 +23,8 @@ use crate::state::key;
 
 /// A campaign starts no round with less traffic on new variants than this, in basis points.
 const LEAST_CAMPAIGN_BUDGET: u32 = 100;
+/// A campaign has a tenth of a round's minimum duration to propose the next one, and at most this long.
+const PROPOSAL_MS_MAX: i64 = HOUR_MS / 6;
 
 pub(super) fn experiment_name(record: &ExperimentRecord) -> String {
     Name::format(
@@ -327,5 +329,17 @@ impl State {
             });
         }
         reasons
+    }
+
+    /// Whether nothing holds a campaign between rounds, and yet it has proposed none since its last change.
+    pub(super) fn is_idle(&self, environment: &str, campaign: &Campaign, update_ms: i64) -> bool {
+        let duration_ms = campaign.min_duration_seconds.saturating_mul(1_000);
+        let proposal_ms = (duration_ms / 10).min(PROPOSAL_MS_MAX);
+
+        !campaign.rounds.is_empty()
+            && open_round(campaign).is_none()
+            && campaign.proposal.is_none()
+            && self.campaign_hold(environment, campaign).is_none()
+            && self.log_time_ms() - update_ms >= proposal_ms
     }
 }

@@ -192,6 +192,7 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
         Reason::AutonomyLimited => {
             "the environment limits autonomy to less than the level Bounded".to_owned()
         }
+        Reason::OutOfVariants => "it has no variant left to test".to_owned(),
         Reason::NoBudget => {
             "the environment allows less than 1% of traffic on new variants".to_owned()
         }
@@ -351,6 +352,10 @@ pub fn hint(standing: &Standing, reason: &Reason) -> String {
         Reason::AutonomyLimited => format!(
             "Raise the limit with {}, or end it with {end}.",
             run("autonomy limit --growth A4".to_owned())
+        ),
+        Reason::OutOfVariants => format!(
+            "Add variants with {}, or end it with {end}.",
+            run(format!("campaign resume {id} --idea NAME=VALUE"))
         ),
         Reason::NoBudget => format!(
             "Raise the limit with {}, or end it with {end}.",

@@ -130,6 +130,9 @@ fn leading_reason<'a>(state: &State, standing: &'a Standing) -> Option<&'a Reaso
         Reason::Proposal { .. } => state
             .flag_decisions(environment(standing), standing.flag())
             .any(|decision| attention::awaits_approval(state, decision)),
+        // An idle campaign may also be resting, or be about to test an earlier variant again.
+        Reason::OutOfVariants => crate::campaigns::describe(state, environment(standing), key_of(&standing.name))
+            .is_some_and(|campaign| campaign.needs_variants),
         _ => !reason.is_about_history(),
     };
 
@@ -209,6 +212,10 @@ fn add_evidence(
         (Subject::Campaign, Reason::Interrupted { cause }) => {
             concern.summary = format!("The campaign on {flag} cannot go on");
             concern.detail = featureops_text::stored::display(cause);
+        }
+        (Subject::Campaign, Reason::OutOfVariants) => {
+            concern.summary = format!("The campaign on {flag} has run out of variants");
+            "It keeps serving its best one. Add variants of your own, or end it.".clone_into(&mut concern.detail);
         }
         (Subject::Request, _) => {
             let request = state
