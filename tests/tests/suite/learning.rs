@@ -21,7 +21,7 @@ fn usage_stale_impact_and_model_commands() {
         says(0, "0 safe to remove", "stale report");
         says(3, "no weekly report yet", "stale report --weekly");
         says(0, "at least 40", "model train impact");
-        says(0, "built-in priors", "model show stale");
+        says(0, "a general estimate", "model show stale");
         says(
             0,
             "cart",

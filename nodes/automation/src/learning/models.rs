@@ -71,9 +71,11 @@ pub fn serving(state: &State, kind: Kind) -> Serving {
     }
 
     if serving.model.is_prior() {
-        serving.notes.push(
-            "Probabilities come from built-in priors, not from this cluster's history.".to_owned(),
-        );
+        let note = match kind {
+            Kind::Stale => "The chance that removal is safe is a general estimate. It is not yet based on the flags that your team has removed or kept.",
+            Kind::Impact => "Probabilities come from built-in priors, not from this cluster's history.",
+        };
+        serving.notes.push(note.to_owned());
     }
 
     serving
