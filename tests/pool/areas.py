@@ -42,7 +42,7 @@ CONSOLE_TESTS = [
     "campaigns",
     "people",
 ]
-CONSOLE_TESTS += ["flag-page", "first-day", "connect", "environments", "newcomer"]
+CONSOLE_TESTS += ["flag-page", "first-day", "connect", "environments", "newcomer", "wording"]
 GUARDRAIL_SCENARIOS = ["releases", "missing_data", "fast_ramp", "suggestions", "browsers", "browsers_in_experiments"]
 
 AREAS = {

@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use featureops_proto::v1;
 use featureops_text::format::key_of;
+use featureops_text::internal::effects::{SegmentNames, conditions_text, named_segment_text};
 pub use featureops_text::internal::variant::{is_generated, of_value};
 
 use crate::Result;
@@ -82,12 +83,14 @@ impl Names {
             .unwrap_or_default()
     }
 
-    /// A sentence of the form `'variant' changes metric by …`, with names in place of both keys.
-    pub fn in_effect(&self, sentence: &str, variant: &str, metric: &str) -> String {
-        let changes = |metric: &str| format!("changes {metric} by");
-        sentence
-            .replace(&changes(metric), &changes(&self.metric(metric)))
-            .replace(&format!("'{variant}'"), &self.quoted_variant(variant))
+    /// How a variant's effect in a segment differs from its effect on the other users.
+    pub fn segment_text(&self, search: &v1::SegmentSearch, finding: &v1::SegmentFinding) -> String {
+        let names = SegmentNames {
+            conditions: &conditions_text(finding),
+            variant: &self.quoted_variant(&finding.variant),
+            metric: &self.metric(&search.metric),
+        };
+        named_segment_text(search, finding, &names)
     }
 
     /// A variant inside a sentence, where a name such as `on` would read as a word.

@@ -13,8 +13,15 @@ fn diff<'a>(before: &'a [&'a str], after: &'a [&'a str]) -> TextDiff<'a, 'a, str
 /// Lines that start with `-`, `+` or a space. `context` limits the unchanged lines around each change.
 #[must_use]
 pub fn lines(before: &str, after: &str, context: Option<usize>) -> String {
-    let [before, after] =
-        [before, after].map(|text| text.split_inclusive('\n').collect::<Vec<_>>());
+    lines_shown_as([before, after], [before, after], context)
+}
+
+/// As [`lines`], but each line is printed as the line with the same number in `shown`.
+/// So a label may hold a position, and a new line does not mark all those below it.
+#[must_use]
+pub fn lines_shown_as(compared: [&str; 2], shown: [&str; 2], context: Option<usize>) -> String {
+    let [[before, after], [shown_before, shown_after]] = [compared, shown]
+        .map(|texts| texts.map(|text| text.split_inclusive('\n').collect::<Vec<_>>()));
     let diff = diff(&before, &after);
     let operations = context.map_or_else(
         || diff.ops().to_vec(),
@@ -24,7 +31,15 @@ pub fn lines(before: &str, after: &str, context: Option<usize>) -> String {
         .iter()
         .flat_map(|operation| diff.iter_changes(operation));
     changes
-        .map(|change| format!("{} {}", change.tag(), change.value()))
+        .map(|change| {
+            let new = change.new_index().and_then(|index| shown_after.get(index));
+            let line = new.or_else(|| shown_before.get(change.old_index()?));
+            format!(
+                "{} {}",
+                change.tag(),
+                line.copied().unwrap_or_else(|| change.value())
+            )
+        })
         .collect::<Vec<_>>()
         .concat()
 }

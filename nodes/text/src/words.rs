@@ -36,14 +36,19 @@ pub fn time(moment: Option<&Timestamp>) -> String {
 /// As `10% on, 90% off`.
 #[must_use]
 pub fn shares(shares: &Shares) -> String {
+    named_shares(shares, &str::to_owned)
+}
+
+/// As [`shares`], with a name in place of each variant's key.
+pub(crate) fn named_shares(shares: &Shares, name: &dyn Fn(&str) -> String) -> String {
     let part = |(variant, share): (&String, &f64)| {
         format!(
             "{} {}",
             percent(*share),
             if variant.is_empty() {
-                CODE_DEFAULT
+                CODE_DEFAULT.to_owned()
             } else {
-                variant
+                name(variant)
             }
         )
     };
@@ -262,21 +267,100 @@ pub fn rule(rule: &Rule) -> String {
     }
 }
 
+/// The part of a definition that a line belongs to.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Part {
+    /// Its label says which.
+    Setting,
+    Metadata,
+    Variant,
+    Clients,
+    State,
+    Override,
+    Prerequisite,
+    /// With the rule's index.
+    Rule(usize),
+    Default,
+}
+
+/// One line of a definition.
+#[doc(hidden)]
+#[derive(Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Line {
+    pub part: Part,
+    pub label: String,
+    pub value: String,
+}
+
+#[doc(hidden)]
 #[derive(Default)]
-struct Lines(String);
+#[non_exhaustive]
+pub struct Lines(pub Vec<Line>);
 
 impl Lines {
     fn add(&mut self, label: &str, value: &str) {
+        self.add_to(Part::Setting, label, value);
+    }
+
+    fn add_to(&mut self, part: Part, label: &str, value: &str) {
         if !value.is_empty() {
-            // A line break in a description could otherwise pass for a line of a diff.
-            self.0 += &(format!("{label}: {value}").replace(char::is_control, " ") + "\n");
+            self.0.push(Line {
+                part,
+                label: label.to_owned(),
+                value: value.to_owned(),
+            });
         }
     }
+
+    /// `label_of` may give a part's lines another label.
+    #[must_use]
+    pub fn text(&self, label_of: impl Fn(Part) -> Option<String>) -> String {
+        let mut text = String::new();
+        for Line { part, label, value } in &self.0 {
+            let label = label_of(*part).unwrap_or_else(|| label.clone());
+            // A line break in a description could otherwise pass for a line of a diff.
+            text += &format!("{label}: {value}").replace(char::is_control, " ");
+            text.push('\n');
+        }
+        text
+    }
+}
+
+/// Whether the rule has only the name that it got by itself, such as `rule-2`.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unnamed(rule: &Rule) -> bool {
+    let stem = rule
+        .id
+        .trim_end_matches(|letter: char| letter == '-' || letter.is_ascii_digit());
+    rule.name.is_empty() && matches!(stem, "rule" | "rollout")
 }
 
 /// A flag's definition, one line per setting and rule.
 #[must_use]
 pub fn flag(flag: &Flag) -> String {
+    flag_lines(flag).text(|_| None)
+}
+
+/// As [`flag`], but a rule that nobody has named goes by its position.
+#[doc(hidden)]
+#[must_use]
+pub fn numbered_flag(flag: &Flag) -> String {
+    flag_lines(flag).text(|part| match part {
+        Part::Rule(index) if is_unnamed(flag.rules.get(index)?) => {
+            Some(format!("Rule {}", index + 1))
+        }
+        _ => None,
+    })
+}
+
+/// The lines of [`flag`].
+#[doc(hidden)]
+#[must_use]
+pub fn flag_lines(flag: &Flag) -> Lines {
     let mut lines = Lines::default();
     lines.add("Display name", &flag.display_name);
     lines.add("Description", &flag.description);
@@ -292,7 +376,11 @@ pub fn flag(flag: &Flag) -> String {
     );
 
     for (name, value) in flag.metadata.iter().flat_map(|metadata| &metadata.fields) {
-        lines.add(&format!("Metadata {name}"), &value_text(value));
+        lines.add_to(
+            Part::Metadata,
+            &format!("Metadata {name}"),
+            &value_text(value),
+        );
     }
     if flag.stale_after_seconds > 0 {
         lines.add(
@@ -302,7 +390,11 @@ pub fn flag(flag: &Flag) -> String {
     }
 
     for (name, value) in &flag.variants {
-        lines.add(&format!("Variant {name}"), &value_text(value));
+        lines.add_to(
+            Part::Variant,
+            &format!("Variant {name}"),
+            &value_text(value),
+        );
     }
     lines.add(
         "Whole numbers",
@@ -313,7 +405,8 @@ pub fn flag(flag: &Flag) -> String {
         },
     );
 
-    lines.add(
+    lines.add_to(
+        Part::Clients,
         "Browsers and apps",
         if flag.for_clients { "may see it" } else { "" },
     );
@@ -327,7 +420,8 @@ pub fn flag(flag: &Flag) -> String {
         "off, serving the fallback value"
     };
 
-    lines.add(
+    lines.add_to(
+        Part::State,
         "State",
         if flag.disabled {
             off
@@ -337,25 +431,31 @@ pub fn flag(flag: &Flag) -> String {
     );
 
     for (user, variant) in &flag.forced {
-        lines.add(&format!("Override for {user}"), variant);
+        lines.add_to(Part::Override, &format!("Override for {user}"), variant);
     }
     for prerequisite in &flag.prerequisites {
-        lines.add(
+        lines.add_to(
+            Part::Prerequisite,
             &format!("Requires {} to serve", prerequisite.flag),
             &prerequisite.variants.join(" or "),
         );
     }
 
-    for flag_rule in &flag.rules {
-        lines.add(&format!("Rule {}", rule_name(flag_rule)), &rule(flag_rule));
+    for (index, flag_rule) in flag.rules.iter().enumerate() {
+        lines.add_to(
+            Part::Rule(index),
+            &format!("Rule {}", rule_name(flag_rule)),
+            &rule(flag_rule),
+        );
     }
     lines.add("JsonLogic targeting", &flag.targeting);
-    lines.add(
+    lines.add_to(
+        Part::Default,
         "Everyone else",
         flag.default_variant.as_deref().unwrap_or(CODE_DEFAULT),
     );
 
-    lines.0
+    lines
 }
 
 /// A segment's definition, one line per setting.
@@ -370,7 +470,7 @@ pub fn segment(segment: &Segment) -> String {
         .iter()
         .for_each(|clause| lines.add("Includes users if", &conditions(&clause.conditions)));
     lines.add("List", &plural(segment.unit_count, "user"));
-    lines.0
+    lines.text(|_| None)
 }
 
 /// What an import said about a flag, as `Unleash, kill-switch, created 2022-03-01`.

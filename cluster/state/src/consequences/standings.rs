@@ -27,7 +27,8 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
             None => first_reason(new),
         }?;
         // A write that ends a hold gives the campaign its first chance to propose a round.
-        (*reason != Reason::OutOfVariants).then(|| finding(new, Kind::Worse(new.clone(), reason.clone())))
+        (*reason != Reason::OutOfVariants)
+            .then(|| finding(new, Kind::Worse(new.clone(), reason.clone())))
     });
 
     let losing_history = after.standings.iter().flat_map(|(id, new)| {

@@ -360,7 +360,8 @@ impl State {
             .filter_map(|record| self.stored::<Campaign>(environment, &record.id))
             .map(|stored| {
                 let mut reasons = self.campaign_reasons(environment, &stored.value);
-                if reasons.is_empty() && self.is_idle(environment, &stored.value, stored.update_ms) {
+                if reasons.is_empty() && self.is_idle(environment, &stored.value, stored.update_ms)
+                {
                     reasons.push(Reason::OutOfVariants);
                 }
                 Standing::new(

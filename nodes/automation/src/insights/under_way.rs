@@ -131,8 +131,10 @@ fn leading_reason<'a>(state: &State, standing: &'a Standing) -> Option<&'a Reaso
             .flag_decisions(environment(standing), standing.flag())
             .any(|decision| attention::awaits_approval(state, decision)),
         // An idle campaign may also be resting, or be about to test an earlier variant again.
-        Reason::OutOfVariants => crate::campaigns::describe(state, environment(standing), key_of(&standing.name))
-            .is_some_and(|campaign| campaign.needs_variants),
+        Reason::OutOfVariants => {
+            crate::campaigns::describe(state, environment(standing), key_of(&standing.name))
+                .is_some_and(|campaign| campaign.needs_variants)
+        }
         _ => !reason.is_about_history(),
     };
 
@@ -215,7 +217,8 @@ fn add_evidence(
         }
         (Subject::Campaign, Reason::OutOfVariants) => {
             concern.summary = format!("The campaign on {flag} has run out of variants");
-            "It keeps serving its best one. Add variants of your own, or end it.".clone_into(&mut concern.detail);
+            "It keeps serving its best one. Add variants of your own, or end it."
+                .clone_into(&mut concern.detail);
         }
         (Subject::Request, _) => {
             let request = state

@@ -72,8 +72,12 @@ pub fn serving(state: &State, kind: Kind) -> Serving {
 
     if serving.model.is_prior() {
         let note = match kind {
-            Kind::Stale => "The chance that removal is safe is a general estimate. It is not yet based on the flags that your team has removed or kept.",
-            Kind::Impact => "Probabilities come from built-in priors, not from this cluster's history.",
+            Kind::Stale => {
+                "The chance that removal is safe is a general estimate. It is not yet based on the flags that your team has removed or kept."
+            }
+            Kind::Impact => {
+                "Probabilities come from built-in priors, not from this cluster's history."
+            }
         };
         serving.notes.push(note.to_owned());
     }

@@ -11,7 +11,7 @@ use featureops_proto::v1::{self, OnHarm, Rollout};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{key_of, plural, word_of};
 use featureops_text::internal::cut::Cut;
-use featureops_text::internal::review::{rollout_outcome, stages};
+use featureops_text::internal::review::{ROLLED_BACK, rollout_outcome, stages};
 use featureops_text::span::{moment_text, span_text};
 use featureops_text::words;
 
@@ -331,7 +331,7 @@ pub fn on_harm(rollout: &Rollout) -> String {
 pub fn list(page: &mut Page, all: &[Rollout], with_ended: bool) {
     let columns = |rollout: &Rollout| {
         let share = words::basis_points(rollout.basis_points);
-        let outcome = rollout_outcome(rollout).map_or_else(|| state(rollout), str::to_owned);
+        let outcome = rollout_outcome(rollout, ROLLED_BACK).unwrap_or_else(|| state(rollout));
         [
             ("FLAG", Cell::new(key_of(&rollout.name))),
             ("VARIANT", Cell::new(&rollout.variant)),

@@ -1,6 +1,6 @@
 //! The rollouts of an environment, with their outcomes.
 
-use featureops_text::internal::review::{rollout_outcome, rollouts_cut_note};
+use featureops_text::internal::review::{ROLLED_BACK, rollout_outcome, rollouts_cut_note};
 
 use crate::pages::flags::kill_switch;
 use crate::pages::flags::rollout::state_badge;
@@ -10,10 +10,13 @@ const UNDER_WAY: i32 = 1;
 
 fn outcome(rollout: &v1::Rollout) -> Markup {
     let is_by_kill_switch = rollout.last_rollback.iter().any(kill_switch::is_used);
-    let label = match rollout_outcome(rollout) {
-        Some(outcome) if is_by_kill_switch => outcome.replace("rolled back", "kill switch used"),
-        Some(outcome) => outcome.to_owned(),
-        None => return state_badge(rollout),
+    let stop = if is_by_kill_switch {
+        "kill switch used"
+    } else {
+        ROLLED_BACK
+    };
+    let Some(label) = rollout_outcome(rollout, stop) else {
+        return state_badge(rollout);
     };
     ui::badge(Tone::Bad, &text::sentence(&label))
 }
@@ -72,4 +75,25 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .summary("Present and past rollouts, and how they ended.")
         .tabs(cx.filters(&[(0, "All"), (UNDER_WAY, "Not ended")]))
         .live())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outcome_names_what_stopped_the_rollout() {
+        for (decision, label) in [
+            ("", "Kill switch used, then cancelled"),
+            ("decisions/1", "Rolled back, then cancelled"),
+        ] {
+            let mut rollout = v1::Rollout {
+                state: v1::rollout::State::Cancelled.into(),
+                ..Default::default()
+            };
+            rollout.last_rollback.get_or_insert_default().decision = decision.to_owned();
+
+            assert_eq!(outcome(&rollout).0, ui::badge(Tone::Bad, label).0);
+        }
+    }
 }

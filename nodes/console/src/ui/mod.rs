@@ -240,7 +240,6 @@ pub fn fact(label: &str, value: impl Render) -> Markup {
 
 /// A sentence from the API, with its `quoted` parts set as code.
 pub fn prose(text: &str) -> Markup {
-    let text = text::naming_kill_switch(text);
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }

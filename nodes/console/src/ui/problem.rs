@@ -141,7 +141,7 @@ pub fn finished(sentence: &str) -> String {
         return String::new();
     }
 
-    let sentence = capitalized(&text::naming_kill_switch(sentence));
+    let sentence = capitalized(sentence);
     if sentence.ends_with(['.', '?']) {
         sentence
     } else {
@@ -172,7 +172,7 @@ mod tests {
                 "Enter a value.",
             ),
             (
-                "name: the flag is tripped; resume it first",
+                "name: the flag is stopped by the kill switch or a rollback; resume it first",
                 "key",
                 "The flag is stopped by the kill switch or a rollback; resume it first.",
             ),

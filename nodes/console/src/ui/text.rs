@@ -212,17 +212,6 @@ pub fn rounded(text: &str) -> String {
     text.split(' ').map(shorten).collect::<Vec<_>>().join(" ")
 }
 
-/// The API's refusals call a flag tripped, whether the kill switch or a rollback has stopped it.
-/// Only phrases about a flag change, because a sentence may quote a person's reason.
-pub fn naming_kill_switch(sentence: &str) -> String {
-    let mut sentence = sentence.replace(" tripped flag", " stopped flag");
-    for start in ["Flag is", "flag is", "flag is not", "flag was"] {
-        let plain = format!("{start} stopped by the kill switch or a rollback");
-        sentence = sentence.replace(&format!("{start} tripped"), &plain);
-    }
-    sentence
-}
-
 /// A token's name, with the `@` of an address restored.
 pub fn person(id: &str) -> String {
     let address = id.strip_prefix("sso:").unwrap_or(id);
@@ -270,14 +259,6 @@ mod tests {
         assert_eq!(
             [2_057.0, 801.0, 7.0, 0.0].map(about),
             ["2,100", "800", "7", "0"]
-        );
-    }
-
-    #[test]
-    fn a_reason_keeps_its_own_words() {
-        assert_eq!(
-            super::naming_kill_switch("The flag is tripped (the breaker is tripped)"),
-            "The flag is stopped by the kill switch or a rollback (the breaker is tripped)"
         );
     }
 

@@ -16,7 +16,7 @@ use featureops_state::guards::past_rollouts::was_rolled_back;
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::cut::{Cut, more_text};
-use featureops_text::internal::review::{rollout_outcome, rollouts_cut_note};
+use featureops_text::internal::review::{ROLLED_BACK, rollout_outcome, rollouts_cut_note};
 use featureops_text::span::moment_text;
 use featureops_text::words;
 use prost_types::Timestamp;
@@ -660,7 +660,7 @@ fn past_rollouts(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
         let time = time_of(rollout).filter(|time| in_period(&step.intent, Some(*time)))?;
         let release = reason_text(&rollout.release);
         let state = reports::word(rollout.state().as_str_name());
-        let outcome = rollout_outcome(rollout).unwrap_or(&state);
+        let outcome = rollout_outcome(rollout, ROLLED_BACK).unwrap_or(state);
         let rollback = rollout.last_rollback.as_ref();
         let reason = rollback.map(|rollback| format!(": {}", rollback.reason));
         reports::sees(caller, step, flag).then(|| {

@@ -112,11 +112,7 @@ pub fn of(
                 .unwrap_or_else(|| absent.clone())
         });
 
-        add_diff(
-            &mut review,
-            &format!("Flag {key}"),
-            [&old, &new].map(|flag| (!flag.archived).then(|| words::flag(flag))),
-        );
+        add_flag_diff(&mut review, key, [&old, &new]);
 
         let starts = |command: &Command| matches!(command, Command::StartRollout(start) if start.flag.iter().any(|rollout_flag| rollout_flag.name == new.name));
         let end = after
@@ -146,7 +142,7 @@ pub fn of(
         }
 
         review.warnings.extend(late_exclusions(&old, &new));
-        let warnings = side_effects(&old, &new, &mut review.hints);
+        let warnings = side_effects(&old, &new, change, &mut review.hints);
         review.warnings.extend(warnings);
         let lost = lost_audiences(environment, before, &old, &new);
         add_hinted(&mut review, lost);
@@ -476,15 +472,29 @@ fn lost_audiences(
 }
 
 /// What an edit does that its audiences do not show.
-fn side_effects(old: &Flag, new: &Flag, hints: &mut Vec<String>) -> Vec<String> {
+fn side_effects(
+    old: &Flag,
+    new: &Flag,
+    change: &ChangeRequest,
+    hints: &mut Vec<String>,
+) -> Vec<String> {
     let key = key_of(&new.name);
+    let is_copy = change
+        .operations
+        .iter()
+        .any(|step| matches!(step.request, Some(Operation::PromoteFlags(_))));
+    // A release may give a dropped rule's id to another audience. A copy updates the rule with that id or audience.
+    let succeeds = |rule: &Rule, new_rule: &Rule| {
+        let has_id = new_rule.id == rule.id;
+        let has_audience = new_rule.conditions == rule.conditions;
+        if is_copy {
+            has_id || has_audience
+        } else {
+            has_id && has_audience
+        }
+    };
     let is_dropped = |rule: &&Rule| {
-        old.disabled
-            && !new.disabled
-            && new
-                .rules
-                .iter()
-                .all(|new_rule| new_rule.id != rule.id || new_rule.conditions != rule.conditions)
+        old.disabled && !new.disabled && !new.rules.iter().any(|new_rule| succeeds(rule, new_rule))
     };
 
     let dropped: Vec<&Rule> = old.rules.iter().filter(is_dropped).collect();
@@ -646,6 +656,29 @@ fn add_diff(review: &mut ChangeReview, title: &str, [before, after]: [Option<Str
         &after.unwrap_or_default(),
         Some(CONTEXT_LINES),
     );
+    add_lines(review, title, &lines);
+}
+
+/// Rules are compared by their ids, and shown without those that were generated.
+fn add_flag_diff(review: &mut ChangeReview, key: &str, flags: [&Flag; 2]) {
+    let [[old, new], [shown_old, shown_new]] = [words::flag, words::numbered_flag].map(|text| {
+        flags.map(|flag| {
+            if flag.archived {
+                String::new()
+            } else {
+                text(flag)
+            }
+        })
+    });
+    let lines = featureops_diff::lines_shown_as(
+        [&old, &new],
+        [&shown_old, &shown_new],
+        Some(CONTEXT_LINES),
+    );
+    add_lines(review, &format!("Flag {key}"), &lines);
+}
+
+fn add_lines(review: &mut ChangeReview, title: &str, lines: &str) {
     if !lines.is_empty() {
         review.diff += &format!(" {title}\n{}\n", lines.trim_end_matches('\n'));
     }

@@ -97,6 +97,34 @@ pub fn segments_warning(
 /// How a variant's effect in a segment differs from its effect on the other users. `conditions` names the segment.
 #[must_use]
 pub fn segment_text(search: &SegmentSearch, finding: &SegmentFinding, conditions: &str) -> String {
+    let names = SegmentNames {
+        conditions,
+        variant: &format!("'{}'", finding.variant),
+        metric: &search.metric,
+    };
+    named_segment_text(search, finding, &names)
+}
+
+/// What a sentence about a segment calls its parts.
+pub struct SegmentNames<'a> {
+    pub conditions: &'a str,
+    /// With its quotation marks.
+    pub variant: &'a str,
+    pub metric: &'a str,
+}
+
+/// As [`segment_text`], with the reader's names.
+#[must_use]
+pub fn named_segment_text(
+    search: &SegmentSearch,
+    finding: &SegmentFinding,
+    names: &SegmentNames<'_>,
+) -> String {
+    let SegmentNames {
+        conditions,
+        variant,
+        metric,
+    } = names;
     let change = |difference: f64| match search.control_mean {
         _ if search.is_rate => format!("{:+.1} percentage points", 100.0 * difference),
         Some(mean) if mean > 0.0 => format!(
@@ -108,11 +136,9 @@ pub fn segment_text(search: &SegmentSearch, finding: &SegmentFinding, conditions
     };
 
     format!(
-        "Where {conditions} ({:.0}% of users), '{}' changes {} by {}, against {} among the others. The search \
+        "Where {conditions} ({:.0}% of users), {variant} changes {metric} by {}, against {} among the others. The search \
          picked this group, so the gap is probably smaller.",
         100.0 * finding.share,
-        finding.variant,
-        search.metric,
         change(finding.effect),
         change(finding.others_effect)
     )

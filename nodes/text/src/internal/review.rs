@@ -30,19 +30,22 @@ pub fn status(status: &FlagStatus) -> String {
     text.to_owned()
 }
 
+pub const ROLLED_BACK: &str = "rolled back";
+
 /// What became of a rollout that was rolled back and then went on or ended. `None` if its state says everything.
+/// `stop` names what stopped it, such as [`ROLLED_BACK`].
 #[must_use]
-pub fn rollout_outcome(rollout: &featureops_proto::v1::Rollout) -> Option<&'static str> {
+pub fn rollout_outcome(rollout: &featureops_proto::v1::Rollout, stop: &str) -> Option<String> {
     use featureops_proto::v1::rollout::State as Phase;
 
     let rollback = rollout.last_rollback.as_ref()?;
     let time_ms = |time: Option<_>| time.as_ref().map(featureops_proto::unix_ms);
     match rollout.state() {
         Phase::Completed if time_ms(rollback.time) > time_ms(rollout.end_time) => {
-            Some("completed, then rolled back")
+            Some(format!("completed, then {stop}"))
         }
-        Phase::Completed => Some("rolled back, then completed"),
-        Phase::Cancelled => Some("rolled back, then cancelled"),
+        Phase::Completed => Some(format!("{stop}, then completed")),
+        Phase::Cancelled => Some(format!("{stop}, then cancelled")),
         _ => None,
     }
 }

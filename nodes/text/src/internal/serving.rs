@@ -12,18 +12,32 @@ const MAX_AUDIENCES: usize = 20;
 /// Shares by variant, with the values of a number flag.
 #[must_use]
 pub fn shares(flag: &Flag, shares: &Shares) -> String {
-    let named = |(variant, share): (&String, &f64)| match flag.variants.get(variant) {
+    named_shares(flag, shares, &str::to_owned)
+}
+
+/// What a reader calls a variant, by its key.
+pub type Name<'a> = &'a dyn Fn(&str) -> String;
+
+/// As [`shares`], with the reader's names of variants.
+#[must_use]
+pub fn named_shares(flag: &Flag, shares: &Shares, name: Name<'_>) -> String {
+    words::named_shares(shares, &|variant| match flag.variants.get(variant) {
         Some(value) if flag.r#type() == ValueType::Number => {
-            (format!("{variant} ({})", value_text(value)), *share)
+            format!("{} ({})", name(variant), value_text(value))
         }
-        _ => (variant.clone(), *share),
-    };
-    words::shares(&shares.iter().map(named).collect())
+        _ => name(variant),
+    })
 }
 
 /// Who gets what at this time, and then what qualifies that. It has no final full stop.
 #[must_use]
 pub fn line(flag: &Flag, now_ms: i64) -> String {
+    named_line(flag, now_ms, &str::to_owned)
+}
+
+/// As [`line()`], with the reader's names of variants.
+#[must_use]
+pub fn named_line(flag: &Flag, now_ms: i64, name: Name<'_>) -> String {
     let serving = Serving::of(flag, now_ms);
     let mut audiences = serving.audiences();
     let (_, rest) = audiences.pop().unwrap_or_default();
@@ -31,7 +45,7 @@ pub fn line(flag: &Flag, now_ms: i64) -> String {
         format!(
             "{}: {}; ",
             words::conditions(conditions),
-            shares(flag, served)
+            named_shares(flag, served, name)
         )
     };
 
@@ -47,9 +61,9 @@ pub fn line(flag: &Flag, now_ms: i64) -> String {
     if !audiences.is_empty() {
         line += "everyone else: ";
     }
-    line += &shares(flag, &rest);
+    line += &named_shares(flag, &rest, name);
     for qualifier in &serving.qualifiers {
-        line += &format!(". {}", sentence(qualifier));
+        line += &format!(". {}", capitalized(named_clause(qualifier, name)));
     }
     line.replace(char::is_control, " ")
 }
@@ -57,7 +71,10 @@ pub fn line(flag: &Flag, now_ms: i64) -> String {
 /// As [`clause`], with a capital letter.
 #[must_use]
 pub fn sentence(qualifier: &Qualifier) -> String {
-    let mut text = clause(qualifier);
+    capitalized(clause(qualifier))
+}
+
+fn capitalized(mut text: String) -> String {
     if let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();
     }
@@ -67,11 +84,15 @@ pub fn sentence(qualifier: &Qualifier) -> String {
 /// What a qualifier means for the shares.
 #[must_use]
 pub fn clause(qualifier: &Qualifier) -> String {
+    named_clause(qualifier, &str::to_owned)
+}
+
+fn named_clause(qualifier: &Qualifier, name: Name<'_>) -> String {
     let end = |ramp: &Ramp| {
         let share = share_text(ramp.end_basis_points.unwrap_or(10_000));
         format!(
             "{} to {share} by {}",
-            ramp.variant,
+            name(&ramp.variant),
             words::time(ramp.end_time.as_ref())
         )
     };
@@ -89,9 +110,9 @@ pub fn clause(qualifier: &Qualifier) -> String {
             holdout.holdout,
             share_text(holdout.basis_points)
         ),
-        Qualifier::Held(held) => held_clause(held),
+        Qualifier::Held(held) => named_held_clause(held, name),
         Qualifier::RemovedVariant(variant) => {
-            format!("a guardrail has removed {variant} from the experiment, and its users get control")
+            format!("a guardrail has removed {} from the experiment, and its users get control", name(variant))
         }
         Qualifier::UndoneRollout => "a guardrail has undone the rollout".to_owned(),
         Qualifier::ClosedEnrollment => {
@@ -113,11 +134,15 @@ pub fn clause(qualifier: &Qualifier) -> String {
 /// Which variant held-out users keep from before a ship.
 #[must_use]
 pub fn held_clause(held: &HeldVariant) -> String {
+    named_held_clause(held, &str::to_owned)
+}
+
+fn named_held_clause(held: &HeldVariant, name: Name<'_>) -> String {
     format!(
         "holdout {} ({} of users) keeps {} from before experiment {} shipped, until it ends",
         held.holdout,
         share_text(held.basis_points),
-        held.variant,
+        name(&held.variant),
         held.experiment
     )
 }

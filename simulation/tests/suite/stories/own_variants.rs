@@ -68,10 +68,15 @@ fn the_flags_variant_ships_under_its_name_and_the_campaign_takes_another_text() 
 
         let waiting = || {
             let items = person.call(v1::GetInboxRequest {}).unwrap().items;
-            items.into_iter().find(|item| item.reason == "out_of_variants")
+            items
+                .into_iter()
+                .find(|item| item.reason == "out_of_variants")
         };
         story.wait(PAUSE);
-        assert_eq!(waiting().unwrap().summary, "The campaign on offer has run out of variants");
+        assert_eq!(
+            waiting().unwrap().summary,
+            "The campaign on offer has run out of variants"
+        );
 
         assert_says(&status, "campaign resume offer --idea");
         person.run("campaign resume offer --idea 'wrap=Free gift wrap'");

@@ -150,7 +150,8 @@ fn unknown_gain(campaign: &v1::Campaign) -> &'static str {
 
 /// What the campaign is doing, with its times in the viewer's zone.
 fn activity(campaign: &v1::Campaign) -> Markup {
-    let sentence = text::sentence(&campaign.status);
+    // A paused campaign's status is stored text.
+    let sentence = text::sentence(&featureops_text::stored::display(&campaign.status));
     let (start, last) = sentence.rsplit_once(' ').unwrap_or_default();
     match last.parse() {
         Ok(time) => html! { (start) " " (text::moment(Some(time))) },

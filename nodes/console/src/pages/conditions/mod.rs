@@ -44,7 +44,8 @@ const SEGMENT_OPERATORS: [(Operator, &str); 2] = [
     (Operator::NotInSegment, "is not in segment"),
 ];
 /// Only for conditions on users.
-const RULE_TEXT: (Operator, &str) = (Operator::Matches, "follows the rule text");
+const RULE_TEXT_OPERATOR: Operator = Operator::Matches;
+const RULE_TEXT_LABEL: &str = "follows the rule text";
 
 /// What conditions can be about.
 #[derive(Default)]
@@ -298,7 +299,10 @@ fn attribute_row(
 ) -> Markup {
     let name = |field: &str| format!("{prefix}.{field}");
     let error = cx.error_of(&name(&format!("values.{index}")));
-    let rule_text = known.segments.is_some().then_some(RULE_TEXT);
+    let rule_text = known
+        .segments
+        .is_some()
+        .then_some((RULE_TEXT_OPERATOR, RULE_TEXT_LABEL));
     let operators = OPERATORS.into_iter().chain(rule_text);
 
     html! {
@@ -375,7 +379,7 @@ fn short_row(prefix: &str, index: usize, condition: &ConditionForm) -> Markup {
     let operators = OPERATORS
         .into_iter()
         .chain(SEGMENT_OPERATORS)
-        .chain([RULE_TEXT]);
+        .chain([(RULE_TEXT_OPERATOR, RULE_TEXT_LABEL)]);
 
     html! {
         div.condition.short {
@@ -412,6 +416,12 @@ fn chip(value: &Typed) -> Markup {
     }
 }
 
+fn suggestion(choice: &str) -> Markup {
+    html! {
+        button.suggestion type="button" data-suggest=(values::item_text(choice)) { "+ " (choice) }
+    }
+}
+
 fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Markup {
     if condition.operator == Operator::Matches {
         return ui::field_error(condition.parse().err().as_deref());
@@ -435,9 +445,7 @@ fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Marku
         @if typed.len() > CHIPS_MAX {
             span.muted { "and " (typed.len() - CHIPS_MAX) " more" }
         }
-        @for choice in unused.take(SUGGESTIONS_MAX) {
-            button.suggestion type="button" data-suggest=(values::item_text(choice)) { "+ " (choice) }
-        }
+        (ui::first(unused, SUGGESTIONS_MAX, suggestion))
         (ui::field_error(error))
         @if let Some(doubt) = known.doubt(condition, &typed) {
             small.doubt { (doubt) }

@@ -175,11 +175,12 @@ fn own_lines(flag: &v1::Flag, others: &[&v1::Flag]) -> Markup {
         }
     }
 
-    let lines = text.lines().zip(is_marked);
+    let shown = flags::definition::as_in_targeting(flag);
+    let lines = shown.lines().zip(is_marked);
     let marked: String = lines
         .flat_map(|(line, is_marked)| [if is_marked { "+ " } else { "  " }, line, "\n"])
         .collect();
-    ui::diff(&flags::definition::as_in_targeting(&marked, flag, flag))
+    ui::diff(&marked)
 }
 
 fn uses_segments(flag: &v1::Flag) -> bool {

@@ -2,6 +2,7 @@
 
 use featureops_analysis::{confirm, run};
 use v1::experiment::State;
+use v1::result_metric::Form;
 
 use super::create;
 use crate::pages::changes::submit::{self as change, Change};
@@ -9,13 +10,41 @@ use crate::pages::prelude::*;
 use crate::pages::segments;
 
 /// What a result found in a group of users, with the button that tests it again.
-pub fn finding(cx: &Context, experiment: &v1::Experiment, segment: &v1::NotableSegment) -> Markup {
-    let sentence = cx
-        .names
-        .in_effect(&segment.text, &segment.variant, &experiment.primary_metric);
+pub fn finding(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    result: &v1::ExperimentResult,
+    segment: &v1::NotableSegment,
+) -> Markup {
+    let primary = result.metrics.first();
+    let metric = primary.and_then(|primary| primary.metric.as_ref());
+    let form = metric.map(v1::ResultMetric::form);
+    let control = primary.and_then(|primary| primary.cells.first());
+    let search = v1::SegmentSearch {
+        metric: experiment.primary_metric.clone(),
+        is_rate: form == Some(Form::Proportion),
+        control_mean: control
+            .filter(|_| form == Some(Form::Mean))
+            .and_then(|cell| cell.mean),
+        ..Default::default()
+    };
+
+    let condition = |(attribute, value): (&String, &String)| v1::SegmentCondition {
+        attribute: attribute.clone(),
+        value: value.clone(),
+    };
+    let found = v1::SegmentFinding {
+        variant: segment.variant.clone(),
+        conditions: segment.attributes.iter().map(condition).collect(),
+        share: segment.share,
+        effect: segment.difference,
+        others_effect: segment.others_difference,
+        ..Default::default()
+    };
+
     html! {
         div.stack {
-            p { (ui::prose(&sentence)) }
+            p { (cx.names.segment_text(&search, &found)) " Confirm this with an experiment of its own." }
             (button(cx, experiment, segment))
         }
     }

@@ -38,6 +38,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let found = query::find(cx, scope, ROWS as u32).await?;
 
     let mut rows = Vec::new();
+    let rounds = super::rounds(cx).await?;
     for outcome in &found.experiments {
         let Some(entry) = &outcome.entry else {
             continue;
@@ -57,7 +58,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             ui::titled(
                 cx.link("experiments", &experiment.name),
                 html! {
-                    (ui::chip(key_of(&experiment.name))) " " (super::hypothesis(cx, &experiment.hypothesis))
+                    (ui::chip(key_of(&experiment.name))) " " (super::hypothesis(cx, experiment, &rounds))
                 }
             ),
             ui::titled(

@@ -37,6 +37,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
     let experiment = current.experiment.take().unwrap_or_default();
     cx.read_flag_names(vec![&experiment.flag]).await?;
+    let rounds = rounds(cx).await?;
     let has_started = experiment.start_time.is_some();
     let check = shipping::check(cx, cx.key()).await?;
     let is_breakdown = has_started && matches!(cx.segment(2), "explore" | "segments" | "uplift");
@@ -86,7 +87,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let summary = html! {
         (ui::chip(cx.key())) " "
         @if !experiment.hypothesis.is_empty() {
-            (hypothesis(cx, &experiment.hypothesis)) " · "
+            (hypothesis(cx, &experiment, &rounds)) " · "
         }
         @if experiment.external.is_some() {
             "Assigned by another system"
@@ -349,16 +350,26 @@ async fn final_analysis(
     Ok(summary.analysis.filter(|_| summary.archived))
 }
 
-/// A campaign stores its rounds' hypothesis with the key of its metric.
-fn hypothesis(cx: &Context, stored: &str) -> String {
-    use featureops_text::stored::{MetricWords, display_with};
-    let words = MetricWords {
-        name: &|key| cx.metric_name(key),
-        ..MetricWords::KEYS
-    };
-    if stored.starts_with("A new variant improves ") {
-        display_with(stored, words)
+/// The keys of the experiments that are rounds of campaigns.
+async fn rounds(cx: &Context) -> Result<Vec<String>> {
+    let listed = cx
+        .read_all_or_empty(v1::ListCampaignsRequest::default())
+        .await?;
+    let rounds = listed
+        .campaigns
+        .into_iter()
+        .flat_map(|campaign| campaign.rounds);
+    Ok(rounds.map(|round| round.experiment).collect())
+}
+
+/// A round's stored hypothesis has the key of its metric, so the page writes its own.
+fn hypothesis(cx: &Context, experiment: &v1::Experiment, rounds: &[String]) -> String {
+    if rounds.iter().any(|round| round == key_of(&experiment.name)) {
+        format!(
+            "A new variant improves {}.",
+            cx.metric_name(&experiment.primary_metric)
+        )
     } else {
-        stored.to_owned()
+        experiment.hypothesis.clone()
     }
 }

@@ -59,7 +59,7 @@ pub async fn show(
                     p.muted { "So far, the data show no group of users that responds differently." }
                 } @else {
                     @for segment in &result.segments {
-                        (confirm::finding(cx, experiment, segment))
+                        (confirm::finding(cx, experiment, &result, segment))
                     }
                 }
                 p { a href=(breakdown) { "Break the result down by country, platform or another attribute" } }

@@ -1,6 +1,6 @@
 //! Segments in which an experiment's effect differs.
 
-use featureops_text::internal::effects::{conditions_text, segment_text, segments_warning};
+use featureops_text::internal::effects::segments_warning;
 use featureops_text::internal::sheet;
 
 use crate::pages::prelude::*;
@@ -22,12 +22,14 @@ pub fn show(
         row![segment, cx.variant_name(&finding.variant), text::percent(finding.share), difference(finding.effect), difference(finding.others_effect), p_value]
     });
 
-    let notable = analysis.result.iter().flat_map(|result| &result.segments);
-    let first = search.findings.first().map(|first| {
-        let sentence = segment_text(&search, first, &conditions_text(first));
-        cx.names
-            .in_effect(&sentence, &first.variant, &search.metric)
-    });
+    let result = analysis
+        .result
+        .as_ref()
+        .filter(|result| !result.segments.is_empty());
+    let first = search
+        .findings
+        .first()
+        .map(|first| cx.names.segment_text(&search, first));
     let empty = if !search.unavailable.is_empty() {
         text::sentence(&search.unavailable)
     } else if search.units == 0 {
@@ -39,9 +41,9 @@ pub fn show(
     card(
         "Where the effect differs",
         html! {
-            @if notable.clone().next().is_some() {
-                @for segment in notable {
-                    (super::confirm::finding(cx, experiment, segment))
+            @if let Some(result) = result {
+                @for segment in &result.segments {
+                    (super::confirm::finding(cx, experiment, result, segment))
                 }
             } @else if let Some(first) = first {
                 p { (first) }

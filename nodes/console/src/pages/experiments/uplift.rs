@@ -158,6 +158,34 @@ pub async fn target(cx: &Context) -> Result<Outcome> {
         .await
 }
 
+/// The average effect, and whom to serve the variant.
+fn summary(names: &names::Names, report: &v1::UpliftReport, format: Format<'_>) -> String {
+    let treatment = names.quoted_variant(&report.treatment);
+    let [lower, effect, upper] = bounds(report.average_effect).map(format);
+    let average = format!(
+        "On average, {treatment} changes {} by {effect} (95% interval {lower} to {upper}).",
+        names.metric(&report.outcome)
+    );
+
+    let fifths = || report.quintiles.iter();
+    let users: f64 = fifths().map(|fifth| f64::from(fifth.users)).sum();
+    let targeted: f64 = fifths()
+        .map(|fifth| f64::from(fifth.users) * fifth.targeted)
+        .sum();
+    match targeted / users {
+        share if share.is_nan() => average,
+        ..=0.0 => format!(
+            "{average} Keep {}: no group is shown to gain enough from {treatment}.",
+            names.quoted_variant(&report.control)
+        ),
+        1.0.. => format!("{average} Serve {treatment} to everyone."),
+        share => format!(
+            "{average} Serve {treatment} to the {:.0}% who are shown to gain from it.",
+            100.0 * share
+        ),
+    }
+}
+
 fn report(
     cx: &Context,
     experiment: &v1::Experiment,
@@ -180,7 +208,7 @@ fn report(
 
     html! {
         (ui::banner(Tone::Info, title, html! {
-            p { (cx.names.in_effect(&report.summary, &report.treatment, &report.outcome)) }
+            p { (summary(&cx.names, report, format)) }
             (ui::method_notes("About this model", &report.notes))
         }))
         (card(&format!("How {} changes {}", cx.names.quoted_variant(&report.treatment), cx.metric_name(&report.outcome)), html! {
@@ -247,4 +275,47 @@ fn bounds(effect: Option<v1::UpliftEstimate>) -> [f64; 3] {
     effect.map_or([f64::NAN; 3], |effect| {
         [effect.lower, effect.estimate, effect.upper]
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_comes_from_the_figures() {
+        for (shares, advice) in [
+            (
+                [0.0, 0.0],
+                "Keep “off”: no group is shown to gain enough from “on”.",
+            ),
+            (
+                [1.0, 0.5],
+                "Serve “on” to the 75% who are shown to gain from it.",
+            ),
+            ([1.0, 1.0], "Serve “on” to everyone."),
+        ] {
+            let fifth = |targeted| v1::UpliftSegment {
+                users: 10,
+                targeted,
+                ..Default::default()
+            };
+            let report = v1::UpliftReport {
+                outcome: "orders".to_owned(),
+                treatment: "on".to_owned(),
+                control: "off".to_owned(),
+                average_effect: Some(v1::UpliftEstimate {
+                    estimate: 2.0,
+                    lower: 1.0,
+                    upper: 3.0,
+                }),
+                quintiles: shares.map(fifth).into(),
+                ..Default::default()
+            };
+
+            assert_eq!(
+                summary(&names::Names::default(), &report, &text::number),
+                format!("On average, “on” changes orders by 2 (95% interval 1 to 3). {advice}")
+            );
+        }
+    }
 }

@@ -10,6 +10,9 @@ use crate::pages::changes::submit as change;
 use crate::pages::decisions;
 use crate::pages::prelude::*;
 
+/// The label of the reason, without which the kill switch is neither used nor undone.
+const REASON: &str = "Reason (required)";
+
 /// A rollback comes from a decision, and the kill switch does not.
 pub const fn is_used(trip: &v1::Trip) -> bool {
     trip.decision.is_empty()
@@ -124,7 +127,7 @@ fn undo_dialog(
                     }
                     (consequences::reversible_shown())
                 }
-                (cx.field("reason", "Reason").required().hint(hint))
+                (cx.field("reason", REASON).required().hint(hint))
             }))
         }
     }
@@ -171,7 +174,7 @@ pub async fn button(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
         @if has_campaign {
             p { "Its campaign pauses, until a person resumes it." }
         }
-        (cx.field("reason", "Reason").required())
+        (cx.field("reason", REASON).required())
     }))
 }
 

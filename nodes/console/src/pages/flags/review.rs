@@ -265,10 +265,11 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
 
 /// The changed lines with some context; empty if the definitions are equal.
 pub fn diff(before: Option<&v1::Flag>, after: &v1::Flag) -> String {
-    let lines = featureops_diff::lines(
-        &before.map(words::flag).unwrap_or_default(),
-        &words::flag(after),
+    let [[old, new], [shown_old, shown_new]] = [words::flag, super::definition::as_in_targeting]
+        .map(|text| [before.map(text).unwrap_or_default(), text(after)]);
+    featureops_diff::lines_shown_as(
+        [&old, &new],
+        [&shown_old, &shown_new],
         Some(DIFF_CONTEXT_LINES),
-    );
-    super::definition::as_in_targeting(&lines, before.unwrap_or(after), after)
+    )
 }

@@ -212,6 +212,7 @@ pub async fn other_environments(cx: &Context) -> Markup {
         @if let Some(plans) = plans(cx).await {
             p { "The edited labels also change in the environments that stay ticked:" }
             (plans.list(cx))
+            p.muted { "If you set a time to take it back, the change applies only in " (cx.environment) "." }
         }
     }
 }

@@ -73,17 +73,13 @@ fn entry(cx: &Context, flag: &v1::Flag) -> Markup {
 /// Who gets what, with the texts of generated variants in place of their keys.
 fn audiences(cx: &Context, flag: &v1::Flag) -> String {
     let served = Serving::of(flag, cx.now_ms);
-    let line = match (served.qualifiers.as_slice(), served.audiences().as_slice()) {
+    let name = |variant: &str| names::of_variant(flag, variant);
+    match (served.qualifiers.as_slice(), served.audiences().as_slice()) {
         ([Qualifier::Overrides(users)], [(_, rest)]) => format!(
             "{}; everyone else: {}",
             text::plural(*users as u64, "named user"),
-            serving::shares(flag, rest)
+            serving::named_shares(flag, rest, &name)
         ),
-        _ => serving::line(flag, cx.now_ms),
-    };
-
-    let generated = flag.variants.keys().filter(|key| names::is_generated(key));
-    generated.fold(line, |line, key| {
-        line.replace(key, &names::of_variant(flag, key))
-    })
+        _ => serving::named_line(flag, cx.now_ms, &name),
+    }
 }

@@ -40,8 +40,10 @@ const WHOLE_FLAG: &[&str] = &[
 
 const REVERT: &str = "flag revert cart --to {version}";
 const SETTINGS: &str = "flags/cart/settings";
-/// The form has listed staging before, and the person has not left it ticked.
-const ONLY_HERE: (&str, &str) = ("shown", "staging/");
+/// The form's field for the environments that its review has listed.
+const LISTED: &str = "shown";
+/// Staging was listed, and the person has not left it ticked.
+const UNTICKED_STAGING: &str = "staging/";
 const REVIEW_AND_SAVE: &[&str] = &["review", "save"];
 
 fn is_on(view: &View) -> bool {
@@ -259,7 +261,7 @@ pub static ALL: &[Operation] = &[
     operation("owner", "flag set cart --update --owner web")
         .home("numbers")
         .sets("flags/cart/owner", "\"web\"")
-        .form(SETTINGS, &[("owner", "web"), ONLY_HERE], REVIEW_AND_SAVE)
+        .form(SETTINGS, &[("owner", "web"), (LISTED, UNTICKED_STAGING)], REVIEW_AND_SAVE)
         .file(|file| cart(file)["owner"] = "web".into()),
     operation("owner-everywhere", "flag set cart --update --all-environments --owner web")
         .reach(UnderWay)
@@ -273,7 +275,7 @@ pub static ALL: &[Operation] = &[
         .reach(Home)
         .when(|view| view.cart().tags == ["web"])
         .sets("flags/cart/tags/\"mobile\"", "listed")
-        .form(SETTINGS, &[("tags", "web, mobile"), ONLY_HERE], REVIEW_AND_SAVE)
+        .form(SETTINGS, &[("tags", "web, mobile"), (LISTED, UNTICKED_STAGING)], REVIEW_AND_SAVE)
         .file(|file| prepend(&mut cart(file)["tags"], "mobile")),
     operation("other-tag", "flag set cart --update {tags} --tag shop")
         .reach(Home)
