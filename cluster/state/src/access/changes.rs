@@ -249,8 +249,10 @@ impl State {
             review.warnings.insert(
                 0,
                 format!(
-                    "Its change of {} did not take full effect: {}.",
-                    schedule.flag, schedule.reason
+                    "Its change of {} {}: {}.",
+                    schedule.flag,
+                    shortfall(&schedule),
+                    schedule.reason
                 ),
             );
         }
@@ -300,11 +302,22 @@ pub fn hides_default(change: &featureops_proto::v1::ScheduledChange, flag: &Flag
         && for_everyone.is_some_and(|rule| rule.serve != default)
 }
 
-/// Whether a schedule was applied, but a rule or an experiment keeps users from its default. Its `reason` says why.
+/// Whether a schedule was applied, but a rule or an experiment keeps users from its default, or it ended an edit whose items
+/// others had changed. Its `reason` says which.
 #[doc(hidden)]
 #[must_use]
 pub fn missed_users(schedule: &Schedule) -> bool {
     schedule.state() == schedule::State::Done && !schedule.reason.is_empty()
+}
+
+/// What happened to a schedule that has [`missed_users`], as the end of a sentence.
+#[doc(hidden)]
+#[must_use]
+pub fn shortfall(schedule: &Schedule) -> &'static str {
+    if is_end(&schedule.name) && schedule.intent.is_none() {
+        return "ended with a conflict";
+    }
+    "did not take full effect"
 }
 
 /// Whether the command holds a rule or setting that the releases of feature level 4 cannot evaluate.

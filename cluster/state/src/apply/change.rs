@@ -450,7 +450,7 @@ impl State {
         self.check_unchanged(environment, record)?;
 
         let time = request.apply_time.filter(|time| unix_ms(time) > ctx.now_ms);
-        let mut commands = Vec::new();
+        let mut commands: Vec<(C, String, &change_record::Step)> = Vec::new();
         for (at, step) in record.steps.iter().enumerate() {
             self.check_author_may(&author, request, step, &key(environment, &step.flag))?;
 
@@ -504,6 +504,7 @@ impl State {
             {
                 intent.flag_version = 0;
             }
+            self.follow_moved_end(&mut schedule, commands.iter().map(|(command, ..)| command));
 
             commands.push((
                 C::CreateSchedule(CreateSchedule {
@@ -565,6 +566,28 @@ impl State {
         });
 
         Ok(touched)
+    }
+
+    /// A moved end returns to what the end that it replaces returns to now. Other ends may have revised that since the review.
+    fn follow_moved_end<'a>(&self, new: &mut Schedule, earlier: impl Iterator<Item = &'a C>) {
+        let Some(intent) = new.intent.as_mut().filter(|intent| intent.is_end) else {
+            return;
+        };
+        if self.feature_level() < featureops_proto::internal::levels::MERGED_LISTS {
+            return;
+        }
+
+        let cancelled = earlier.filter_map(|command| match command {
+            C::CancelSchedule(old) => self.schedule(part(&old.name, 1), part(&old.name, 3)),
+            _ => None,
+        });
+        let present = cancelled
+            .filter(|old| old.flag == new.flag && old.description == new.description)
+            .filter_map(|old| old.intent)
+            .find(|old| old.is_end && old.change == intent.change);
+        if let Some(present) = present {
+            *intent = present;
+        }
     }
 
     /// Refuses a change if a flag or another resource has changed since its review.

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::levels;
 use featureops_proto::log::{
     ArchiveFlag, CancelSchedule, CreateSchedule, Done, ExecuteSchedule, Refusal, ScheduleRecord,
     SetFlag,
@@ -48,6 +49,20 @@ const MAX_REASON: usize = 500;
 
 /// 9999-12-31T23:59:59Z, the last time that RFC 3339 can express.
 const LAST_SECOND: i64 = 253_402_300_799;
+
+fn joined(first: &str, second: &str) -> String {
+    let parts = [first, second].into_iter().filter(|part| !part.is_empty());
+    Vec::from_iter(parts).join("; ")
+}
+
+/// The schedule as the flag's history and the audit log describe it.
+fn with_remark(record: &ScheduleRecord, remark: &str) -> ScheduleRecord {
+    let mut told = record.clone();
+    if let Some(definition) = &mut told.definition {
+        definition.description = joined(&definition.description, remark);
+    }
+    told
+}
 
 impl State {
     pub(super) fn create_schedule(
@@ -393,8 +408,9 @@ impl State {
             ..ctx.clone()
         };
 
+        let (failure, remark) = self.failure_and_remark(c);
         let hindrance = self.hindrance(&record, c).unwrap_or_default();
-        let written = match c.failure.as_str() {
+        let written = match failure {
             "" => self.write_as(&author, &record, c, effects),
             failure => self
                 .check_seen(&record, c)
@@ -413,7 +429,8 @@ impl State {
 
         match written {
             Ok(outcome) => {
-                self.credit_schedule(&flag_of(&record), &c.name, &record);
+                let told = with_remark(&record, remark);
+                self.credit_schedule(&flag_of(&record), &c.name, &told);
                 self.revise_intents(&flag_of(&record), &c.revised);
                 let detail = match &record.approver {
                     _ if change_of(&record.schedule).is_none()
@@ -430,7 +447,7 @@ impl State {
                     None => format!("as scheduled: {}", outcome.detail),
                 };
 
-                let title = record
+                let title = told
                     .definition
                     .as_ref()
                     .map(|definition| definition.description.clone())
@@ -454,7 +471,7 @@ impl State {
                     ctx,
                     &record,
                     Phase::Done,
-                    hindrance.to_owned(),
+                    joined(remark, hindrance),
                     outcome.done.version,
                 );
 
@@ -475,6 +492,14 @@ impl State {
                 Ok(self.schedule_done(&id, c.name.clone(), Vec::new()))
             }
         }
+    }
+
+    /// An end that comes with both a flag and a failure has failed only for the items that the text names, so it applies.
+    fn failure_and_remark<'a>(&self, c: &'a ExecuteSchedule) -> (&'a str, &'a str) {
+        if c.flag.is_some() && is_end(&c.name) && self.feature_level() >= levels::MERGED_LISTS {
+            return ("", &c.failure);
+        }
+        (&c.failure, "")
     }
 
     /// What keeps users from the default that a schedule of feature level 7 sets.

@@ -165,7 +165,12 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
         };
     }
 
-    let Outcome { flag, revised, .. } = match timeline.outcome(schedule) {
+    let Outcome {
+        flag,
+        revised,
+        remark,
+        ..
+    } = match timeline.outcome(schedule) {
         Ok(outcome) => outcome,
         Err(failure) => return ExecuteSchedule { failure, ..empty() },
     };
@@ -174,6 +179,8 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
         Ok(()) => ExecuteSchedule {
             flag: Some(flag),
             revised,
+            // Beside a flag, it names only the items that could not be merged.
+            failure: remark,
             ..empty()
         },
         Err(error) => ExecuteSchedule {

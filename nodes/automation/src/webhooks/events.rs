@@ -362,9 +362,10 @@ impl Audited<'_> {
     fn executed_schedule(&self, state: &State) -> Option<Notice> {
         let schedule = state.schedule(self.environment, self.id)?;
         let (event_type, result) = match schedule.state() {
-            _ if featureops_state::changes::missed_users(&schedule) => {
-                ("rollout.failed", "did not take full effect")
-            }
+            _ if featureops_state::changes::missed_users(&schedule) => (
+                "rollout.failed",
+                featureops_state::changes::shortfall(&schedule),
+            ),
             schedule::State::Done => ("rollout.stage", "was applied"),
             _ => ("rollout.failed", "failed"),
         };

@@ -6,6 +6,7 @@ pub mod edit;
 mod end;
 pub mod exclusion;
 pub mod intent;
+mod partial_end;
 #[doc(hidden)]
 pub mod recall;
 pub mod share;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{FIELDS, copy, off_variant};
+use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::{
     edits, highest_rule_number, is_active, note_absorbed_rules,
 };
@@ -11,17 +12,19 @@ use featureops_proto::unix_ms;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::Action;
-use featureops_proto::v1::{Condition, Flag, Rule, Schedule, ScheduleIntent, ScheduledChange};
+use featureops_proto::v1::{
+    Condition, Environment, Flag, Rule, Schedule, ScheduleIntent, ScheduledChange,
+};
 use featureops_state::State;
 use featureops_text::format::key_of;
-use featureops_text::three_way::{self, Conflict, Item};
+use featureops_text::three_way::{self, Conflict, Item, Sides};
 use featureops_text::words;
 
 use super::end::{audience, basis_points, by_rules};
 use super::exclusion::excludes;
 use super::share::{ALL, parts, same_conditions};
-use super::{edit, intent};
-use crate::definition;
+use super::{edit, intent, partial_end};
+use crate::{definition, rebase};
 
 const TURNED_OFF: &str = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
 
@@ -82,8 +85,9 @@ fn serves_less(flag: &Flag, rule: &Rule, other: &Rule) -> bool {
         && more.keys().any(|variant| compared(variant).is_lt())
 }
 
-/// Keeps an end from raising a share that has been lowered since its edit wrote the rules `written`.
-fn keep_lowered_shares(ended: &mut Flag, written: &[Rule], current: &Flag) {
+/// Keeps an end from raising a share that has been lowered since its edit wrote the rules `written`. Returns those rules.
+fn keep_lowered_shares(ended: &mut Flag, written: &[Rule], current: &Flag) -> Vec<Item> {
+    let mut lowered = Vec::new();
     let variants = &ended.variants;
     let can_stay = |rule: &Rule| match &rule.serve {
         Some(Serve::Split(split)) => split
@@ -108,8 +112,10 @@ fn keep_lowered_shares(ended: &mut Flag, written: &[Rule], current: &Flag) {
             && serves_less(current, now, restored)
         {
             restored.serve.clone_from(&now.serve);
+            lowered.push(three_way::kept::item_of(now));
         }
     }
+    lowered
 }
 
 #[derive(Clone)]
@@ -124,6 +130,8 @@ pub struct Outcome {
     pub flag: Flag,
     /// The flag's other ends, by name.
     pub revised: BTreeMap<String, ScheduleIntent>,
+    /// Names the items of an ended edit that others had changed. Empty if there are none.
+    pub remark: String,
 }
 
 #[non_exhaustive]
@@ -132,6 +140,8 @@ pub struct Step {
     pub before: Flag,
     pub after: Flag,
     pub failure: Option<String>,
+    /// As in [`Outcome`].
+    pub remark: String,
 }
 
 /// A flag with its past and its pending schedules. Iterating runs them in order.
@@ -147,6 +157,7 @@ pub struct Timeline {
     without_rights: BTreeSet<String>,
     highest_rule_number: u32,
     feature_level: u32,
+    environment: Environment,
 }
 
 impl Timeline {
@@ -187,6 +198,7 @@ impl Timeline {
                 .collect(),
             highest_rule_number: state.highest_rule_number(environment, key),
             feature_level: state.feature_level(),
+            environment: state.environment(environment),
             pending,
             past,
         })
@@ -385,12 +397,47 @@ impl Timeline {
         Ok(merged.value)
     }
 
-    /// For a schedule that stores fields: a raw edit, or any schedule from before feature level 8.
-    fn write_fields(&self, name: &str, change: &ScheduledChange) -> Result<Flag, String> {
+    /// The flag after the end of an edit, and a remark on the items that others have changed since. `None` if leaving those
+    /// out gives an invalid flag or raises exposure.
+    fn end_by_items(&self, change: &ScheduledChange) -> Option<(Flag, String)> {
+        let sides = Sides {
+            base: change.base.as_ref().filter(|base| !base.name.is_empty())?,
+            edited: change.flag.as_ref()?,
+            current: &self.flag,
+        };
+        let paths = rebase::named_paths(change.update_mask.as_ref())?;
+        let is_expected = |conflict: &Conflict| self.is_meant_to_replace(change, conflict);
+        let mut ended = partial_end::take_back(sides, paths, is_expected)?;
+        let lowered = keep_lowered_shares(&mut ended.flag, &sides.base.rules, &self.flag);
+
+        if !ended.kept.is_empty() {
+            let mut written =
+                definition::keep_buckets(definition::flag(ended.flag.clone()), &self.flag);
+            featureops_state::settle_sticky_splits(&mut written, Some(&self.flag)).ok()?;
+            featureops_evaluation::check(&written, &self.environment).ok()?;
+            if partial_end::raises_exposure(&self.flag, &ended.flag) {
+                return None;
+            }
+        }
+
+        ended.reshared.retain(|rule| !lowered.contains(rule));
+        ended.kept.extend(lowered);
+        let remark = partial_end::remark(&ended.kept, &ended.reshared);
+        Some((ended.flag, remark))
+    }
+
+    /// For a schedule that stores fields: a raw edit, or any schedule from before feature level 8. Also returns its remark.
+    fn write_fields(&self, name: &str, change: &ScheduledChange) -> Result<(Flag, String), String> {
         let was_reviewed = ["change-", "ask-"]
             .iter()
             .any(|prefix| key_of(name).starts_with(prefix));
-        let merged = self.merged(change, was_reviewed && name.ends_with("-end"))?;
+        let is_end = was_reviewed && name.ends_with("-end");
+        let ends_by_items =
+            featureops_state::changes::is_end(name) && self.feature_level >= levels::MERGED_LISTS;
+        let (merged, remark) = match ends_by_items.then(|| self.end_by_items(change)).flatten() {
+            Some(ended) => ended,
+            None => (self.merged(change, is_end)?, String::new()),
+        };
         let flag = definition::keep_buckets(definition::flag(merged), &self.flag);
         let reviewed = change.flag.clone().unwrap_or_default();
         let serves_by_default = flag.default_variant != self.flag.default_variant
@@ -421,7 +468,7 @@ impl Timeline {
             return Err("its rule has been replaced, so its users still have the flag".to_owned());
         }
 
-        Ok(flag)
+        Ok((flag, remark))
     }
 
     /// What a schedule makes of the flag as it is now.
@@ -437,13 +484,18 @@ impl Timeline {
         let intents = others.filter_map(|other| Some((other.name.clone(), *other.intent.clone()?)));
         let ends: BTreeMap<_, _> = intents.filter(|(_, intent)| intent.is_end).collect();
         let mut revised = ends.clone();
+        let mut remark = String::new();
         let flag = match (&schedule.intent, &schedule.action) {
             _ if self.flag.archived => return Err("the flag is archived".to_owned()),
             (Some(end), Some(Action::Change(_))) if end.is_end => self.end(end, &mut revised)?,
             (Some(start), Some(Action::Change(_))) => {
                 definition::keep_buckets(self.start(start, &mut revised)?, &self.flag)
             }
-            (None, Some(Action::Change(change))) => self.write_fields(&schedule.name, change)?,
+            (None, Some(Action::Change(change))) => {
+                let flag;
+                (flag, remark) = self.write_fields(&schedule.name, change)?;
+                flag
+            }
             _ => Flag {
                 archived: true,
                 ..self.flag.clone()
@@ -467,6 +519,7 @@ impl Timeline {
                 ..definition::without_log(settled)
             },
             revised,
+            remark,
         })
     }
 
@@ -506,12 +559,14 @@ impl Iterator for Timeline {
             self.outcome(&schedule)
         };
 
+        let remark = outcome.iter().map(|done| done.remark.as_str()).collect();
         let failure = outcome.map(|outcome| self.apply(outcome)).err();
         Some(Step {
             schedule,
             before,
             after: self.flag.clone(),
             failure,
+            remark,
         })
     }
 }

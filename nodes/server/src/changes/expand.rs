@@ -23,6 +23,7 @@ use featureops_text::format::key_of;
 use prost_types::{FieldMask, Timestamp};
 use tonic::Status;
 
+use super::moved_end;
 use crate::caller::Caller;
 
 /// Half of the operations that any feature level allows.
@@ -70,6 +71,7 @@ pub fn expand(
     let mut all = Vec::<Expanded>::new();
     let mut by_flag = BTreeMap::<&str, Edited>::new();
     let mut ends = Vec::new();
+    let mut moved = Vec::new();
     for step in &change.operations {
         let operation = required(step.request.as_ref(), "change.operations.request")?;
         let Operation::EditFlag(request) = operation else {
@@ -80,7 +82,8 @@ pub fn expand(
         super::authorize(caller, operation, &[])?;
         let key = request::name(&request.name, Collection::Flags, "change.operations.name")?.id;
         if let (None, Some(time)) = (&request.edit, request.end_time) {
-            let end = end_of_write(state, change, &caller.environment, key, time)?;
+            let (end, replaced) = end_of_write(state, change, &caller.environment, key, time)?;
+            moved.extend(replaced);
             ends.push(rehearsed_end(caller, state, end));
             continue;
         }
@@ -135,6 +138,15 @@ pub fn expand(
     }
 
     for (key, edited) in by_flag {
+        if let Some((old, time)) =
+            repeated(caller, state, change, key, &edited)?.zip(edited.end_time)
+        {
+            checked_end(state, change, time, edited.before)?;
+            ends.push(rehearsed_end(caller, state, moved_end::at(&old, time)));
+            moved.push(old);
+            continue;
+        }
+
         let mut flag = definition::flag(edited.after.unwrap_or_default());
         let mut paths = Vec::new();
         let mut start = None;
@@ -183,8 +195,70 @@ pub fn expand(
         }
     }
 
+    for old in moved {
+        replace_write(&mut all, change, old);
+    }
     all.extend(ends);
     Ok(all)
+}
+
+/// The end of the running timed change that these edits repeat, if they change nothing and have an end of their own.
+fn repeated(
+    caller: &Caller,
+    state: &State,
+    change: &ChangeRequest,
+    key: &str,
+    edited: &Edited,
+) -> Result<Option<Schedule>, Status> {
+    let (Some(now), Some(after), Some(_)) = (&edited.before, &edited.after, edited.end_time) else {
+        return Ok(None);
+    };
+    let is_also_set = change.operations.iter().any(|step| {
+        matches!(&step.request, Some(Operation::SetFlag(set)) if set.flag.iter().any(|flag| flag.name == now.name))
+    });
+    if is_also_set || !rebase::changed_fields(now, after).is_empty() {
+        return Ok(None);
+    }
+
+    let ends = moved_end::candidates(state, change, &caller.environment, key);
+    if intent::start(&change.name, now, edited.edits.clone()).is_some() {
+        let end = moved_end::of_same_intent(ends, &edited.edits);
+        return Ok(end.filter(|end| may_cancel(caller, end)));
+    }
+    moved_end::of_same_write(ends, now, |ended| {
+        let apply = |flag: Flag, wanted| edit::apply(&now.name, Some(&flag), wanted).ok();
+        edited.edits.iter().try_fold(ended, apply)
+    })
+}
+
+/// A request that moves an end cancels the `old` one, in place of its write that changes nothing.
+fn replace_write(all: &mut Vec<Expanded>, change: &ChangeRequest, old: Schedule) {
+    let is_of_flag = |name: &str| key_of(name) == old.flag;
+    all.retain(|step| match &step.operation {
+        Operation::SetFlag(set) => !set.flag.iter().any(|flag| is_of_flag(&flag.name)),
+        Operation::EditFlag(edit) => !is_of_flag(&edit.name),
+        _ => true,
+    });
+    if !moved_end::is_named(change, &old) {
+        all.push(cancellation(old));
+    }
+}
+
+fn cancellation(schedule: Schedule) -> Expanded {
+    Operation::CancelSchedule(CancelScheduleRequest {
+        name: schedule.name,
+        ..Default::default()
+    })
+    .into()
+}
+
+/// An agent may cancel only its own schedules.
+fn may_cancel(caller: &Caller, schedule: &Schedule) -> bool {
+    caller.principal.kind() == principal::Kind::Human
+        || schedule
+            .author
+            .as_ref()
+            .is_some_and(|author| author.id == caller.principal.id)
 }
 
 /// An end, with the operation that checks it on a copy of the state.
@@ -204,14 +278,15 @@ fn rehearsed_end(caller: &Caller, state: &State, end: Schedule) -> Expanded {
     }
 }
 
-/// The schedule that takes back what a change's `SetFlag` writes to this flag.
+/// The schedule that takes back what a change's `SetFlag` writes to this flag. If the write only repeats a running timed
+/// change, it is that change's end at the new time, and the old end comes second.
 fn end_of_write(
     state: &State,
     change: &ChangeRequest,
     environment: &str,
     key: &str,
     time: Timestamp,
-) -> Result<Schedule, Status> {
+) -> Result<(Schedule, Option<Schedule>), Status> {
     if state.feature_level() < levels::MERGED_LISTS {
         return Err(refusal::invalid(
             "end_time",
@@ -247,13 +322,29 @@ fn end_of_write(
     let written = super::merges::edit_of(set, &before);
     let after = definition::changed(before.clone(), &written)?;
     let paths = rebase::changed_fields(&before, &after);
+    if paths.is_empty() {
+        let (named, others): (Vec<_>, Vec<_>) =
+            moved_end::candidates(state, change, environment, key)
+                .into_iter()
+                .partition(|end| moved_end::is_named(change, end));
+        let write = |ended| definition::changed(ended, &written).ok();
+        let old = match moved_end::only(named)? {
+            None => moved_end::of_same_write(others, &before, write)?,
+            chosen => chosen,
+        };
+        if let Some(old) = old {
+            checked_end(state, change, time, Some(before))?;
+            return Ok((moved_end::at(&old, time), Some(old)));
+        }
+    }
     let before = checked_end(state, change, time, (!paths.is_empty()).then_some(before))?;
 
-    Ok(Schedule {
+    let end = Schedule {
         time: Some(time),
         description: format!("Take back the change {}", key_of(&change.name)),
         ..undoing(before, &after, &paths)
-    })
+    };
+    Ok((end, None))
 }
 
 /// Cancels the schedules that would end an audience's lasting switch-off, and the launches that would reach nobody.
@@ -293,26 +384,13 @@ fn overtaken(
         _ => false,
     };
 
-    // An agent may cancel only its own. The review names the others.
-    let may_cancel = |schedule: &Schedule| {
-        caller.principal.kind() == principal::Kind::Human
-            || schedule
-                .author
-                .as_ref()
-                .is_some_and(|author| author.id == caller.principal.id)
-    };
-
+    // The review names those that the caller may not cancel.
     let pending = state
         .pending_schedules(&caller.environment, key_of(&flag.name))
         .into_iter();
-    let cancelled = pending.filter(move |schedule| enables(schedule) && may_cancel(schedule));
-    cancelled.take(MAX_CANCELLED).map(|schedule| {
-        Operation::CancelSchedule(CancelScheduleRequest {
-            name: schedule.name,
-            ..Default::default()
-        })
-        .into()
-    })
+    let cancelled =
+        pending.filter(move |schedule| enables(schedule) && may_cancel(caller, schedule));
+    cancelled.take(MAX_CANCELLED).map(cancellation)
 }
 
 /// Returns the flag that the end returns to, which is `None` if the edit changes nothing.

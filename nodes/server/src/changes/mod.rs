@@ -5,6 +5,7 @@ mod evidence;
 mod expand;
 pub mod file;
 pub mod merges;
+mod moved_end;
 pub mod operation;
 pub mod outlook;
 mod review;
@@ -575,6 +576,8 @@ fn reviewed(
 
     // They come last.
     let (commands, _) = commands.split_at(commands.len().saturating_sub(ends.len()));
+    let (commands, moves) = moved_end::split(before, &caller.environment, commands, &ends);
+    let commands = commands.as_slice();
     let mut review = review::of(caller, before, &after, commands, &request);
     review.no_effect = no_effect;
     if commands.is_empty() {
@@ -592,10 +595,11 @@ fn reviewed(
         review.summary = timeline::capitalized(titles.join(", then ")) + ".";
     }
 
-    if !ends.is_empty() {
+    if ends.len() > moves.len() {
         review.summary.pop();
         review.summary += ", for a limited time.";
     }
+    moved_end::add_to(&mut review, &moves, commands.is_empty());
 
     timeline::add_to(
         &mut review,

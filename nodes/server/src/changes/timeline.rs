@@ -164,6 +164,10 @@ fn warning(
         return Some(format!("{step} will fail: {failure}."));
     }
 
+    if !new.remark.is_empty() && old.is_none_or(|old| old.remark != new.remark) {
+        return Some(format!("{step} will report a conflict: {}.", new.remark));
+    }
+
     let [before, after] = [&new.before, &new.after].map(|flag| Flag {
         trip: None,
         ..flag.clone()
@@ -301,8 +305,13 @@ pub fn add_to(
             .enumerate()
             .filter(|(_, schedule)| schedule.flag == *key)
         {
+            // An end is known by its name.
+            let name = match schedule.time {
+                Some(_) => format!("{UNSAVED}{environment}/schedules/change-0-{index}-end"),
+                None => format!("{UNSAVED}{index}"),
+            };
             let mut schedule = Schedule {
-                name: format!("{UNSAVED}{index}"),
+                name,
                 time: schedule.time.or(change.apply_time),
                 ..schedule.clone()
             };

@@ -18,7 +18,7 @@ use featureops_proto::v1::list_flag_statuses_response::Row;
 use featureops_proto::v1::{self, Principal, UnderWay, decision, incident};
 use featureops_proto::{Collection, Name, timestamp_if_set, unix_ms};
 use featureops_state::State;
-use featureops_state::changes::missed_users;
+use featureops_state::changes::{missed_users, shortfall};
 use featureops_state::standing::{Progress, Reason, Standing, Subject};
 use featureops_state::store::parse_record_name;
 use featureops_text::format::key_of;
@@ -448,7 +448,7 @@ impl Collector<'_> {
         {
             let name = Name::format(environment, Collection::Flags, &schedule.flag);
             let ending = if missed_users(&schedule) {
-                "did not take full effect"
+                shortfall(&schedule)
             } else {
                 "failed"
             };

@@ -5,6 +5,8 @@
 //! must then refuse the result, or show the conflict to a person.
 
 mod conflict;
+#[doc(hidden)]
+pub mod kept;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};

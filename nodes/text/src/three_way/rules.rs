@@ -7,8 +7,7 @@ use featureops_proto::internal::flag::clear_maps;
 use featureops_proto::v1::Rule;
 use featureops_proto::v1::rule::Serve;
 
-use super::{Conflict, Item, Merged, Sides};
-use crate::words;
+use super::{Conflict, Merged, Sides};
 
 /// Whether two rules match the same users, however their conditions are written.
 #[must_use]
@@ -135,10 +134,6 @@ pub fn rules(sides: Sides<&[Rule]>, off: Option<&str>) -> Merged<Vec<Rule>> {
 
 /// The conflict with a rule as the other side left it.
 fn changed(current: &Rule) -> Conflict {
-    let audience = match current.conditions.as_slice() {
-        [] => String::new(),
-        conditions => words::conditions(conditions),
-    };
     let now = match &current.serve {
         Some(Serve::Variant(variant)) => variant.clone(),
         _ => crate::rule::describe_rule_in_percent(&Rule {
@@ -147,7 +142,7 @@ fn changed(current: &Rule) -> Conflict {
         }),
     };
     Conflict::Changed {
-        item: Item::Rule(audience),
+        item: super::kept::item_of(current),
         now: Some(now),
     }
 }

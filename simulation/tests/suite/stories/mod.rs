@@ -24,6 +24,7 @@ mod serving;
 mod tables;
 mod test_shares;
 mod timed_changes;
+mod timed_edits;
 mod undoing;
 
 use featureops_proto::v1;

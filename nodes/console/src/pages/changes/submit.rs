@@ -66,7 +66,13 @@ impl Change {
             }
         }
 
-        change.operations.retain(|step| !is_end_of_write(step));
+        // Beside an end, a cancellation names the end that moves.
+        if change.operations.iter().any(is_end_of_write) {
+            change.operations.retain(|step| {
+                !is_end_of_write(step)
+                    && !matches!(step.request, Some(Operation::CancelSchedule(_)))
+            });
+        }
         change
     }
 

@@ -1,6 +1,7 @@
 //! The step between editing a flag and saving it: the review, the predicted impact and conflicts.
 
 use featureops_proto::internal::flag::{FIELDS, copy, definition, differing, set_fields};
+use featureops_proto::internal::levels;
 use featureops_text::three_way::{self, Merged, Sides};
 
 use super::rule_form::RuleForm;
@@ -111,6 +112,51 @@ async fn restoring(cx: &Context, current: &v1::Flag) -> Result<Option<Operation>
     }))
 }
 
+/// The ends of the flag's timed changes that have begun. A form without changes can move one.
+async fn movable_ends(cx: &Context) -> Result<Vec<v1::Schedule>> {
+    if cx.caller.feature_level < levels::MERGED_LISTS {
+        return Ok(Vec::new());
+    }
+    let pending = crate::pages::changes::schedules(cx, cx.key()).await?;
+    Ok(featureops_text::internal::timed::running_ends(pending))
+}
+
+/// The write of a form without changes and, if the review was given an end, the operations that move the chosen end there.
+fn with_moved_end(cx: &Context, write: Operation) -> Result<Vec<Operation>> {
+    let mut operations = with_end(cx, write)?;
+    let chosen = cx.form.raw("moved_end");
+    if !chosen.is_empty() && !cx.form.raw("end_time").is_empty() {
+        operations.push(Operation::CancelSchedule(v1::CancelScheduleRequest {
+            name: cx.name("schedules", chosen),
+            ..Default::default()
+        }));
+    }
+    Ok(operations)
+}
+
+fn end_choice(end: &v1::Schedule) -> (String, String) {
+    let time = words::time(end.time.as_ref());
+    let author = end.author.as_ref().map_or("", |author| author.id.as_str());
+    (key_of(&end.name).to_owned(), format!("{time}, by {author}"))
+}
+
+/// What the review of a form without changes offers.
+fn unchanged_fields(cx: &Context, ends: &[v1::Schedule]) -> Markup {
+    html! {
+        @if ends.is_empty() {
+            p.banner.info {
+                "The form shows the flag as it is today. Enter a time to return to this state after its scheduled changes."
+            }
+        } @else {
+            p.banner.info {
+                "A timed change is running. Enter a new end for it, or schedule a return to today's state."
+            }
+            (cx.field("moved_end", "Present end").select(ends.iter().map(end_choice)))
+            (cx.field("end_time", "Take it back on").kind("datetime-local").hint("It still returns to the values from before the change."))
+        }
+    }
+}
+
 /// Saves only what was reviewed: if the input or the stored flag has changed since, the review is shown again.
 pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
     if cx.action() != "save" {
@@ -122,10 +168,18 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
         })
         .await?;
 
+    let has_end = !cx.form.raw("end_time").is_empty();
+    let mut notice = "Changes saved";
     let operations = match draft(cx, &current, edit).map(|draft| operation(&current, draft.value)) {
         Ok(Some(write)) => with_end(cx, write)?,
-        Ok(None) if !cx.form.raw("apply_time").is_empty() => {
-            Vec::from_iter(restoring(cx, &current).await?)
+        Ok(None) if has_end || !cx.form.raw("apply_time").is_empty() => {
+            if has_end {
+                notice = "End moved";
+            }
+            match restoring(cx, &current).await? {
+                Some(write) => with_moved_end(cx, write)?,
+                None => Vec::new(),
+            }
         }
         Ok(None) | Err(_) => Vec::new(),
     };
@@ -133,7 +187,7 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
     if !operations.is_empty()
         && cx.form.raw("reviewed_etag") == current.etag
         && let Ok(done) = Change::new(cx, operations)?
-            .confirmed(cx, &cx.path, "Changes saved")
+            .confirmed(cx, &cx.path, notice)
             .await?
     {
         return Ok(done);
@@ -178,6 +232,7 @@ pub async fn editor(
     // The editor of a request opens with that request's edits.
     let is_unedited = !cx.is_editing() && cx.form.get(amend::PARAMETER).is_none();
     let can_restore = is_editable && is_unedited && restoring(cx, current).await?.is_some();
+    let can_move_end = can_restore && !movable_ends(cx).await?.is_empty();
 
     Ok(cx.editor(
         "review",
@@ -194,6 +249,9 @@ pub async fn editor(
                     }
                     @if can_restore {
                         div.actions data-while-unedited hidden {
+                            @if can_move_end {
+                                (submit("review", "Move the end", ""))
+                            }
                             (submit("review", "Schedule a return to this state", ""))
                         }
                     }
@@ -222,16 +280,17 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Marku
     let draft = draft(cx, current, edit)?;
     let Some(operation) = operation(current, draft.value) else {
         if let Some(operation) = restoring(cx, current).await? {
+            let ends = movable_ends(cx).await?;
             let more = html! {
                 (hidden("reviewed_etag", &current.etag))
-                p.banner.info {
-                    "The form shows the flag as it is today. Enter a time to return to this state after its scheduled changes."
-                }
+                (unchanged_fields(cx, &ends))
             };
 
             return Ok(change::panel(
                 cx,
-                &Change::new(cx, [operation])?.preview(cx).await?,
+                &Change::new(cx, with_moved_end(cx, operation)?)?
+                    .preview(cx)
+                    .await?,
                 true,
                 more,
             ));

@@ -331,6 +331,19 @@ impl Flag {
                 .filter(|other| other.wish == change.wish)
                 .for_each(|other| other.end = None);
         }
+
+        // Repeating a running change with another end only moves that end.
+        let is_repetition = change.start.is_none()
+            && change.end.is_some()
+            && self.table.granted(change.wish) == self.table;
+        let same = self
+            .active
+            .iter_mut()
+            .filter(|other| other.wish == change.wish);
+        if is_repetition && let [running] = Vec::from_iter(same).as_mut_slice() {
+            running.end = change.end;
+            return;
+        }
         self.begin(change, false);
     }
 

@@ -1,0 +1,117 @@
+//! Ends an edit although someone has changed one of its items: their value stays, and the other items are taken back.
+
+use featureops_evaluation::lint;
+use featureops_proto::internal::flag::off_variant;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Flag, Rule};
+use featureops_text::three_way::{self, Conflict, Item, Sides, kept};
+
+use super::end::basis_points;
+
+/// Bounds the work, because each conflict is looked up in the flag's history. An end with more fails.
+const MAX_CONFLICTS: usize = 50;
+
+/// A flag after an end, and the items that others had changed.
+pub struct Ended {
+    pub flag: Flag,
+    /// The items that keep another person's value, and would otherwise fail the end.
+    pub kept: Vec<Item>,
+    /// The rules whose share someone has changed. The flag has the end's share for them.
+    pub reshared: Vec<Item>,
+}
+
+/// `sides` has the end as its edit. `is_expected` accepts the conflicts that the end is meant to win.
+/// `None` if the items cannot be separated.
+pub fn take_back(
+    sides: Sides<&Flag>,
+    paths: &[String],
+    is_expected: impl Fn(&Conflict) -> bool,
+) -> Option<Ended> {
+    let (rules, others): (Vec<String>, Vec<String>) =
+        paths.iter().cloned().partition(|path| path == "rules");
+    let mut merged = three_way::flag(sides, &others);
+    let mut kept = Vec::new();
+    if !rules.is_empty() {
+        let (rules, rewritten) = kept::keep_rewritten_rules(sides);
+        merged.value.rules = rules.value;
+        merged.conflicts.extend(rules.conflicts);
+        kept = rewritten;
+    }
+    if merged.conflicts.len() > MAX_CONFLICTS {
+        return None;
+    }
+
+    let mut reshared = Vec::new();
+    merged.conflicts.retain(|conflict| !is_expected(conflict));
+    for conflict in merged.conflicts {
+        let Conflict::Changed { item, .. } = conflict else {
+            return None;
+        };
+        if matches!(item, Item::Rule(_)) {
+            reshared.push(item);
+        } else if kept::keep_item(&mut merged.value, sides.current, &item) {
+            kept.push(item);
+        } else {
+            return None;
+        }
+    }
+
+    Some(Ended {
+        flag: merged.value,
+        kept,
+        reshared,
+    })
+}
+
+/// Whether someone may get a variant `after` that they do not get `before`, other than the one that means off. In doubt they may.
+pub fn raises_exposure(before: &Flag, after: &Flag) -> bool {
+    let [before, after] = [before, after].map(|flag| Flag {
+        trip: None,
+        ..flag.clone()
+    });
+    let off = off_variant(&before);
+    let is_on = |variant: &String| Some(variant) != off;
+
+    let raises_share = lint::partition(&before, &after).iter().any(|part| {
+        let mut variants = part.after.keys().filter(|variant| is_on(variant));
+        variants
+            .any(|variant| basis_points(&part.after, variant) > basis_points(&part.before, variant))
+    });
+    let is_new_ramp =
+        |rule: &Rule| matches!(rule.serve, Some(Serve::Ramp(_))) && !before.rules.contains(rule);
+
+    let adds_override = after
+        .forced
+        .iter()
+        .any(|(user, variant)| is_on(variant) && before.forced.get(user) != Some(variant));
+    let lifts_override = before
+        .forced
+        .iter()
+        .any(|(user, variant)| !is_on(variant) && !after.forced.contains_key(user));
+
+    // Users who fail a prerequisite get the default.
+    let mut required = before.prerequisites.iter();
+    let opens_gate = required.any(|needed| !after.prerequisites.contains(needed))
+        || before.prerequisites != after.prerequisites && after.default_variant.iter().any(is_on);
+
+    raises_share
+        || after.rules.iter().any(is_new_ramp)
+        || adds_override
+        || lifts_override
+        || opens_gate
+        || off != off_variant(&after)
+        || before.targeting != after.targeting
+        || after.for_clients && !before.for_clients
+}
+
+/// What an end has to tell about other people's changes. Empty if it met none.
+pub fn remark(kept: &[Item], replaced: &[Item]) -> String {
+    let parts = [("kept", kept), ("replaced", replaced)].into_iter();
+    let told = parts
+        .filter(|(_, items)| !items.is_empty())
+        .map(|(verb, items)| {
+            let items = three_way::listed(items, ", ");
+            format!("the end {verb} a later change of {items}")
+        });
+    Vec::from_iter(told).join("; ")
+}
