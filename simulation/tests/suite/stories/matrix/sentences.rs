@@ -255,7 +255,8 @@ fn pages_of(story: &Story, situation: &Situation, turn: usize) -> Vec<(String, S
     let forms =
         Vec::from_iter(applicable.filter_map(|operation| Some((operation.name, operation.form?))));
     if let Some((name, form)) = forms.iter().cycle().nth(turn) {
-        let answer = browser::submit(&world, form, &view, &mut || {});
+        let browser = Browser::sign_in(story, &world.person);
+        let answer = browser::submit(&world, browser, form, &view, &mut || {});
         pages.extend(
             answer
                 .pages

@@ -90,6 +90,8 @@ pub struct World<'a> {
     pub colleague: Person<'a>,
     /// Where the actor's MCP server listens, once it has been started.
     pub mcp_address: OnceCell<String>,
+    /// The actor has chosen a password for the console.
+    pub has_password: Cell<bool>,
     /// What `cart` has served at each share since its users were last drawn anew.
     pub earlier_shares: RefCell<Vec<Vec<Served>>>,
     deliveries: Arc<Mutex<BTreeMap<String, usize>>>,
@@ -118,6 +120,7 @@ impl<'a> World<'a> {
             person: colleague.invite(actor.name(), actor.roles()),
             colleague,
             mcp_address: OnceCell::new(),
+            has_password: Cell::default(),
             earlier_shares: RefCell::default(),
             deliveries: Arc::default(),
             joined: Cell::default(),

@@ -14,6 +14,7 @@ use crate::stories::matrix::world::World;
 const ACCEPT: &str = "Go ahead";
 /// What a review says if saving would overwrite a colleague's edit.
 const CONFLICT: &str = "while you were editing";
+const PASSWORD: &str = "correct horse battery";
 
 /// What a person does on a page.
 #[derive(Clone, Copy)]
@@ -144,14 +145,32 @@ fn encode(text: &str) -> String {
 
 impl<'a> Browser<'a> {
     pub fn sign_in(story: &'a Story, person: &Person<'_>) -> Self {
+        Self::enter(story, "sign-in", &[("secret", person.secret().unwrap())])
+    }
+
+    /// The actor signs in with a password, which they choose at their first visit.
+    pub fn sign_in_by_password(world: &World<'a>) -> Self {
+        let name = world.actor.name();
+        if !world.has_password.replace(true) {
+            let invited = world.colleague.json(&format!("token invite {name}"));
+            let link = invited["link"].as_str().unwrap();
+            let (_, page) = link.split_once("/console/").unwrap();
+            Self::enter(world.story, page, &[("password", PASSWORD), ("repeated", PASSWORD)]);
+        }
+        world.note(&format!("{name}: signs in with a password"));
+        Self::enter(world.story, "sign-in", &[("password", PASSWORD), ("person", name)])
+    }
+
+    /// A new browser submits the page's form that has the first of these fields.
+    fn enter(story: &'a Story, page: &str, typed: &[(&str, &str)]) -> Self {
         let mut browser = Self {
             story,
             cookies: BTreeMap::new(),
         };
-        let page = browser.open("sign-in");
-        let is_for_tokens = |form: &&str| form.contains(r#"name="secret""#);
-        let form = forms(&page).find(is_for_tokens).unwrap();
-        let response = browser.press(form, "", &[("secret", person.secret().unwrap())]);
+        let page = browser.open(page);
+        let field = format!(r#"name="{}""#, typed[0].0);
+        let form = forms(&page).find(|form| form.contains(&field)).unwrap();
+        let response = browser.press(form, "", typed);
         assert_eq!(
             response.status(),
             StatusCode::SEE_OTHER,
@@ -238,14 +257,13 @@ impl<'a> Browser<'a> {
 }
 
 /// Opens the page, lets a colleague edit, and then presses the buttons.
-pub fn submit(world: &World<'_>, form: &Form, view: &View, meanwhile: &mut dyn FnMut()) -> Answer {
+pub fn submit(world: &World<'_>, mut browser: Browser<'_>, form: &Form, view: &View, meanwhile: &mut dyn FnMut()) -> Answer {
     let mut answer = Answer::default();
     let Some(address) = fill(form.page, view) else {
         answer.text = "There is no such page.".to_owned();
         return answer;
     };
     let actor = world.actor.name();
-    let mut browser = Browser::sign_in(world.story, &world.person);
     let mut page = browser.open(&address);
     answer.pages.push(page.clone());
     world.note(&format!(

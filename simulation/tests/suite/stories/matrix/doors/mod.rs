@@ -53,8 +53,9 @@ pub enum Door {
     Apply,
     /// A commit to a flags file that has only been exported. Nobody else edits, so no conflict can hide its effect.
     FirstApply,
+    /// A form of the console, after signing in with a password.
     Console,
-    /// An editor of the console that stays open during a colleague's edit.
+    /// An editor of the console that stays open during a colleague's edit, after signing in with a token.
     OpenEditor,
     Ask,
     Mcp,
@@ -221,8 +222,14 @@ impl Door {
             Self::Apply | Self::FirstApply => {
                 apply(world, operation, self == Self::FirstApply, meanwhile)
             }
-            Self::Console => browser::submit(world, &operation.form.unwrap(), view, &mut || {}),
-            Self::OpenEditor => browser::submit(world, &operation.form.unwrap(), view, meanwhile),
+            Self::Console => {
+                let browser = Browser::sign_in_by_password(world);
+                browser::submit(world, browser, &operation.form.unwrap(), view, &mut || {})
+            }
+            Self::OpenEditor => {
+                let browser = Browser::sign_in(world.story, &world.person);
+                browser::submit(world, browser, &operation.form.unwrap(), view, meanwhile)
+            }
             Self::Ask => {
                 let answer = run(world, &format!("ask --yes '{sentence} because {REASON}'"));
                 let is_done = answer.is_done && answer.text.contains("Applied.");
