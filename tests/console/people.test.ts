@@ -190,8 +190,8 @@ test("a replaced, a withdrawn and an expired link say that they do not work", as
   assert.match(await rowOf("cleo").innerText(), /Link expired/);
 });
 
-test("an admin changes their own password, and removes a person", async () => {
-  await confirmFor("ada@example.com", "Change password");
+test("an admin resets their own password, and removes a person", async () => {
+  await confirmFor("ada@example.com", "Reset password");
   await admin.fill(twice("a newer long password"));
   await admin.press("Set password");
   await confirmFor(BEN, "Remove");
@@ -200,6 +200,35 @@ test("an admin changes their own password, and removes a person", async () => {
 
   await signIn(ben, "ada@example.com", "a newer long password");
   assert(await isSignedIn(ben));
+});
+
+test("a viewer whose address has an apostrophe and a plus sign changes their own password", async () => {
+  const [address, chosen] = ["o'brien+flags@example.com", "a password of my own"];
+  await join(ben, await invite(address), PASSWORD);
+  await ben.see(`You are signed in as ${address}`);
+  await visitor.go("password");
+  await signIn(visitor, address, PASSWORD);
+  await visitor.see("Change your password");
+
+  await ben.follow("Change password");
+  const change = async (current: string, repeated: string) => {
+    await ben.fill({ "Current password": current, "New password": chosen, "Repeat password": repeated });
+    await ben.press("Change password");
+  };
+  await change(PASSWORD, `${chosen}!`);
+  await ben.see("The two passwords differ");
+  await change("not the password", chosen);
+  await ben.see("The current password is wrong");
+  assert.doesNotMatch(await ben.page.content(), new RegExp(`${chosen}|not the password`));
+  await checkRefusal(ben);
+  assert(await isSignedIn(visitor));
+
+  await change(PASSWORD, chosen);
+  await ben.see("Password changed");
+  await ben.check();
+  assert.deepEqual([await isSignedIn(ben), await isSignedIn(visitor)], [true, false]);
+  await signIn(visitor, address, chosen);
+  assert(await isSignedIn(visitor));
 });
 
 test("every kind of change filters the audit log", async () => {

@@ -247,12 +247,10 @@ fn name_of(id: &str) -> String {
     }
 }
 
-/// A token's name can hold neither `@` nor `+`. A person's address is stored in lower case, as the console does.
+/// A person's address is stored in lower case, as the console does.
 fn person_id(name: String) -> String {
     if name.contains('@') {
-        name.to_ascii_lowercase()
-            .replace('@', ":")
-            .replace('+', "-")
+        featureops_proto::internal::person::id_of(&name.to_ascii_lowercase())
     } else {
         name
     }

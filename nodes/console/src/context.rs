@@ -22,6 +22,8 @@ use crate::{Result, consequences};
 pub struct Context {
     pub api: Api,
     pub caller: Caller,
+    /// The caller signed in with a password.
+    pub is_password_session: bool,
     pub environment: String,
     /// Below `/console/`.
     pub path: String,

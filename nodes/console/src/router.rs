@@ -90,6 +90,7 @@ async fn route(
             token: session.token.clone(),
         },
         caller: v1::Caller::default(),
+        is_password_session: session.by_password,
         origin: origin(console, head),
         requires_approval: false,
         back: Some(form.text("back"))

@@ -195,6 +195,8 @@ table! {
     ALL_ROUTES = 10, below: "`guard/6` decides, and judges requests that read no flag as one sum per service";
     /// People are invited by a link, and sign in to the console with a password.
     ACCOUNTS = 10, below: "invitations are refused, and the console takes only tokens and single sign-on";
+    /// Tokens with the same name or address are one person for approvals, and a team can name an address with `'` or `+`.
+    ONE_PERSON = 10, below: "each token counts as a person, and a team refuses such an address";
 }
 
 table! {

@@ -7,6 +7,7 @@ pub mod levels;
 pub mod names;
 pub mod number;
 pub mod operation;
+pub mod person;
 pub mod roles;
 pub mod stages;
 pub mod targeting;

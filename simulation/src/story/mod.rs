@@ -149,11 +149,7 @@ impl Story {
             ..self.config.clone()
         };
         let console = load_console(&config).expect("the default settings are valid");
-        let starting = Node::start_with(
-            environment,
-            config,
-            Arc::new(self.machine.clone()),
-        );
+        let starting = Node::start_with(environment, config, Arc::new(self.machine.clone()));
         let node = self.block_on(starting).expect("the node should start");
         mount_console(&node, console);
         node
@@ -178,7 +174,9 @@ impl Story {
         let file = self.folder.path().join("story.fobackup");
         let path = file.to_string_lossy().into_owned();
         let path = shlex::try_quote(&path).expect("a path has no null byte");
-        admin.run(&format!("backup create {path} --with-unit-key --with-history"));
+        admin.run(&format!(
+            "backup create {path} --with-unit-key --with-history"
+        ));
         self.stop_node();
 
         let environment = Environment {

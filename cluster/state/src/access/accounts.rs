@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::{levels, person};
 use featureops_proto::log::{InvitationRecord, SessionRecord, TokenRecord};
-use featureops_proto::v1::{Account, Token};
+use featureops_proto::v1::{Account, Principal, Token};
 use featureops_proto::{timestamp, timestamp_if_set};
 
 use super::tokens::expire_ms;
@@ -59,6 +60,14 @@ pub(crate) fn close_account(record: &mut TokenRecord) {
 }
 
 impl State {
+    /// Whether `who` would be reviewing their own work. One person may have a password and single sign-on, and so two tokens.
+    pub(crate) fn is_same_person(&self, author: &Principal, who: &Principal) -> bool {
+        if self.feature_level() < levels::ONE_PERSON {
+            return author.kind == who.kind && author.id == who.id;
+        }
+        author.kind == who.kind && person::is_same(&author.id, &who.id)
+    }
+
     /// One record for each session: a copy of the person's token, with the session's secret and end.
     #[doc(hidden)]
     pub fn session_secrets(&self) -> impl Iterator<Item = TokenRecord> {

@@ -1,14 +1,15 @@
 //! Teams: who belongs to them, which flags they own, and what a member who is limited to them may change.
 
 use featureops_proto::check_id;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::{is_limited, reaches_all_teams};
 use featureops_proto::internal::token::{LOCAL_ROLES, adds};
+use featureops_proto::internal::{levels, person};
 use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Principal, Team, Token, Webhook, principal};
+use sha2::{Digest as _, Sha256};
 
 use crate::State;
 use crate::access::changes::part;
@@ -25,6 +26,20 @@ pub(crate) const ROLE_SCOPE_LEVEL: u32 = levels::ROLE_SCOPES;
 pub const GROUP: &str = "group:";
 const MAX_MEMBERS: usize = 500;
 const MAX_MEMBER_BYTES: usize = 256;
+/// Of the SHA-256 of an address, in an id from single sign-on.
+const FINGERPRINT_BYTES: usize = 16;
+
+/// Whether this is the id of the person with an address, by password or by single sign-on.
+fn has_address(id: &str, address: &str) -> bool {
+    let address = address.to_ascii_lowercase();
+    let fingerprint = || {
+        let digest = Sha256::digest(&address);
+        hex::encode(Vec::from_iter(digest.into_iter().take(FINGERPRINT_BYTES)))
+    };
+    let name = id.strip_prefix("sso:").unwrap_or(id);
+    name.eq_ignore_ascii_case(&person::id_of(&address))
+        || (address.contains(['\'', '+']) && id == person::provider_id(&address, true, fingerprint))
+}
 
 impl Resource for Team {
     const COLLECTION: &'static str = "teams";
@@ -78,12 +93,18 @@ impl Resource for Team {
         };
 
         let everyone = || team.members.iter().chain(&team.reviewers);
+        let id_of = |name: &str| {
+            if change.state.feature_level() < levels::ONE_PERSON {
+                name.replace('@', ":")
+            } else {
+                person::id_of(name)
+            }
+        };
         let is_name = |name: &String| {
             name.len() <= MAX_MEMBER_BYTES
-                && name.strip_prefix(GROUP).map_or_else(
-                    || check_id(&name.replace('@', ":")).is_ok(),
-                    |group| !group.is_empty(),
-                )
+                && name
+                    .strip_prefix(GROUP)
+                    .map_or_else(|| check_id(&id_of(name)).is_ok(), |group| !group.is_empty())
         };
 
         match everyone().find(|name| !is_name(name)) {
@@ -239,11 +260,7 @@ impl State {
             Some(group) => self
                 .token_of(who)
                 .is_some_and(|token| token.groups.iter().any(|token_group| token_group == group)),
-            None if name.contains('@') => who
-                .id
-                .strip_prefix("sso:")
-                .unwrap_or(&who.id)
-                .eq_ignore_ascii_case(&name.replace('@', ":")),
+            None if name.contains('@') => has_address(&who.id, name),
             None => name == who.id,
         }
     }
@@ -301,12 +318,15 @@ impl State {
             })
         };
         let others = self.tokens.keys().filter(|id| **id != author.id);
-        let person = |id: &String| Principal {
+        let holder = |id: &String| Principal {
             kind: principal::Kind::Human.into(),
             id: id.clone(),
             verified: true,
         };
-        self.tokens.is_empty() || others.map(person).any(may_approve)
+        let mut others = others
+            .map(holder)
+            .filter(|who| !self.is_same_person(author, who));
+        self.tokens.is_empty() || others.any(may_approve)
     }
 
     /// A key's record in each environment that has it.

@@ -34,6 +34,8 @@ const PEOPLES_ROLES: [Role; 6] = [
     Role::Admin,
 ];
 const MAX_PASSWORD_HASH_BYTES: usize = 256;
+/// Starts the hash of a password.
+const ARGON2ID: &str = "$argon2id$";
 
 /// An account as a command leaves it, and the detail of the audit record.
 type Changed = Result<(AccountRecord, String), Refusal>;
@@ -194,7 +196,13 @@ impl State {
         let works = |open: InvitationRecord| {
             open.secret_hash == accept.invitation_hash && ctx.now_ms < open.expire_ms
         };
-        if !account.invitation.take().is_some_and(works) {
+        let invitation = account.invitation.take();
+        if accept.invitation_hash.starts_with(ARGON2ID.as_bytes()) {
+            // The person gave their current password in place of a link.
+            if accept.invitation_hash != account.password_hash.as_bytes() {
+                return not_permitted("password", "", "was reset during the change");
+            }
+        } else if !invitation.is_some_and(works) {
             return not_permitted("invitation", "", "was used, was revoked or has expired");
         }
 
@@ -319,7 +327,7 @@ fn checked_invitation(ctx: &Context, invite: &Invite) -> Result<InvitationRecord
 
 /// Replaces the password, which ends every session.
 fn set_password(ctx: &Context, hash: &str, account: &mut AccountRecord) -> Result<(), Refusal> {
-    if !hash.starts_with("$argon2id$") || hash.len() > MAX_PASSWORD_HASH_BYTES {
+    if !hash.starts_with(ARGON2ID) || hash.len() > MAX_PASSWORD_HASH_BYTES {
         return invalid("password_hash", "", "must be an Argon2id hash");
     }
     hash.clone_into(&mut account.password_hash);

@@ -335,6 +335,10 @@ impl State {
             .author
             .as_ref()
             .is_some_and(|author| is_same(author, &ctx.principal));
+        let is_author = request
+            .author
+            .as_ref()
+            .is_some_and(|author| self.is_same_person(author, &ctx.principal));
 
         let has_role = |role| {
             let mut flags = request
@@ -356,7 +360,7 @@ impl State {
             _ if request.state() != Phase::Pending => {
                 Some("this change is already approved; cancel it instead")
             }
-            _ if is_own => Some("you cannot review your own change; ask another person"),
+            _ if is_author => Some("you cannot review your own change; ask another person"),
             _ if !may_approve && self.is_limited(&ctx.principal) => Some(
                 "you need the approve role for everything that it changes, and as a member you have it only for your teams' flags",
             ),

@@ -57,7 +57,7 @@ impl State {
                 if decision
                     .principal
                     .as_ref()
-                    .is_some_and(|author| same_person(author, &ctx.principal))
+                    .is_some_and(|author| self.is_same_person(author, &ctx.principal))
                 {
                     return not_permitted(
                         "principal",
@@ -240,8 +240,4 @@ fn protects(decision: &Decision) -> bool {
         || decision.guard.as_ref().is_some_and(|guard| !guard.advance)
         || (decision.action() == Action::Reallocate
             && shares.any(|(before, after)| *before > 0 && *after == 0))
-}
-
-fn same_person(a: &Principal, b: &Principal) -> bool {
-    a.kind == b.kind && a.id == b.id
 }

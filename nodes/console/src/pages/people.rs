@@ -273,8 +273,8 @@ fn link_dialog(cx: &Context, person: &v1::Token, is_caller: bool) -> Markup {
     let name = name_of(person);
     let (label, effect) = match (is_caller, has_password) {
         (true, true) => (
-            "Change password",
-            "You choose a new password on the next page. That signs you out in other browsers."
+            "Reset password",
+            "You choose a new password on the next page, without giving the old one. That signs you out in other browsers."
                 .to_owned(),
         ),
         (true, false) => (

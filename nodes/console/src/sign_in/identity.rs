@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::person;
 use featureops_proto::internal::roles::{ScopedRole, Teams};
 use featureops_proto::internal::token::LOCAL_ROLES;
 use featureops_proto::v1::Team;
@@ -10,8 +11,6 @@ use serde_json::{Map, Value};
 
 use crate::session::fingerprint;
 
-/// Leaves room for the prefix and a hash in a token's 128 bytes.
-const READABLE_BYTES_MAX: usize = 80;
 /// As a token allows.
 const GROUPS_MAX: usize = 100;
 const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
@@ -192,27 +191,8 @@ impl Identity {
 
     /// An id that is equal at every sign-in, so that nobody can approve their own change from a second session.
     pub fn token_id(&self) -> String {
-        let allowed =
-            |character: &char| character.is_ascii_alphanumeric() || "._-@".contains(*character);
-        let readable: String = self
-            .display()
-            .chars()
-            .filter(allowed)
-            .take(READABLE_BYTES_MAX)
-            .collect();
-
-        let kind = if self.email.is_some() {
-            "sso"
-        } else {
-            "sso-id"
-        };
-
-        let id = readable.replace('@', ":");
-        if readable == self.display() {
-            format!("{kind}:{id}")
-        } else {
-            format!("{kind}.{id}:{}", fingerprint(self.display().as_bytes()))
-        }
+        let name = self.display();
+        person::provider_id(name, self.email.is_some(), || fingerprint(name.as_bytes()))
     }
 
     fn matches(&self, pattern: &str) -> Result<bool, Missing> {
@@ -611,6 +591,7 @@ mod tests {
 
         // Text without an @ is no address, so verifying it makes no other person.
         assert_eq!(ids.len(), 2 * addresses.len() - 1);
+        assert!(ids.contains("sso.ab:example.com:7b97e2cd5da4e9d5ce4a2db7d2cb1c40"));
         assert!(
             ids.contains("sso:ab:example.com")
                 && ids.iter().all(|id| featureops_proto::check_id(id).is_ok())

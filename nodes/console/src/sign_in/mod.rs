@@ -5,6 +5,7 @@ pub mod oidc;
 mod password;
 
 use axum::response::Response;
+use featureops_proto::internal::person;
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
 use maud::{Markup, html};
@@ -23,7 +24,7 @@ const NEXT_BYTES_MAX: usize = 1_024;
 pub fn serves(cx: &Context) -> bool {
     matches!(
         cx.segment(0),
-        "sign-in" | "sign-out" | "join" | "first-admin"
+        "sign-in" | "sign-out" | "join" | "first-admin" | "password"
     )
 }
 
@@ -33,6 +34,7 @@ pub async fn serve(console: &Console, cx: &Context, jar: &mut Jar<'_>) -> Result
     let target = match (cx.path.as_str(), cx.posted, &console.oidc) {
         ("join", ..) => return Ok(password::join(cx, jar).await),
         ("first-admin", ..) => return password::first_admin(cx, jar, next).await,
+        ("password", ..) => return password::change(cx, jar).await,
         ("sign-in", true, _) if has_password => {
             password::sign_in(cx, jar).await.map(|()| next.to_owned())
         }
@@ -52,9 +54,9 @@ pub async fn serve(console: &Console, cx: &Context, jar: &mut Jar<'_>) -> Result
     })
 }
 
-/// The id of the token for a typed name. An id cannot hold `@`, so an address is stored with a colon.
+/// The id of the token for a typed name. An id cannot hold a space.
 pub fn token_id(name: &str) -> String {
-    name.trim().replace('@', ":").replace([' ', '+'], "-")
+    person::id_of(name.trim()).replace([' ', '+'], "-")
 }
 
 /// The id for the name in a form's field, if a new token can have it.
@@ -63,7 +65,7 @@ pub fn new_token_id(cx: &Context, field: &str) -> Result<String> {
     featureops_proto::check_id(&id).map_err(|_| {
         crate::context::invalid(
             field,
-            "A name can have only letters without accents, digits and . _ - @ in it.",
+            "A name can have only letters without accents, digits and . _ - @ in it. An email address can also have ' and +.",
         )
     })?;
     Ok(id)

@@ -1,11 +1,11 @@
-//! Passwords: signing in, creating the first admin, and joining by a link. No page repeats a password that was typed.
+//! Passwords: signing in, changing one's own, creating the first admin, and joining by a link. No page repeats a password that was typed.
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
 use maud::{Markup, html};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{new_token_id, token_id};
 use crate::context::Context;
@@ -51,17 +51,21 @@ async fn start_session(
     Ok(text::person(&response.person))
 }
 
-/// Completes the request with the password that the form has twice, and signs the person in.
-async fn set_password(cx: &Context, jar: &mut Jar<'_>, request: v1::SignInRequest) -> Result<()> {
+/// The password that the form has twice.
+fn chosen_password(cx: &Context) -> Result<String> {
     let password = cx.form.raw("password");
     if password != cx.form.raw("repeated") {
         return Err(Status::invalid_argument(
             "The two passwords differ. Type them again.",
         ));
     }
+    Ok(password.to_owned())
+}
 
+/// Completes the request with the chosen password, and signs the person in.
+async fn set_password(cx: &Context, jar: &mut Jar<'_>, request: v1::SignInRequest) -> Result<()> {
     let request = v1::SignInRequest {
-        password: password.to_owned(),
+        password: chosen_password(cx)?,
         ..request
     };
     let name = start_session(cx, jar, request).await?;
@@ -93,17 +97,93 @@ fn name_field(cx: &Context, hint: &str) -> Markup {
     }
 }
 
-fn new_password_fields(options: &v1::SignInOptions) -> Markup {
+fn new_password_fields(label: &str, options: &v1::SignInOptions) -> Markup {
     let length_min = options.min_password_characters;
     html! {
         label.field {
-            span { "Password" }
+            span { (label) }
             input name="password" type="password" autocomplete="new-password" minlength=(length_min) required;
             small { "At least " (length_min) " characters." }
         }
         label.field {
             span { "Repeat password" }
             input name="repeated" type="password" autocomplete="new-password" required;
+        }
+    }
+}
+
+/// The page on which a signed-in person changes their own password.
+pub async fn change(cx: &Context, jar: &mut Jar<'_>) -> Result<Response> {
+    const TITLE: &str = "Change your password";
+    let person = match cx.read(v1::GetCallerRequest::default()).await {
+        Err(status) if status.code() == Code::Unauthenticated => {
+            let sign_in = cx.url_with("sign-in", &[("next", "/console/password")]);
+            return Ok(response::redirect(&sign_in));
+        }
+        caller => caller?.id,
+    };
+    if !cx.is_password_session {
+        let content = html! {
+            p { "You did not sign in with a password. If you have one, sign out, and sign in with it." }
+            a.button href=(cx.url("")) { "Go to the console" }
+        };
+        return Ok(response::page(None, layout::standalone(TITLE, content)));
+    }
+
+    let mut error = None;
+    if cx.posted {
+        match replace_password(cx, jar, &person).await {
+            Ok(()) => return Ok(response::redirect(&cx.url(""))),
+            Err(status) => error = Some(status),
+        }
+    }
+
+    let options = cx.read(v1::GetSignInOptionsRequest::default()).await?;
+    let content = html! {
+        @if let Some(error) = &error {
+            (ui::error(error))
+        }
+        (change_form(cx, &options, &person))
+        a.button.quiet href=(cx.url("")) { "Cancel" }
+    };
+    let page = layout::standalone(TITLE, content);
+    Ok(response::page(error.as_ref(), page))
+}
+
+/// All of the person's sessions end, so this browser gets a new one.
+async fn replace_password(cx: &Context, jar: &mut Jar<'_>, person: &str) -> Result<()> {
+    let request = v1::SignInRequest {
+        person: person.to_owned(),
+        password: cx.form.raw("current").to_owned(),
+        new_password: Some(chosen_password(cx)?),
+        ..Default::default()
+    };
+    start_session(cx, jar, request).await?;
+    jar.set(&Notice("Password changed".to_owned()))
+}
+
+fn change_form(cx: &Context, options: &v1::SignInOptions, person: &str) -> Markup {
+    html! {
+        form.stack method="post" action=(cx.url("password")) {
+            (hidden("csrf", &cx.csrf))
+            (own_name_field(person))
+            label.field {
+                span { "Current password" }
+                input name="current" type="password" autocomplete="current-password" required;
+            }
+            (new_password_fields("New password", options))
+            p.muted { "This signs you out in your other browsers." }
+            button.primary { "Change password" }
+        }
+    }
+}
+
+/// Tells a password manager whose password to store.
+fn own_name_field(id: &str) -> Markup {
+    html! {
+        label.field {
+            span { "You sign in as" }
+            input name="person" value=(text::person(id)) autocomplete="username" readonly;
         }
     }
 }
@@ -160,7 +240,7 @@ pub fn first_admin_form(cx: &Context, options: &v1::SignInOptions, next: &str) -
             (hidden("csrf", &cx.csrf))
             (hidden("next", next))
             (name_field(cx, "You sign in with it, and it appears beside your changes."))
-            (new_password_fields(options))
+            (new_password_fields("Password", options))
             p.banner.info {
                 "From then on, people must sign in, and applications and the command line need a token. You can create tokens in the console."
             }
@@ -253,11 +333,8 @@ fn join_form(cx: &Context, options: &v1::SignInOptions, invitation: &str) -> Mar
         form.stack method="post" action="/console/join" {
             (hidden("csrf", &cx.csrf))
             (hidden("invitation", invitation))
-            label.field {
-                span { "You sign in as" }
-                input name="person" value=(text::person(&options.invited)) autocomplete="username" readonly;
-            }
-            (new_password_fields(options))
+            (own_name_field(&options.invited))
+            (new_password_fields("Password", options))
             button.primary { "Set password" }
         }
     }

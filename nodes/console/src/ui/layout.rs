@@ -145,6 +145,9 @@ fn sidebar(cx: &Context) -> Markup {
                     }
                 }
             }
+            @if cx.is_password_session {
+                a.own-password href=(cx.url("password")) { "Change password" }
+            }
         }
     }
 }

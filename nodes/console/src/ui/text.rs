@@ -212,17 +212,16 @@ pub fn rounded(text: &str) -> String {
     text.split(' ').map(shorten).collect::<Vec<_>>().join(" ")
 }
 
-/// A token's name, with the `@` of an address restored.
+/// A token's name, or the address that it stands for. Only the name is safe in a command.
 pub fn person(id: &str) -> String {
-    let address = id.strip_prefix("sso:").unwrap_or(id);
-    match address.split_once(':') {
-        Some((local, domain))
-            if domain.contains('.') && !domain.contains(':') && !local.starts_with("sso") =>
-        {
-            format!("{local}@{domain}")
-        }
-        _ => id.to_owned(),
-    }
+    let name = id.strip_prefix("sso:").unwrap_or(id);
+    let has_domain = |address: &String| {
+        let parts = address.rsplit_once('@');
+        parts.is_some_and(|(_, domain)| domain.contains('.'))
+    };
+    featureops_proto::internal::person::address_of(name)
+        .filter(|address| has_domain(address) && !address.starts_with("sso"))
+        .unwrap_or_else(|| id.to_owned())
 }
 
 #[cfg(test)]

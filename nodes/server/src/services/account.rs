@@ -15,7 +15,7 @@ use featureops_core::access::secret;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, definition, refusal};
-use featureops_proto::internal::levels;
+use featureops_proto::internal::{levels, person};
 use featureops_proto::log::change_account::{self as change, Change};
 use featureops_proto::log::{ChangeAccount, entry};
 use featureops_proto::v1::sign_in_options::Passwords;
@@ -49,6 +49,11 @@ fn sign_in_failed() -> Status {
     refusal::unauthenticated("SIGN_IN_FAILED", message.to_owned())
 }
 
+fn current_password_wrong() -> Status {
+    let message = "The current password is wrong.";
+    refusal::unauthenticated("SIGN_IN_FAILED", message.to_owned())
+}
+
 fn invitation_invalid() -> Status {
     let message =
         "This link does not work. It may have been used or revoked. Ask an admin for a new one.";
@@ -71,9 +76,8 @@ fn console_call<T>(request: &Request<T>) -> Result<ConsoleCall, Status> {
     })
 }
 
-/// A token's id can hold neither `@` nor `+`.
 fn person_id(typed: &str) -> String {
-    typed.trim().replace('@', ":").replace('+', "-")
+    person::id_of(typed.trim())
 }
 
 fn logged(made: &secret::Made) -> Option<change::Secret> {
@@ -178,28 +182,48 @@ impl Accounts {
             .replica
             .read(|state| state.password_of(&id, now_ms));
         let stored = known.as_ref().map(|(_, hash)| hash.clone());
-        let verify = move || passwords::verify(&request.password, stored.as_deref());
+        let password = request.password.clone();
+        let verify = move || passwords::verify(&password, stored.as_deref());
         let verified = self.hashing.run(self.host.compute.as_ref(), verify).await;
         if !matches!(verified, Ok(false)) {
             self.attempts.lock().refund(charge);
         }
 
-        match (verified?, known) {
-            (true, Some((person, password_hash))) => Ok(Checked {
-                person,
-                change: Change::SignIn(change::SignIn {
-                    password_hash,
-                    session: logged(session),
-                }),
-                overtaken: sign_in_failed,
-            }),
+        let wrong: fn() -> Status = match request.new_password {
+            Some(_) => current_password_wrong,
+            None => sign_in_failed,
+        };
+        let (person, password_hash) = match (verified?, known) {
+            (true, Some(known)) => known,
             (_, known) => {
                 // An unknown name is not logged, because it may be a password in the wrong field.
                 let person = known.map(|(person, _)| person);
                 tracing::warn!(person = person.as_deref(), address = ?call.client, "a sign-in failed");
-                Err(sign_in_failed())
+                return Err(wrong());
             }
-        }
+        };
+
+        let session = logged(session);
+        let change = match request.new_password {
+            None => Change::SignIn(change::SignIn {
+                password_hash,
+                session,
+            }),
+            Some(new) if new == request.password => {
+                let advice = "Use something other than your current password.";
+                return Err(field_error("password", advice.to_owned()));
+            }
+            Some(new) => Change::AcceptInvitation(change::AcceptInvitation {
+                invitation_hash: password_hash.into_bytes(),
+                password_hash: self.hash_new_password(new, &person).await?,
+                session,
+            }),
+        };
+        Ok(Checked {
+            person,
+            change,
+            overtaken: wrong,
+        })
     }
 
     async fn check_invitation(
@@ -371,6 +395,10 @@ impl AccountService for Accounts {
 
         let checked = match (request.first_account, request.invitation.is_empty()) {
             (false, true) => self.check_password(call, request, &session).await,
+            _ if request.new_password.is_some() => {
+                let hint = "takes neither an invitation nor first_account";
+                Err(refusal::invalid("new_password", "", hint))
+            }
             (false, false) => self.check_invitation(request, &session).await,
             (true, true) => self.check_first_account(call, request, &session).await,
             (true, false) => Err(refusal::invalid("first_account", "", "takes no invitation")),

@@ -6,6 +6,7 @@ pub mod review;
 pub mod submit;
 pub mod timeline;
 
+use featureops_proto::internal::{levels, person};
 use v1::change_request::State;
 
 use crate::pages::prelude::*;
@@ -239,6 +240,12 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup>
     };
 
     let is_own = change.author.as_ref().is_some_and(|author| author.id == me);
+    let is_one_person = |author: &v1::Principal| {
+        cx.caller.feature_level >= levels::ONE_PERSON
+            && author.kind() == v1::principal::Kind::Human
+            && person::is_same(&author.id, me)
+    };
+    let is_author = is_own || change.author.as_ref().is_some_and(is_one_person);
     let is_pending = change.state() == State::Pending;
     if !is_own && is_of_others(cx, change).await? {
         return Ok(html! {});
@@ -258,9 +265,9 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup>
     };
 
     Ok(html! {
-        @if is_pending && is_own {
+        @if is_pending && is_author {
             span.muted { "Another person must approve it." }
-            @if !change.conflict.is_empty() {
+            @if is_own && !change.conflict.is_empty() {
                 (cx.post(html! { (hidden("etag", &change.etag)) (submit("refresh", "Refresh", "primary")) }))
             }
         }
@@ -270,7 +277,7 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup>
         @if is_own {
             (amend::dialog(cx, change).await?)
         }
-        @if is_pending && !is_own && cx.may(Role::Approve) {
+        @if is_pending && !is_author && cx.may(Role::Approve) {
             (dialog("reject", "Reject", "danger", "Its author can amend it."))
             @if change.conflict.is_empty() {
                 (dialog("approve", "Approve", "primary", if change.awaited_teams.len() > 1 { "It is applied once each team has approved it." } else if change.apply_time.is_some() { "It is applied at its time." } else { "It is applied at once." }))

@@ -31,7 +31,7 @@ pub(super) fn weakness(password: &str, person: &str) -> Option<String> {
     if characters > MAX_CHARACTERS {
         return Some(format!("Use at most {MAX_CHARACTERS} characters."));
     }
-    if password.replace('@', ":").eq_ignore_ascii_case(person) {
+    if featureops_proto::internal::person::id_of(password).eq_ignore_ascii_case(person) {
         return Some("Use something other than your name or email address.".to_owned());
     }
     let distinct = std::collections::BTreeSet::from_iter(password.chars());

@@ -3,6 +3,8 @@
 mod browser;
 mod guessing;
 mod invitations;
+mod one_person;
+mod own_password;
 mod rights;
 mod sessions;
 

@@ -155,10 +155,18 @@ impl<'a> Browser<'a> {
             let invited = world.colleague.json(&format!("token invite {name}"));
             let link = invited["link"].as_str().unwrap();
             let (_, page) = link.split_once("/console/").unwrap();
-            Self::enter(world.story, page, &[("password", PASSWORD), ("repeated", PASSWORD)]);
+            Self::enter(
+                world.story,
+                page,
+                &[("password", PASSWORD), ("repeated", PASSWORD)],
+            );
         }
         world.note(&format!("{name}: signs in with a password"));
-        Self::enter(world.story, "sign-in", &[("password", PASSWORD), ("person", name)])
+        Self::enter(
+            world.story,
+            "sign-in",
+            &[("password", PASSWORD), ("person", name)],
+        )
     }
 
     /// A new browser submits the page's form that has the first of these fields.
@@ -257,7 +265,13 @@ impl<'a> Browser<'a> {
 }
 
 /// Opens the page, lets a colleague edit, and then presses the buttons.
-pub fn submit(world: &World<'_>, mut browser: Browser<'_>, form: &Form, view: &View, meanwhile: &mut dyn FnMut()) -> Answer {
+pub fn submit(
+    world: &World<'_>,
+    mut browser: Browser<'_>,
+    form: &Form,
+    view: &View,
+    meanwhile: &mut dyn FnMut(),
+) -> Answer {
     let mut answer = Answer::default();
     let Some(address) = fill(form.page, view) else {
         answer.text = "There is no such page.".to_owned();
