@@ -56,7 +56,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             text::sentence(rights)
         ]
     });
-    let roles = card("Roles", table(&["Role", "May"], roles, ""));
+    let roles = card("Roles", table(&["Role", "What it allows"], roles, ""));
     let page = |content: Markup| {
         Page::new("Tokens", html! { (content) (roles) })
             .summary("The keys with which applications and scripts use this cluster.")

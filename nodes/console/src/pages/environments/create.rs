@@ -16,7 +16,7 @@ pub fn button(cx: &Context) -> Markup {
     let sources = everywhere::environments(&cx.caller, &cx.environment);
     let choices = sources
         .iter()
-        .map(|id| (id.as_str(), format!("The flags of {id}, turned off")))
+        .map(|id| (id.as_str(), format!("Flags of {id}, all off")))
         .chain([("", "No flags".to_owned())]);
     let hint = "Their rules and segments come along. Experiments, rollouts, guardrails, metrics and named users stay behind.";
 

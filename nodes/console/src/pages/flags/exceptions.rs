@@ -167,7 +167,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 fn overrides_line(flag: &v1::Flag, forced: &BTreeMap<String, String>) -> Markup {
     let named: Vec<&str> = forced.keys().take(NAMED_MAX).map(String::as_str).collect();
     let who = html! {
-        strong { (text::plural(forced.len() as u64, "listed user")) }
+        strong { (text::plural(forced.len() as u64, "named user")) }
         small {
             (named.join(", "))
             @if forced.len() > NAMED_MAX {
