@@ -125,10 +125,15 @@ fn ask_prints_the_hint_of_a_refused_edit() {
     Story::play(SEED, |story| {
         let admin = story.operator();
         admin.run("flag create cart");
-        admin.run("metric set buy --kind proportion --direction higher");
-        admin.run("experiment run cart --metric buy");
+        admin.run(
+            r#"flag set cart --update --rule 'country = "ES" -> off' --rule 'plan = "team" -> on' --rule 'age < 18 -> off'"#,
+        );
 
-        let answer = printed(&admin, "ask turn off cart --plan-only");
-        assert_says(&answer, "featureops trip");
+        let answer = printed(
+            &admin,
+            "ask 'enable cart for 1% of users in Spain' --plan-only",
+        );
+        assert_says(&answer, "cannot give exactly these users that share");
+        assert_says(&answer, "featureops flag set");
     });
 }
