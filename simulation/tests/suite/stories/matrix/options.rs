@@ -6,8 +6,7 @@ use super::cells::SEED;
 use super::doors::browser::Browser;
 use crate::stories::assert_says;
 
-const SHEET_HEADINGS: &str =
-    "Test name;Metric;Control visitors;Control conversions;Variant visitors;Variant conversions";
+const SHEET_HEADINGS: &str = "Test name;Metric;Lift (%);P value";
 
 fn printed(person: &Person<'_>, line: &str) -> String {
     let output = person.attempt(line);
@@ -69,7 +68,7 @@ fn a_repeated_import_names_its_options_only_on_the_command_line() {
 fn an_ambiguous_sheet_names_its_options_only_on_the_command_line() {
     Story::play(SEED, |story| {
         let admin = story.operator().invite("ada", "--role admin");
-        let sheet = format!("{SHEET_HEADINGS}\nreviews;purchase;12,000;480;12,100;545\n");
+        let sheet = format!("{SHEET_HEADINGS}\nreviews;purchase;1,250;0,04\n");
 
         let typed = [("source", "past"), ("sheet", sheet.as_str())];
         let page = Browser::sign_in(story, &admin).read_after("memory/import", "check", &typed);
@@ -134,6 +133,6 @@ fn ask_prints_the_hint_of_a_refused_edit() {
             "ask 'enable cart for 1% of users in Spain' --plan-only",
         );
         assert_says(&answer, "cannot give exactly these users that share");
-        assert_says(&answer, "featureops flag set");
+        assert_says(&answer, "edit them with 'featureops flag set'");
     });
 }
