@@ -249,7 +249,7 @@ class SchedulesAndRequests(ConsequenceTest):
         self.assert_quiet("flag set other --update --owner web")
         self.node.run("change submit --id trial --request-approval --reason Trial -- flag on cart --share 10%")
         self.assert_quiet("flag on other", "flag set cart --update --owner web")
-        self.assert_warns("flag set cart --update --default on", "change request trial can no longer be approved")
+        self.assert_warns("flag set cart --update --default on", "change request trial cannot be approved after this")
 
     def test_a_revocation_names_each_doomed_schedule_once(self):
         add_people(self.node, ana="edit")

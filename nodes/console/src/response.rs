@@ -26,6 +26,7 @@ pub fn page(error: Option<&Status>, markup: Markup) -> Response {
         Some(Code::Aborted | Code::AlreadyExists) => StatusCode::CONFLICT,
         Some(Code::ResourceExhausted) => StatusCode::TOO_MANY_REQUESTS,
         Some(Code::Unavailable | Code::DeadlineExceeded) => StatusCode::SERVICE_UNAVAILABLE,
+        Some(Code::Unknown) => StatusCode::GATEWAY_TIMEOUT,
         Some(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
     (code, Html(markup.into_string())).into_response()

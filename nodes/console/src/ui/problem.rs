@@ -1,8 +1,12 @@
 //! Puts an error of the API beside the form field that it is about.
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::text;
+
+/// The API's own message tells a program how to repeat its request.
+const UNCONFIRMED: &str = "The cluster did not confirm the change in time, so it may or may not have been saved. \
+                           Reload the page and check before you try again.";
 
 /// The end of a field's path in the API, and the form field that sets it.
 const FIELDS: [(&str, &str, &str); 18] = [
@@ -39,6 +43,13 @@ pub struct Problem {
 
 impl Problem {
     pub fn of(status: &Status) -> Self {
+        if status.code() == Code::Unknown {
+            return Self {
+                field: String::new(),
+                sentence: UNCONFIRMED.to_owned(),
+            };
+        }
+
         let message = featureops_text::secret::redact(status.message());
         let is_path = |text: &str| {
             let outside: String = text.split(['[', ']']).step_by(2).collect();
@@ -152,6 +163,15 @@ pub fn finished(sentence: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unknown_outcome_is_a_timeout_in_plain_words() {
+        let status = Status::unknown("repeating it with the same request_id is safe");
+        let response = crate::response::page(Some(&status), crate::ui::error(&status));
+
+        assert_eq!(response.status().as_u16(), 504);
+        assert_eq!(Problem::of(&status).sentence, UNCONFIRMED);
+    }
 
     #[test]
     fn an_error_names_its_field_instead_of_a_path() {

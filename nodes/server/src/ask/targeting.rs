@@ -14,7 +14,8 @@ use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::share_text;
-use featureops_text::rule::{describe_clause, describe_rule_in_percent};
+use featureops_text::rule::describe_clause;
+use featureops_text::words;
 
 use super::catalog::{Values, plain_text};
 use super::declined::Declined;
@@ -74,7 +75,7 @@ fn continued(key: &str, flag: &Flag, past: &[Flag]) -> Result<Vec<Condition>, St
         {
             Some(rule) => Err(format!(
                 "{key} was rolled out to users where {}. Name that audience, or add \"of all users\".",
-                describe_clause(&rule.conditions)
+                words::conditions(&rule.conditions)
             )),
             None => Ok(Vec::new()),
         },
@@ -332,11 +333,20 @@ impl Target {
     }
 
     pub fn describe(&self, basis_points: u32) -> String {
+        self.text(basis_points, words::conditions)
+    }
+
+    /// Tells targets apart. The ids of scheduled changes are derived from it.
+    pub fn identity(&self) -> String {
+        self.text(0, describe_clause)
+    }
+
+    fn text(&self, basis_points: u32, clause: fn(&[Condition]) -> String) -> String {
         let clauses: Vec<String> = self
             .audiences
             .iter()
             .filter(|conditions| !conditions.is_empty())
-            .map(|conditions| describe_clause(conditions))
+            .map(|conditions| clause(conditions))
             .collect();
 
         let share = if basis_points == ALL {
@@ -380,12 +390,7 @@ impl Target {
 
         let earlier = earlier.take(if flag.disabled { 0 } else { 5 });
         let mut notes: Vec<String> = earlier
-            .map(|rule| {
-                format!(
-                    "This rule takes precedence: {}",
-                    describe_rule_in_percent(rule)
-                )
-            })
+            .map(|rule| format!("This rule takes precedence: {}.", words::rule(rule)))
             .collect();
 
         if !self.turns_off

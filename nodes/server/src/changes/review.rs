@@ -400,7 +400,7 @@ fn add_rollout_warnings(
         .map(|rule| {
             format!(
                 "{key}: the rollout does not reach the users of this earlier rule: {}.",
-                featureops_text::rule::describe_rule_in_percent(rule)
+                words::rule(rule)
             )
         })
         .collect();

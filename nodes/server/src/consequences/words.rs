@@ -369,7 +369,7 @@ fn worse(standing: &Standing, reason: &Reason) -> String {
     };
     let verb = match (reason.progress(), standing.subject) {
         (Progress::CannotFinish, Subject::Schedule) => "will fail",
-        (Progress::CannotFinish, Subject::Request) => "can no longer be approved",
+        (Progress::CannotFinish, Subject::Request) => "cannot be approved after this",
         (Progress::CannotFinish, _) => "cannot finish",
         _ if reason.is_about_history() => "is about to lose its history",
         (Progress::Waits, _) => "waits",

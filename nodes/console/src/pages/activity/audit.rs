@@ -71,10 +71,7 @@ pub async fn list(cx: &Context) -> Result<Markup> {
             .and_then(|rest| rest.split('/').next());
 
         row![
-            ui::titled(
-                sentence(cx, record),
-                html! { (detail(record)) (flags(record)) }
-            ),
+            ui::titled(sentence(cx, record), second_line(record)),
             environment.unwrap_or_default(),
             cx.time(record.time),
             record.number
@@ -190,6 +187,12 @@ fn sentence(cx: &Context, record: &v1::AuditRecord) -> Markup {
     }
 }
 
+fn second_line(record: &v1::AuditRecord) -> Markup {
+    let parts = [detail(record), flags(record)].map(Markup::into_string);
+    let shown = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty()));
+    maud::PreEscaped(shown.join(" · "))
+}
+
 /// The flags that the record's resource does not name.
 fn flags(record: &v1::AuditRecord) -> Markup {
     let others: Vec<&String> = record
@@ -199,8 +202,8 @@ fn flags(record: &v1::AuditRecord) -> Markup {
         .collect();
     let label = match others.len() {
         0 => "",
-        1 => " · Flag:",
-        _ => " · Flags:",
+        1 => "Flag:",
+        _ => "Flags:",
     };
     let chips = ui::first(others, FLAGS_MAX, |flag| html! { " " (ui::chip(flag)) });
     html! { (label) (chips) }
@@ -223,7 +226,8 @@ fn detail(record: &v1::AuditRecord) -> Markup {
             | AuditAction::CampaignEndRound,
         ) => None,
         Some(
-            AuditAction::RecordPut
+            AuditAction::ClusterAssignOwners
+            | AuditAction::RecordPut
             | AuditAction::RecordDelete
             | AuditAction::BlobPut
             | AuditAction::OversightSet,

@@ -26,7 +26,7 @@ pub fn as_in_targeting(flag: &v1::Flag) -> String {
     })
 }
 
-fn part_name(line: &Line) -> String {
+fn part_name(line: &Line, are_both_off: bool) -> String {
     let name = match line.part {
         Part::Rule(_) => "rules",
         Part::Variant => "variants",
@@ -34,6 +34,7 @@ fn part_name(line: &Line) -> String {
         Part::Prerequisite => "prerequisites",
         Part::Metadata => "metadata",
         Part::Clients => "whether browsers and apps see it",
+        Part::State if are_both_off => "what it serves while it is off",
         Part::State => "whether it is turned off",
         Part::Default => "default variant",
         _ => return line.label.to_lowercase(),
@@ -43,10 +44,11 @@ fn part_name(line: &Line) -> String {
 
 /// Names the parts in which two unequal flags differ.
 pub fn differences(one: &v1::Flag, other: &v1::Flag) -> String {
+    let are_both_off = one.disabled && other.disabled;
     let [one, other] = [one, other].map(|flag| {
         let lines = words::flag_lines(flag).0.into_iter();
         lines
-            .map(|line| (part_name(&line), line.label, line.value))
+            .map(|line| (part_name(&line, are_both_off), line.label, line.value))
             .collect::<BTreeSet<_>>()
     });
     let parts: BTreeSet<&str> = one
@@ -66,6 +68,24 @@ mod tests {
     use featureops_text::rule::parse_rule;
 
     use super::*;
+
+    #[test]
+    fn flags_that_are_both_off_differ_in_what_they_serve() {
+        let flag = |disabled, disabled_serves_safe| v1::Flag {
+            disabled,
+            disabled_serves_safe,
+            ..Default::default()
+        };
+
+        assert_eq!(
+            differences(&flag(true, true), &flag(true, false)),
+            "what it serves while it is off"
+        );
+        assert_eq!(
+            differences(&flag(true, true), &flag(false, false)),
+            "whether it is turned off"
+        );
+    }
 
     #[test]
     fn a_new_rule_renumbers_the_others_without_marking_them() {

@@ -177,7 +177,7 @@ impl Planner<'_> {
             "plan-{}-{:?}-{:x}",
             flag.flag_version,
             self.intent.start,
-            xxhash_rust::xxh3::xxh3_64(target.describe(0).as_bytes())
+            xxhash_rust::xxh3::xxh3_64(target.identity().as_bytes())
         );
         intent::start(&change, &flag, target.edits(&flag, basis_points))
     }
