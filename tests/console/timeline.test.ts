@@ -88,3 +88,26 @@ test("a rejected edit of the rules opens in the editor, and keeps its name", asy
   assert.equal(amended.name, name);
   assert.match(amended.review.summary, /"CH"/);
 });
+
+test("the editor moves the end of a running edit", async () => {
+  await node.setFlag("menu", { type: "VALUE_TYPE_STRING", variants: { soup: "Leek" }, defaultVariant: "soup", safeVariant: "soup" });
+  await tab.go("flags/menu/settings");
+  await tab.fill({ "Variant value": "Bisque" });
+  await tab.press("Review changes");
+  await tab.expand("Schedule");
+  await tab.fill({ "Take it back on": day(10) });
+  await tab.press("Save changes");
+  await tab.see("Changes saved");
+
+  await tab.press("Move the end");
+  await tab.fill({ "Take it back on": day(20) });
+  await tab.see("Move the end of the timed change of menu");
+  await look("move-end");
+  await tab.press("Save changes");
+  await tab.see("End moved");
+
+  await tab.go("flags/menu");
+  const [, end, ...others] = await steps().allInnerTexts();
+  assert.match(end, /soup becomes "Leek".*Mar 20/s);
+  assert.deepEqual(others, []);
+});

@@ -186,9 +186,8 @@ fn moving_an_end_needs_approval_and_the_teams_rights() {
         feast(&cook, "first", 3).unwrap();
         let end = pending(&admin, "menu");
 
-        // An outsider can only ask.
-        feast(&guest, "outside", 20).unwrap();
-        assert_eq!(admin.json("change show outside")["state"], "PENDING");
+        let refusal = feast(&guest, "outside", 20).unwrap_err();
+        assert_says(&refusal, "belongs to the team kitchen");
         admin.run("change policy --require-approval");
         feast(&cook, "longer", 8).unwrap();
         assert_eq!(pending(&admin, "menu"), end);
