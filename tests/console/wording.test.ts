@@ -22,7 +22,7 @@ async function look(picture: string): Promise<void> {
   }
 }
 
-node.run("environment create staging");
+node.run("environment set staging");
 
 test("a copy onto a flag that is off warns only of the rules that it removes, and numbers unnamed rules", async () => {
   const rule = (id: string, country: string) => ({ id, conditions: [{ attribute: "country", operator: "EQUALS", values: [country] }], variant: "on" });
