@@ -60,7 +60,7 @@ fn model(cx: &Context, model: &v1::Model) -> Markup {
     let versions = model.versions.iter().rev().map(|version| {
         row![
             version.version,
-            version.algorithm,
+            text::label(&version.algorithm),
             cx.time(version.create_time),
             text::count(version.examples)
         ]
