@@ -10,7 +10,6 @@ use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Segment};
 use prost_types::Value;
 
-use crate::Result;
 use crate::dates::Dates;
 use crate::ids::IdSet;
 use crate::refusal::Refusal;
@@ -96,7 +95,11 @@ pub struct Audience {
 impl Audience {
     /// # Errors
     /// A condition is invalid, a segment does not exist, or it reads an attribute that the history does not have.
-    pub fn new(filter: &[Condition], excluded: &[String], segments: &dyn Segments) -> Result<Self> {
+    pub fn new(
+        filter: &[Condition],
+        excluded: &[String],
+        segments: &dyn Segments,
+    ) -> crate::Result<Self> {
         Ok(Self::or_refusal(filter, excluded, segments)?)
     }
 

@@ -104,7 +104,11 @@ impl OtherVariants {
 ///
 /// # Errors
 /// As for [`crate::query::run`].
-pub fn run(source: &Source, plan: &Plan, other: OtherVariants) -> Result<Answer, Refusal> {
+pub fn run(
+    source: &Source,
+    plan: &Plan,
+    other: OtherVariants,
+) -> std::result::Result<Answer, Refusal> {
     let other_variants = other.variants.clone();
     let mut interaction = Interaction {
         experiment: other.experiment.clone(),

@@ -50,7 +50,7 @@ mod table;
 pub mod tables;
 
 /// Errors are messages for the person who asked.
-pub type Result<T, E = String> = std::result::Result<T, E>;
+pub type Result<T> = std::result::Result<T, String>;
 
 /// The UTC date of a time, as `2026-06-01`.
 #[must_use]

@@ -29,7 +29,7 @@ fn planned(bytes: usize) -> usize {
 
 /// # Errors
 /// The job does not fit, names an attribute that no user has, or was cancelled.
-pub fn run_one<'a>(source: &Source, mut job: Job<'a>) -> Result<Job<'a>, Refusal> {
+pub fn run_one<'a>(source: &Source, mut job: Job<'a>) -> std::result::Result<Job<'a>, Refusal> {
     run(source, std::slice::from_mut(&mut job))?;
     if job.is_too_large {
         return Err(Refusal::new(TOO_LARGE, TOO_LARGE_HINT));

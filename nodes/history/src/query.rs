@@ -53,7 +53,7 @@ pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
 /// # Errors
 /// Those of [`run`], with their hints.
 #[doc(hidden)]
-pub fn run_or_refusal(source: &Source, plan: &Plan) -> Result<Answer, Refusal> {
+pub fn run_or_refusal(source: &Source, plan: &Plan) -> std::result::Result<Answer, Refusal> {
     let job = passes::run_one(source, Job::new(plan, Purpose::Query))?;
     Ok(answer_of(&job))
 }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::interaction::{BY_EXPERIMENT, OtherVariants};
+use crate::json;
 use crate::plan::Plan;
 use crate::population::Population;
 use crate::refusal::Refusal;
-use crate::{Result, json};
 
 pub const ALL: &str = "all";
 pub const NONE: &str = "(none)";
