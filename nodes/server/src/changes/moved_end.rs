@@ -115,7 +115,7 @@ pub fn only(mut ends: Vec<Schedule>) -> Result<Option<Schedule>, Status> {
     Err(refusal::invalid("end_time", "", problem))
 }
 
-/// The same end at another time, not yet named.
+/// A copy of an end at another time, without a name yet.
 pub fn at(end: &Schedule, time: Timestamp) -> Schedule {
     Schedule {
         flag: end.flag.clone(),
