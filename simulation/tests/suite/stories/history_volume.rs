@@ -217,7 +217,7 @@ fn play<'a>(seed: u64, story: &'a Story, peers: &'a [Peer<'a>]) {
         }
 
         site.set_free_space(match fault {
-            Fault::Low => TERABYTE / 25,
+            Fault::Low => 4 << 30,
             Fault::Full => 1 << 29,
             _ => TERABYTE,
         });
