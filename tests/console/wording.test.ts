@@ -57,7 +57,7 @@ test("the review of labels says that a change with an end stays in its environme
 test("the editor counts the suggested values that it leaves out", async () => {
   await until("the sample", async () => {
     for (let user = 0; user < 60; user++) await node.variant("cart", { targetingKey: `user-${user}`, country: `C${user % 15}` });
-    await tab.go("flags/cart/targeting");
+    await tab.go("flags/cart");
     return (await main()).includes("+ C1");
   });
   await until("all values", () => tab.page.reload().then(async () => /3 more/.test(await main())));
@@ -90,7 +90,7 @@ test("the kill switch marks its reason as required, and keeps its name on a paus
   await tab.fill({ Reason: "The breaker's flag is tripped" });
   await tab.press("Kill switch");
 
-  await until("the pause", async () => (await campaign()).pausedItself);
+  await until("the pause", async () => (await campaign()).state === "PAUSED");
   await tab.go("campaigns/offer");
   await tab.see("The flag is stopped by the kill switch or a rollback: The breaker's flag is tripped");
 });
