@@ -164,14 +164,12 @@ impl Relay {
     pub async fn stop(&self, host: &Host) {
         events::save_reads(self, host).await;
         let send = async { while events::send_oldest(self, host).await == Ok(true) {} };
-        let _ = tokio::time::timeout(LAST_ATTEMPT, async {
-            tokio::join!(
-                send,
-                status::leave(self, host),
-                uses::report_last(self, host)
-            )
-        })
-        .await;
+        // The cluster takes a report's name from the relay's status, which leaving removes.
+        let leave = async {
+            uses::report_last(self, host).await;
+            status::leave(self, host).await;
+        };
+        let _ = tokio::time::timeout(LAST_ATTEMPT, async { tokio::join!(send, leave) }).await;
         if self.queued_bytes() > 0 {
             tracing::warn!(
                 bytes = self.queued_bytes(),
