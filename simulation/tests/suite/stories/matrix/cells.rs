@@ -22,12 +22,13 @@ pub const SEED: u64 = 1;
 /// Besides an operation's home, the other doors are tried in these situations, where writes have consequences.
 const BUSY: [&str; 3] = ["rollout", "experiment", "campaign"];
 /// Where an agent must not reach more users.
-const PAUSED: [&str; 5] = [
+const PAUSED: [&str; 6] = [
     "rollout-reduced",
     "rollout-blind",
     "autopilot-reduced",
     "kill-switch",
     "freeze",
+    "restored",
 ];
 
 #[derive(Clone, Copy)]

@@ -321,7 +321,16 @@ pub static SITUATIONS: &[Situation] = &[
     under_way("freeze", BOOLEAN, &[TIMED_ROLLOUT, FREEZE]).then(Then::Wait),
     under_way("overdue-schedule", BOOLEAN, &[LAUNCH, FREEZE])
         .finish(|world| world.pass(11 * MINUTE)),
+    under_way("restored", BOOLEAN, &[TIMED_ROLLOUT, LAUNCH])
+        .finish(restore_with_hold)
+        .then(Then::Wait),
 ];
+
+fn restore_with_hold(world: &World<'_>) {
+    world.note("# the cluster is backed up, and replaced by `restore --hold`");
+    world.story.restore_with_hold(&world.colleague);
+    assert!(world.view().is_frozen(), "the restore left no hold");
+}
 
 fn import_a_share(world: &World<'_>) {
     let weights = [("0", 50_000), ("1", 50_000)]
