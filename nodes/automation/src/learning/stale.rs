@@ -35,6 +35,9 @@ pub const WEEKLY: &str = "weekly";
 const MAX_WEEKLY_FLAGS: usize = 100;
 /// Flags of each category that the weekly notification names.
 const MAX_ANNOUNCED_FLAGS: usize = 10;
+/// How long nobody may have read a flag that counts as gone.
+const QUIET_DAYS: i64 = 14;
+const SCAN_VALID_DAYS: i64 = 30;
 
 /// What the assessments of one environment share.
 pub struct Evidence<'a> {
@@ -227,41 +230,49 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    fn has_left_the_code(&self, key: &str) -> bool {
-        self.scans
-            .evidence(key)
-            .is_some_and(|scan| scan.references == 0)
+    fn has_left_the_code(&self, flag: &Flag) -> bool {
+        let key = key_of(flag);
+        self.scans.evidence(key).is_some_and(|scan| {
+            scan.references == 0 && day_of(self.now_ms) - scan.scan_day <= SCAN_VALID_DAYS
+        }) && self.scans.doubt(key, millis(flag.create_time)).is_none()
     }
 
     /// A reason against removal that lies outside the flag's own history.
-    fn objection(&self, state: &State, flag: &Flag) -> Option<&'static str> {
+    fn objection(&self, state: &State, flag: &Flag) -> Option<String> {
         let key = key_of(flag);
+        let is_gone = self.has_left_the_code(flag);
         let value = fixed_value(flag, &self.shared, self.now_ms);
-        let differs = |other: &String| {
-            state.flag(other, key).is_some_and(|there| {
-                !there.archived
-                    && fixed_value(&there, &state.environment(other), self.now_ms) != value
-            }) && (read::flag_usage(state, other, key, 14).evaluations > 0
-                || read::hidden_clients(state, other))
+        let in_environment = |other: &String| {
+            let there = state.flag(other, key).filter(|there| !there.archived)?;
+            let is_evaluated = || read::flag_usage(state, other, key, QUIET_DAYS).evaluations > 0;
+            let differs = || fixed_value(&there, &state.environment(other), self.now_ms) != value;
+            if !state.schedules(other, "", 1, key, false).is_empty() {
+                Some(format!("A change to this flag is scheduled in {other}"))
+            } else if !state.resting_on(other, key).is_empty() {
+                Some(format!("Other flags have it as a prerequisite in {other}"))
+            } else if is_gone && other != self.environment && is_evaluated() {
+                Some(format!(
+                    "Still evaluated in {other}, but not in the scanned code; check other repositories and old releases"
+                ))
+            } else if is_gone && read::hidden_clients(state, other) && differs() {
+                Some(format!("It still serves a different value in {other}"))
+            } else {
+                None
+            }
         };
 
-        if !state
-            .schedules(self.environment, "", 1, key, false)
-            .is_empty()
-        {
-            Some("A change to this flag is scheduled")
-        } else if state.environments().iter().any(differs) {
-            Some("Another environment still serves a different value")
-        } else if !self.has_left_the_code(key)
-            && state
-                .environments()
-                .iter()
-                .any(|other| reads_default(state, other, key))
-        {
-            Some("Another environment lacks the flag, and so gets the default in the code")
-        } else {
-            None
-        }
+        // A flag that is still in the code is safe only if its patch would be written.
+        let against_patch = || {
+            let found = self.objections(state, flag);
+            (!is_gone && !found.is_empty())
+                .then(|| format!("A patch is not safe: {}", found.join("; ")))
+        };
+
+        state
+            .environments()
+            .iter()
+            .find_map(in_environment)
+            .or_else(against_patch)
     }
 
     /// Why a patch that keeps this environment's value is not safe.
@@ -321,7 +332,7 @@ impl<'a> Evidence<'a> {
             stale::Category::SafeToRemove => {
                 match self.replica.read(|state| self.objection(state, flag)) {
                     Some(objection) => {
-                        reasons.insert(0, objection.to_owned());
+                        reasons.insert(0, objection);
                         Category::Review
                     }
                     None => Category::SafeToRemove,
@@ -383,7 +394,7 @@ impl<'a> Evidence<'a> {
         }
         match self.scans.oldest().map(|scan| (&scan.time_ms, &scan.repository)) {
             None => notes.push("No code references are known, because no scan of the code was uploaded.".to_owned()),
-            Some((time_ms, repository)) if day_of(self.now_ms) - day_of(*time_ms) > 30 => notes.push(format!(
+            Some((time_ms, repository)) if day_of(self.now_ms) - day_of(*time_ms) > SCAN_VALID_DAYS => notes.push(format!(
                 "Code references are ignored because the scan of {repository} is over 30 days old; upload it again, or delete it."
             )),
             Some(_) => {}

@@ -1,5 +1,6 @@
 //! The stale report after a move, and removals.
 
+use featureops_proto::v1;
 use featureops_simulation::story::{DAY, MINUTE, Story};
 use serde_json::json;
 
@@ -122,5 +123,66 @@ fn flagsmiths_read_of_a_value_is_not_replaced_by_the_flags_state() {
             !removal.stdout.contains("True") && format!("{removal:?}").contains("app.py:2"),
             "{removal:?}"
         );
+    });
+}
+
+/// Turns the flags on in production and staging.
+fn launch(story: &Story, keys: &[&str]) {
+    let operator = story.operator();
+    let staging = operator.working_in("staging");
+    for key in keys {
+        staging.run(&format!("flag create {key}"));
+        staging.run(&format!("flag on {key}"));
+        operator.run(&format!("flag on {key}"));
+    }
+}
+
+fn evaluate(story: &Story, environment: &str, key: &str) {
+    let request = v1::EvaluateRequest {
+        environment: environment.into(),
+        flag: key.into(),
+        context: Some(prost_types::Struct {
+            fields: [("targetingKey".into(), "ada".into())].into(),
+        }),
+        ..Default::default()
+    };
+    story.operator().call(request).unwrap();
+}
+
+#[test]
+fn no_flag_is_safe_to_remove_while_another_environment_needs_it() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let staging = operator.working_in("staging");
+        let in_code = ["done", "differs", "standby", "timed", "required"];
+        launch(story, &in_code);
+        launch(story, &["unscanned", "child"]);
+        staging.run("flag off differs");
+        staging.run("flag set standby --update --purpose operational");
+        staging.run("schedule create timed --at +300d --default off");
+        staging.run("flag set child --update --prerequisite required=on");
+        for _ in 0..16 {
+            story.jump(6 * DAY);
+            story.wait(MINUTE / 30);
+        }
+
+        let reads = in_code.map(|key| format!("show(client.get_boolean_value('{key}', False))\n"));
+        let folder = folder_with(story, &reads.concat());
+        operator.run(&format!("stale scan {folder} --upload --repository shop"));
+        for key in in_code {
+            evaluate(story, "production", key);
+        }
+        evaluate(story, "staging", "unscanned");
+
+        let explain = |key: &str| operator.json(&format!("stale explain {key}"));
+        assert_eq!(explain("done")["category"], "SAFE_TO_REMOVE");
+        for key in ["differs", "standby", "timed", "required", "unscanned"] {
+            let found = explain(key);
+            assert_eq!(found["category"], "REVIEW", "{found}");
+            assert!(
+                found["reasons"][0].to_string().contains("in staging"),
+                "{found}"
+            );
+        }
     });
 }
