@@ -241,6 +241,11 @@ impl<'a> Evidence<'a> {
     fn objection(&self, state: &State, flag: &Flag) -> Option<String> {
         let key = key_of(flag);
         let is_gone = self.has_left_the_code(flag);
+        let has_just_left = self
+            .scans
+            .last_reference_day(key)
+            .is_some_and(|day| is_gone && day_of(self.now_ms) - day < QUIET_DAYS);
+
         let value = fixed_value(flag, &self.shared, self.now_ms);
         let in_environment = |other: &String| {
             let there = state.flag(other, key).filter(|there| !there.archived)?;
@@ -253,6 +258,10 @@ impl<'a> Evidence<'a> {
             } else if is_gone && other != self.environment && is_evaluated() {
                 Some(format!(
                     "Still evaluated in {other}, but not in the scanned code; check other repositories and old releases"
+                ))
+            } else if has_just_left && read::hidden_clients(state, other) {
+                Some(format!(
+                    "It left the code in the last {QUIET_DAYS} days, and bulk or in-process clients in {other} may still run an older release"
                 ))
             } else if is_gone && read::hidden_clients(state, other) && differs() {
                 Some(format!("It still serves a different value in {other}"))

@@ -446,3 +446,22 @@ async fn a_year_of_archives_leaves_the_launched_flags_listed() {
         18 + 17 * 7
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uncounted_clients_get_two_weeks_after_a_flag_has_left_the_code() {
+    let team = Team::start().await;
+    let flag = v1::Flag {
+        name: name("wallet"),
+        ..checkout()
+    };
+    team.fixture.flags().set_flag(set(flag)).await.unwrap();
+    team.skip(120).await;
+    featureops_core::usage::synced(team.fixture.node.host(), &["test".to_owned()]);
+    team.upload("app", scan(&["wallet"], &["wallet"])).await;
+    team.upload("app", scan(&["wallet"], &[""; 0])).await;
+    team.expect("wallet", Category::Review, "older release")
+        .await;
+
+    team.skip(14).await;
+    team.expect("wallet", Category::SafeToRemove, "").await;
+}
