@@ -11,6 +11,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::aliases::Alias;
+use crate::spelling::subwords;
 use crate::syntax::{Grammar, Language, Tree, contains_any, listed};
 use crate::{git, records};
 
@@ -187,24 +188,46 @@ impl Source {
     }
 }
 
+/// Whether a file is named after an A/B test, as `price_ab_test.py` is. Go compiles no `_test.go` file into a program.
+fn names_ab_test(name: &str) -> bool {
+    let Some((stem, extension)) = name.rsplit_once('.') else {
+        return false;
+    };
+    let words: Vec<_> = subwords(stem).collect();
+    extension != "go"
+        && !stem.contains('.')
+        && matches!(words.as_slice(), [.., kind, _] if kind.eq_ignore_ascii_case("ab"))
+}
+
 pub(crate) fn is_test(path: &str) -> bool {
-    path.split('/').any(|part| {
-        listed(
-            "test tests __tests__ __mocks__ testdata e2e spec tests.rs tests.py conftest.py",
-            part,
-        ) || part.starts_with("test_")
-            || [
-                "Test.java",
-                "Tests.java",
-                "Test.kt",
-                "Tests.cs",
-                ".Test",
-                ".Tests",
-            ]
-            .iter()
-            .any(|end| part.ends_with(end))
-            || contains_any(part, "_test. _spec. .test. .spec. .cy.")
-    })
+    // Maven and Gradle ship every class under `src/main`, whatever its name.
+    let outside = path
+        .split_once("src/main/")
+        .filter(|_| listed("java kt scala groovy", extension(path)))
+        .map_or(path, |(outside, _)| outside);
+
+    let has_test_ending = |part: &str| {
+        [
+            "Test.java",
+            "Tests.java",
+            "Test.kt",
+            "Tests.cs",
+            ".Test",
+            ".Tests",
+        ]
+        .iter()
+        .any(|end| part.ends_with(end))
+            || contains_any(part, "_test.")
+    };
+
+    outside.split('/').any(|part| {
+            listed(
+                "test tests __tests__ __mocks__ testdata e2e spec tests.rs tests.py conftest.py",
+                part,
+            ) || part.starts_with("test_")
+                || has_test_ending(part) && !names_ab_test(part)
+                || contains_any(part, "_spec. .test. .spec. .cy.")
+        })
 }
 
 pub(crate) fn is_document(path: &str) -> bool {

@@ -474,3 +474,23 @@ fn typescript_still_compiles_or_the_place_is_listed() {
         ["a.ts:1: `old` is no longer used, which the compiler may reject"]
     );
 }
+
+#[test]
+fn shipped_code_is_no_test_for_its_name() {
+    for (path, is_test) in [
+        ("shop/price_ab_test.py", false),
+        ("PriceABTest.kt", false),
+        ("api/src/main/java/SpeedTest.java", false),
+        ("src/main/java/shop/spec/Till.java", false),
+        ("shop/price_test.py", true),
+        ("tests/price_ab_test.py", true),
+        ("price_ab_test.go", true),
+        ("ab.test.js", true),
+        ("AbTestTest.java", true),
+        ("src/main/window.test.ts", true),
+        ("e2e/src/main/java/Till.java", true),
+    ] {
+        let found = scanned(&[(path, "ask(\"fast-pay\")")], &["fast-pay"]);
+        assert_eq!(found.scan.references[0].test, is_test, "{path}");
+    }
+}
