@@ -10,6 +10,7 @@ use crate::evaluations::{Evaluation, SERVER_SDKS};
 use crate::names::Role;
 use crate::scan::excerpt;
 use crate::sdk::{Method, Type, Wrapper};
+use crate::spelling::is_one_of;
 use crate::syntax::Call;
 use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any, listed, words};
 use crate::wrappers::{Shape, unwrapping};
@@ -228,6 +229,14 @@ fn refuse_unsafe_call(
 
     if method.field == Some("name") && Value::parse(rewriter.value, Type::Boolean).is_ok() {
         return Err("the call returns a variant, which true or false does not determine".into());
+    }
+
+    // The value of a string flag arrives in quotes if it could be read as another type.
+    if matches!(value, Value::String(_)) && is_one_of("true false", rewriter.value) {
+        return Err(format!(
+            "the call returns a string, but the value is the Boolean {0}; rewrite this use by hand, or pass --value '\"{0}\"' for the string",
+            rewriter.value
+        ));
     }
 
     Ok(())

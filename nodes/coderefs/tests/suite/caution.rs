@@ -494,3 +494,15 @@ fn shipped_code_is_no_test_for_its_name() {
         assert_eq!(found.scan.references[0].test, is_test, "{path}");
     }
 }
+
+#[test]
+fn a_boolean_does_not_say_which_string_a_call_returns() {
+    let code = "if (split.getTreatment(user, 'fast-pay') === 'on') a(); else b();\n";
+    for value in ["true", "false"] {
+        let left = check(value, None, &[("a.js", code, SAME)]);
+        assert!(left[0].contains("returns a string"), "{left:?}");
+    }
+
+    assert_eq!(check("on", None, &[("a.js", code, "a();\n")]), NONE);
+    assert_eq!(check("\"true\"", None, &[("a.js", code, "b();\n")]), NONE);
+}
