@@ -3,7 +3,7 @@
 use crate::booleans::{is_boolean, is_boolean_type, is_question};
 use crate::constants::converted;
 use crate::effects::{effects, is_pure, prepares_evaluation};
-use crate::names::PARAMETERS;
+use crate::names::{PARAMETERS, Role};
 use crate::sdk::{self, FLAG_WORDS, Method, Type};
 use crate::spelling::{is_one_of, subwords};
 use crate::syntax::{AWAITS, BLOCKS, Call, FUNCTIONS, Language, Node, contains_any, listed, words};
@@ -257,6 +257,49 @@ fn is_personal(test: Node<'_>) -> bool {
     subwords(test.text()).any(|word| is_one_of(words, word))
 }
 
+/// Whether an expression names the flag client or its values, as `this.ldClient` and `flags` do.
+fn is_service(node: Node<'_>) -> bool {
+    let name = node
+        .call()
+        .map(|call| call.name)
+        .or(node.member().map(|(_, name)| name))
+        .unwrap_or(node)
+        .text();
+
+    let ends_with = |list| subwords(name).last().is_some_and(|word| is_one_of(list, word));
+    (ends_with("client") || contains_any(name, FLAG_WORDS))
+        && !ends_with("enabled disabled on off active")
+        && !is_question(name)
+        && !is_personal(node)
+}
+
+/// Whether a condition only asks if the flag client exists or is ready. An order can be ready too, and an account has features.
+fn asks_for_service(test: Node<'_>) -> bool {
+    let test = test.unwrapped();
+    if test.is_negation() {
+        return test.children().last().is_some_and(asks_for_service);
+    }
+    if let Some((left, operator, right)) = test.binary() {
+        return match operator {
+            "||" => asks_for_service(left) && asks_for_service(right),
+            _ => asks_for_service(left) || asks_for_service(right),
+        };
+    }
+
+    let (owner, name) = match (test.call(), test.member()) {
+        (Some(call), _) if !call.arguments.is_empty() => return false,
+        (Some(call), _) => (call.receiver, call.name),
+        (_, Some((owner, name))) => (Some(owner), name),
+        _ => (None, test),
+    };
+
+    let is_state = subwords(name.text()).any(|word| is_one_of("initialized ready none", word));
+    is_service(test)
+        || is_state
+            && !listed("None none", test.text())
+            && owner.is_none_or(|owner| listed("this self", owner.text()) || is_service(owner))
+}
+
 /// Whether code only runs when the flag service fails or is missing. A wrapper may also override keys by name.
 fn is_fallback(node: Node<'_>, function: Node<'_>, key: Option<&str>) -> bool {
     node.ancestors()
@@ -272,12 +315,10 @@ fn is_fallback(node: Node<'_>, function: Node<'_>, key: Option<&str>) -> bool {
                         test.unwrapped().is_negation() || is_about("nil null none undefined");
                     !test.contains(node)
                         && (is_about("err")
-                            || is_missing
-                                && (is_about("client initialized ready")
-                                    || contains_any(test.text(), FLAG_WORDS))
+                            || is_missing && asks_for_service(test)
                             || key.is_some_and(|key| {
                                 (words(test.text()).any(|word| word == key)
-                                    || is_about("env override overrides"))
+                                    || is_about("override overrides"))
                                     && !is_personal(test)
                             }))
                 })
@@ -468,6 +509,11 @@ pub fn summarize<'t>(
         arguments: Vec::new(),
     });
 
+    let keeps_value = |name: Node<'t>| {
+        name.uses()
+            .all(|other| other.role() == Role::Read || is_fallback(other, function, key))
+    };
+
     let is_conventional = key.is_some()
         && shape != Shape::Other
         && as_call.is_some_and(|call| {
@@ -487,7 +533,7 @@ pub fn summarize<'t>(
                 other.contains(read)
                     || other
                         .declaration()
-                        .is_some_and(|name| name.declarator().contains(read))
+                        .is_some_and(|name| name.declarator().contains(read) && keeps_value(name))
             }))
         && !crate::effects::acts(function);
 

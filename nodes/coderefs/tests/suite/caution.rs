@@ -506,3 +506,32 @@ fn a_boolean_does_not_say_which_string_a_call_returns() {
     assert_eq!(check("on", None, &[("a.js", code, "a();\n")]), NONE);
     assert_eq!(check("\"true\"", None, &[("a.js", code, "b();\n")]), NONE);
 }
+
+#[test]
+fn only_a_missing_flag_client_is_a_fallback() {
+    let caller = "if (isFeatureEnabled('fast-pay', u)) a();\n";
+    let wrapper = |body: &str| format!("function isFeatureEnabled(key, subject) {{\n  {body}\n}}\n");
+    let guarded = |test: &str| {
+        wrapper(&format!(
+            "if ({test}) return false;\n  return unleash.isEnabled(key);"
+        ))
+    };
+
+    for function in [
+        guarded("!subject.hasFeature('till')"),
+        guarded("!subject.isReady"),
+        guarded("!client.isPremium"),
+        guarded("!unleash || subject.plan === null"),
+        guarded("process.env.SELF_HOSTED"),
+        wrapper("let on = unleash.isEnabled(key);\n  if (subject.isStaff) on = true;\n  return on;"),
+    ] {
+        let left = check("true", None, &[("a.js", &format!("{function}{caller}"), SAME)]);
+        assert!(left[0].contains("--wrapper"), "{function}: {left:?}");
+    }
+
+    for test in ["!unleash", "this.client === null", "!client.isReady()"] {
+        let function = guarded(test);
+        let [before, after] = [caller, "a();\n"].map(|code| format!("{function}{code}"));
+        assert_eq!(check("true", None, &[("a.js", &before, &after)]), NONE);
+    }
+}
