@@ -10,7 +10,7 @@ use crate::evaluations::{Evaluation, SERVER_SDKS};
 use crate::names::Role;
 use crate::scan::excerpt;
 use crate::sdk::{Method, Type, Wrapper};
-use crate::spelling::is_one_of;
+use crate::spelling::{is_one_of, normalized};
 use crate::syntax::Call;
 use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any, listed, words};
 use crate::wrappers::{Shape, unwrapping};
@@ -229,6 +229,27 @@ fn refuse_unsafe_call(
 
     if method.field == Some("name") && Value::parse(rewriter.value, Type::Boolean).is_ok() {
         return Err("the call returns a variant, which true or false does not determine".into());
+    }
+
+    let name = original_name(call.name);
+    let takes_any_arguments = (method.guessed || normalized(name) == "isenabled")
+        && !rewriter.index.is_reader_name(name);
+    let is_other_key = |argument: &Node<'_>| {
+        // A context in a variable may have a `key` too.
+        let is_constant = argument.string().is_some()
+            || argument.member().is_some()
+            || !argument.text().contains(char::is_lowercase);
+
+        is_constant
+            && !argument.contains(key_node)
+            && rewriter.index.resolve_key(*argument).is_some()
+    };
+
+    if takes_any_arguments && call.arguments.iter().any(is_other_key) {
+        let advice = wrapper_advice(name, method.position);
+        return Err(format!(
+            "the call may ask for another flag too; if it does not, {advice}"
+        ));
     }
 
     // The value of a string flag arrives in quotes if it could be read as another type.

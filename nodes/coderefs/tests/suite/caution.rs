@@ -535,3 +535,13 @@ fn only_a_missing_flag_client_is_a_fallback() {
         assert_eq!(check("true", None, &[("a.js", &before, &after)]), NONE);
     }
 }
+
+#[test]
+fn leaves_a_call_that_may_ask_for_two_flags() {
+    for name in ["isFeatureEnabled", "flags.isEnabled"] {
+        let code = format!("if ({name}('fast-pay', 'tips')) a();\n");
+        let left = check("true", None, &[("a.js", &code, SAME)]);
+        assert!(left[0].contains("another flag"), "{left:?}");
+        assert_eq!(check("true", Some(name), &[("a.js", &code, "a();\n")]), NONE);
+    }
+}
