@@ -221,13 +221,13 @@ pub(crate) fn is_test(path: &str) -> bool {
     };
 
     outside.split('/').any(|part| {
-            listed(
-                "test tests __tests__ __mocks__ testdata e2e spec tests.rs tests.py conftest.py",
-                part,
-            ) || part.starts_with("test_")
-                || has_test_ending(part) && !names_ab_test(part)
-                || contains_any(part, "_spec. .test. .spec. .cy.")
-        })
+        listed(
+            "test tests __tests__ __mocks__ testdata e2e spec tests.rs tests.py conftest.py",
+            part,
+        ) || part.starts_with("test_")
+            || has_test_ending(part) && !names_ab_test(part)
+            || contains_any(part, "_spec. .test. .spec. .cy.")
+    })
 }
 
 pub(crate) fn is_document(path: &str) -> bool {

@@ -1,7 +1,8 @@
 //! Decides what a function does with the flag's value that it reads: returns it, negates it, or more.
 
 use crate::booleans::{is_boolean, is_boolean_type, is_question};
-use crate::constants::converted;
+use crate::constants::{Constants, converted};
+use crate::dynamic::pattern;
 use crate::effects::{effects, is_pure, prepares_evaluation};
 use crate::names::{PARAMETERS, Role};
 use crate::sdk::{self, FLAG_WORDS, Method, Type};
@@ -266,7 +267,11 @@ fn is_service(node: Node<'_>) -> bool {
         .unwrap_or(node)
         .text();
 
-    let ends_with = |list| subwords(name).last().is_some_and(|word| is_one_of(list, word));
+    let ends_with = |list| {
+        subwords(name)
+            .last()
+            .is_some_and(|word| is_one_of(list, word))
+    };
     (ends_with("client") || contains_any(name, FLAG_WORDS))
         && !ends_with("enabled disabled on off active")
         && !is_question(name)
@@ -423,6 +428,19 @@ fn has_own_condition(function: Node<'_>) -> bool {
     })
 }
 
+/// Whether a function asks an SDK for a key that it puts together, which is not the one that its caller names.
+fn builds_key(function: Node<'_>) -> bool {
+    let key_of = |call: Call<'_>| {
+        let key = sdk::key_argument(&call, sdk::method(&call)?.position, sdk::KEY_KEYWORDS)?;
+        Some(pattern(&Constants::default(), key))
+    };
+    function
+        .descendants()
+        .filter_map(Node::call)
+        .filter_map(key_of)
+        .any(|key| key != "*" && key.contains('*'))
+}
+
 /// What is known of a function that reads flags without a recognized call.
 pub fn outline(function: Node<'_>) -> Summary {
     let (method, is_plain) = signature(function, Method::default());
@@ -430,6 +448,7 @@ pub fn outline(function: Node<'_>) -> Summary {
         Shape::Other
     } else if crate::effects::acts(function)
         || has_own_condition(function)
+        || builds_key(function)
         || results(function).into_iter().any(negates_once)
     {
         Shape::Unsure

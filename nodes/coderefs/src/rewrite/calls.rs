@@ -232,8 +232,8 @@ fn refuse_unsafe_call(
     }
 
     let name = original_name(call.name);
-    let takes_any_arguments = (method.guessed || normalized(name) == "isenabled")
-        && !rewriter.index.is_reader_name(name);
+    let takes_any_arguments =
+        (method.guessed || normalized(name) == "isenabled") && !rewriter.index.is_reader_name(name);
     let is_other_key = |argument: &Node<'_>| {
         // A context in a variable may have a `key` too.
         let is_constant = argument.string().is_some()

@@ -510,7 +510,8 @@ fn a_boolean_does_not_say_which_string_a_call_returns() {
 #[test]
 fn only_a_missing_flag_client_is_a_fallback() {
     let caller = "if (isFeatureEnabled('fast-pay', u)) a();\n";
-    let wrapper = |body: &str| format!("function isFeatureEnabled(key, subject) {{\n  {body}\n}}\n");
+    let wrapper =
+        |body: &str| format!("function isFeatureEnabled(key, subject) {{\n  {body}\n}}\n");
     let guarded = |test: &str| {
         wrapper(&format!(
             "if ({test}) return false;\n  return unleash.isEnabled(key);"
@@ -523,9 +524,15 @@ fn only_a_missing_flag_client_is_a_fallback() {
         guarded("!client.isPremium"),
         guarded("!unleash || subject.plan === null"),
         guarded("process.env.SELF_HOSTED"),
-        wrapper("let on = unleash.isEnabled(key);\n  if (subject.isStaff) on = true;\n  return on;"),
+        wrapper(
+            "let on = unleash.isEnabled(key);\n  if (subject.isStaff) on = true;\n  return on;",
+        ),
     ] {
-        let left = check("true", None, &[("a.js", &format!("{function}{caller}"), SAME)]);
+        let left = check(
+            "true",
+            None,
+            &[("a.js", &format!("{function}{caller}"), SAME)],
+        );
         assert!(left[0].contains("--wrapper"), "{function}: {left:?}");
     }
 
@@ -542,6 +549,19 @@ fn leaves_a_call_that_may_ask_for_two_flags() {
         let code = format!("if ({name}('fast-pay', 'tips')) a();\n");
         let left = check("true", None, &[("a.js", &code, SAME)]);
         assert!(left[0].contains("another flag"), "{left:?}");
-        assert_eq!(check("true", Some(name), &[("a.js", &code, "a();\n")]), NONE);
+        assert_eq!(
+            check("true", Some(name), &[("a.js", &code, "a();\n")]),
+            NONE
+        );
     }
+}
+
+#[test]
+fn a_wrapper_that_adds_a_prefix_reads_another_flag() {
+    let code = "function isFeatureEnabled(name) { return unleash.isEnabled(`kiosk.${name}`); }\nif (isFeatureEnabled('fast-pay')) a();\n";
+    let left = check("true", None, &[("a.js", code, SAME)]);
+    assert!(
+        left.iter().any(|note| note.contains("may do more")),
+        "{left:?}"
+    );
 }
