@@ -114,7 +114,14 @@ impl Subject {
 
     /// Whether a sign-in may tie an id to a unit without a link of the experiment to say so.
     pub(crate) fn has_indirect_links(&self) -> bool {
-        !self.is_of_people() && (!self.holdout.is_empty() || !self.linking_events.is_empty())
+        !self.is_of_people() && (self.lacks_ledger() || !self.linking_events.is_empty())
+    }
+
+    /// Whether its units are only in the history, so that no ledger has applied sign-ins to them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_ledger(&self) -> bool {
+        self.is_external || !self.holdout.is_empty()
     }
 
     /// The highest hash of a unit that is measured.

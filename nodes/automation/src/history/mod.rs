@@ -344,6 +344,13 @@ pub fn erased_with_links(
     Ok((erased, source.gaps().into_iter().next().map(|gap| gap.text)))
 }
 
+/// Adds the files of links from before a source's period, for a subject without a ledger that would remember them.
+fn add_older_sign_ins(source: &mut Source, state: &State, from_ms: i64) {
+    parts(state)
+        .filter(|part| part.last_ms < from_ms)
+        .for_each(|part| source.add_stored(&part, Table::Links));
+}
+
 /// Adds what is in no file yet.
 fn add_buffer(source: &mut Source, state: &State) -> Result<(), Status> {
     let mut buffered = state

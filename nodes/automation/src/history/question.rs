@@ -451,11 +451,8 @@ impl Question {
             progress,
         )?;
 
-        // A holdout has no ledger to remember the sign-ins from before its first experiment.
-        if !subject.holdout.is_empty() {
-            parts(&self.state)
-                .filter(|part| part.last_ms < subject.period().0)
-                .for_each(|part| source.add_stored(&part, Table::Links));
+        if subject.lacks_ledger() {
+            super::add_older_sign_ins(&mut source, &self.state, subject.period().0);
         }
         for file in &self.own_events.files {
             source.add_own(file.clone(), self.own_events.names.iter().cloned());

@@ -217,7 +217,11 @@ impl History {
             return Ok(Vec::new());
         };
         let source = self.open(state, start_ms, period, progress);
-        let source = source.map_err(|status| Failure::Unreadable(status.message().to_owned()))?;
+        let mut source =
+            source.map_err(|status| Failure::Unreadable(status.message().to_owned()))?;
+        if subjects().any(Subject::lacks_ledger) {
+            super::add_older_sign_ins(&mut source, state, period.0);
+        }
         internal::sums(&source, scorecards).map_err(Failure::Unreadable)
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! These links are read from the rows that count, so a corrected table corrects them. They never move an id that is enrolled
 //! itself, and they yield to the experiment's own links. A row or a sign-in whose other id is only linked to a unit comes last.
+//!
+//! An experiment that another system assigned has no ledger to turn sign-ins into links, so they are read here too.
 
 use parking_lot::Mutex;
 
@@ -14,7 +16,8 @@ use crate::source::Source;
 
 /// Added to a row's time, so that its link ranks behind every log position.
 const LOADED_RANK: i64 = 1 << 60;
-const INDIRECT_RANK: i64 = 2 * LOADED_RANK;
+const SIGN_IN_RANK: i64 = 2 * LOADED_RANK;
+const INDIRECT_RANK: i64 = 3 * LOADED_RANK;
 /// From a device that an account has seen to its user, and from there to their other devices.
 pub const MAX_INDIRECT_STEPS: usize = 2;
 
@@ -98,19 +101,51 @@ impl Loading<'_> {
         })
     }
 
+    /// Calls `add` for each device's first sign-in, and keeps the links that it makes.
+    fn read_sign_ins(
+        &mut self,
+        source: &Source,
+        add: impl Fn(&mut Self, Pair) + Sync,
+    ) -> Result<()> {
+        let subject = self.order.subject;
+        let wanted = |key: &Key| {
+            (key.environment == subject.environment && key.tag == SIGN_IN).then_some(Read::Numbers)
+        };
+
+        let shared = Mutex::new(self);
+        source.each(Table::Links, &wanted, &|_, columns| {
+            let mut loading = shared.lock();
+            if !loading.is_full {
+                for row in columns.rows() {
+                    add(&mut loading, Pair::new(&row, row.unit()));
+                }
+                loading.check_room();
+            }
+        })
+    }
+
+    fn add_direct_pair(&mut self, pair: Pair, rank: i64, outward: bool) {
+        for link in pair.links(rank) {
+            let may_move = || match self.population.is_of_people {
+                true => !link.is_user,
+                false => !self.population.is_enrolled(link.id),
+            };
+            if self.needs_link(link.id, link.target, outward) && may_move() {
+                push(&mut self.links, link, 0);
+            }
+        }
+    }
+
     /// Call it when the units are loaded or, for people, before that. `outward` is as for [`Self::add_links`].
     pub(super) fn add_loaded_links(&mut self, source: &Source, outward: bool) -> Result<()> {
         self.read_loaded_pairs(source, |loading, pair| {
-            for link in pair.links(LOADED_RANK) {
-                let may_move = || match loading.population.is_of_people {
-                    true => !link.is_user,
-                    false => !loading.population.is_enrolled(link.id),
-                };
-                if loading.needs_link(link.id, link.target, outward) && may_move() {
-                    push(&mut loading.links, link, 0);
-                }
-            }
+            loading.add_direct_pair(pair, LOADED_RANK, outward);
         })?;
+        if self.order.subject.is_external {
+            self.read_sign_ins(source, |loading, pair| {
+                loading.add_direct_pair(pair, SIGN_IN_RANK, outward);
+            })?;
+        }
 
         self.settle();
         Ok(())
@@ -146,21 +181,9 @@ impl Loading<'_> {
             return Ok(false);
         }
 
-        let wanted = |key: &Key| {
-            (key.environment == subject.environment && key.tag == SIGN_IN).then_some(Read::Numbers)
-        };
         for _ in 0..MAX_INDIRECT_STEPS {
             self.read_loaded_pairs(source, Self::add_indirect_pair)?;
-            let shared = Mutex::new(&mut *self);
-            source.each(Table::Links, &wanted, &|_, columns| {
-                let mut loading = shared.lock();
-                if !loading.is_full {
-                    for row in columns.rows() {
-                        loading.add_indirect_pair(Pair::new(&row, row.unit()));
-                    }
-                    loading.check_room();
-                }
-            })?;
+            self.read_sign_ins(source, Self::add_indirect_pair)?;
 
             let has_new_users = self.links.iter().any(|link| link.is_user);
             self.settle();

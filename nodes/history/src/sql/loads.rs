@@ -10,6 +10,9 @@ use crate::entries::SIGN_IN;
 use crate::format::Table;
 use crate::replaced::tag;
 
+/// Keeps kinds of links apart in their priorities. It exceeds every time and log position.
+const PRIORITY_STEP: i64 = 1 << 60;
+
 /// Whether `time` lies in one of these periods, which are in order.
 fn within<'a>(time: &str, periods: impl IntoIterator<Item = &'a ReplacedPeriod>) -> String {
     let mut spans: Vec<(i64, i64)> = Vec::new();
@@ -156,6 +159,21 @@ impl Writer<'_> {
             })
         };
         subject.linking_events.iter().flat_map(select).collect()
+    }
+
+    /// Selects the links in sign-ins, for an experiment that another system assigned. They yield to those in loaded rows.
+    pub(super) fn sign_in_links(&self) -> [String; 2] {
+        let dialect = self.dialect;
+        let time = dialect.milliseconds("e.event_time");
+        [("user_hash", "unit_hash", 1), ("unit_hash", "user_hash", 0)].map(|(id, target, is_user)| {
+            format!(
+                "select e.{id} as id, e.{target} as linked, -{time} - {PRIORITY_STEP} as priority, {is_user} as is_user from {} as e\n  \
+                 where e.environment = {} and e.kind = '{SIGN_IN}'\n  \
+                 and e.{target} in (select unit from enrolled) and e.{id} not in (select unit from enrolled)",
+                dialect.files(&self.location.root, "links"),
+                dialect.literal(&self.plan.subject.environment),
+            )
+        })
     }
 
     /// Selects each user and device that a loaded row or a sign-in names together, in both directions.

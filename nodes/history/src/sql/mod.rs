@@ -176,6 +176,9 @@ impl Writer<'_> {
                 "select user_hash as id, unit_hash as linked, log_position as priority, case when kind = '{USER}' then 1 else 0 end as is_user {}\n  and unit_hash in (select unit from enrolled)",
                 self.of_phase("links")
             ));
+            if self.plan.subject.is_external {
+                links.extend(self.sign_in_links());
+            }
         }
 
         if !self.has_identities() {

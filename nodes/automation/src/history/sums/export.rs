@@ -228,6 +228,9 @@ impl History {
         let start_ms = subject.span.opened_ms;
         let neighbors = neighbors(state, subject, may_see);
         let mut source = self.open(state, start_ms, subject.period(), progress)?;
+        if subject.lacks_ledger() {
+            crate::history::add_older_sign_ins(&mut source, state, subject.period().0);
+        }
         parts(state)
             .filter(|part| (neighbors.start_ms..start_ms).contains(&part.last_ms))
             .for_each(|part| source.add_stored(&part, Table::Exposures));

@@ -1,5 +1,6 @@
 //! Every event finds its user. Generated stories of devices, sign-ins and accounts compare every reader with a naive count.
 
+mod doors;
 mod examples;
 mod readers;
 mod reference;

@@ -1,0 +1,74 @@
+//! Ids name the same users in loaded exposures, late exposures and files as in evaluations.
+
+use featureops_proto::{timestamp, v1};
+use featureops_simulation::story::{DAY, MINUTE, SECOND, Story};
+
+use super::shop::track;
+
+fn play(steps: fn(&Story)) {
+    Story::play(1, |story| {
+        story.operator().run("metric set order --kind count");
+        story.wait(MINUTE);
+        steps(story);
+    });
+}
+
+fn event(name: &str, unit: &str, device: Option<&str>) -> v1::Outcome {
+    let link = device.map(|device| ("anonymousId".to_owned(), device.into()));
+    v1::Outcome {
+        metric: name.to_owned(),
+        unit: unit.to_owned(),
+        attributes: link.into_iter().collect(),
+        ..Default::default()
+    }
+}
+
+fn sign_in(story: &Story, user: &str, device: &str) {
+    track(story, vec![event("signed-in", user, Some(device))]);
+}
+
+fn order(story: &Story, unit: &str) {
+    track(story, vec![event("order", unit, None)]);
+}
+
+/// The users and the orders of `off` and of `on`.
+fn counts(story: &Story) -> Vec<(u64, u64)> {
+    let answer = story.operator().json("experiment query test");
+    let count = |row: &serde_json::Value| {
+        let [users, mean] = ["users", "mean"].map(|name| row[name].as_f64().unwrap_or(0.0));
+        (users as u64, (users * mean).round() as u64)
+    };
+    let rows = answer["rows"].as_array().unwrap();
+    rows.iter().map(count).collect()
+}
+
+/// Replaces all exposures. A row has a device, a user, a variant, and its seconds after `start_ms`.
+fn load_exposures(story: &Story, start_ms: i64, rows: &[(&str, &str, &str, i64)]) {
+    let mut text = String::from("anonymous_id,user_id,variant,time\n");
+    for (device, user, variant, second) in rows {
+        let time = timestamp(start_ms + second * 1_000);
+        text += &format!("{device},{user},{variant},{time}\n");
+    }
+
+    let file = story.file("exposures.csv", text);
+    let start = timestamp(start_ms / 1_000 * 1_000);
+    story.operator().run(&format!(
+        "exposure load {file} --experiment test --metric order --replace --from {start} --until now"
+    ));
+}
+
+#[test]
+fn sign_ins_reach_an_experiment_that_another_system_assigned() {
+    play(|story| {
+        sign_in(story, "ada", "laptop");
+        story.skip(20 * DAY);
+        let rows = [("laptop", "", "off", 0), ("phone", "", "on", 0)];
+        load_exposures(story, story.now_ms() - 30_000, &rows);
+        sign_in(story, "bob", "phone");
+        sign_in(story, "bob", "tablet");
+        for unit in ["ada", "bob", "tablet", "stranger"] {
+            order(story, unit);
+        }
+        assert_eq!(counts(story), [(1, 1), (1, 2)]);
+    });
+}
