@@ -309,7 +309,7 @@ impl Tables<'_> {
             ),
         };
 
-        let event_time = if identity.is_link {
+        let event_time = if identity.is_link && identity.time_ms == 0 {
             arrival.time
         } else {
             identity.time_ms

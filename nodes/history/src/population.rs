@@ -481,6 +481,9 @@ impl<'a> Loading<'a> {
             let first = (row.position, number);
             let (id, target, rank) = if subject.is_of_people() {
                 (row.unit(), row.user, first)
+            } else if subject.is_external && row.allocation_version() != 0 {
+                // The earliest exposure decides, whatever the order of a table's rows.
+                (row.user, row.unit(), (i64::MIN + row.event_time.max(0), 0))
             } else if subject.holdout.is_empty() {
                 (row.user, row.unit(), (-row.position, -number))
             } else {

@@ -22,6 +22,9 @@ use crate::source::Source;
 
 /// The one phase of an experiment that another system assigned.
 pub(crate) const PHASE: i64 = 1;
+/// The allocation version of a link that came with a loaded exposure. That of a live one is higher, and a link of version 0
+/// has neither its exposure's time nor its load.
+pub(crate) const LOADED_LINK: i64 = 1;
 /// Bounds the memory of a search for moved rows.
 const IDS_PER_PASS: u64 = 1_500_000;
 
@@ -38,12 +41,13 @@ pub(crate) fn load_of_tag(tag: &str) -> Option<u32> {
     }
 }
 
-/// The load that sent an exposure of an experiment that another system assigned.
-fn load_of_exposure(row: &Row) -> Option<u32> {
+/// The load that sent an exposure of an experiment that another system assigned, or the link in such an exposure.
+fn load_of_identity(table: Table, row: &Row) -> Option<u32> {
+    let loaded_version = if table == Table::Links { LOADED_LINK } else { 0 };
     let replacing = u32::try_from(row.kind)
         .ok()
         .filter(|id| REPLACING_LOAD_IDS.contains(id));
-    replacing.or((row.allocation_version() == 0).then_some(0))
+    replacing.or((row.allocation_version() == loaded_version).then_some(0))
 }
 
 /// The committed periods of all events and experiments.
@@ -81,12 +85,12 @@ impl Replaced {
 
     /// The rows that count. `None` if all do, as they are.
     pub(crate) fn filter(&self, table: Table, key: &Key, columns: &Columns) -> Option<Columns> {
-        let of_group = match table {
-            Table::Events => Some(load_of_tag(&key.tag)?),
-            Table::Exposures | Table::Links => None,
+        let (of_group, replaced_table) = match table {
+            Table::Events => (Some(load_of_tag(&key.tag)?), Table::Events),
+            Table::Exposures | Table::Links => (None, Table::Exposures),
         };
 
-        let periods = Some(self.periods(table, &key.environment, &key.name))
+        let periods = Some(self.periods(replaced_table, &key.environment, &key.name))
             .filter(|periods| !periods.is_empty())?;
         let counts = |row: &Row| {
             let period =
@@ -95,7 +99,7 @@ impl Replaced {
                 .filter(|period| period.start_ms <= row.event_time)
                 .map_or(0, |period| period.load);
             of_group
-                .or_else(|| load_of_exposure(row))
+                .or_else(|| load_of_identity(table, row))
                 .is_none_or(|load| load == owner)
         };
 

@@ -136,7 +136,8 @@ impl State {
     }
 
     /// An exposure of an experiment that another system assigned. A replacing load's id stands in the place of the phase
-    /// until its commit, and only an exposure that was not loaded has an allocation's version.
+    /// until its commit, and only an exposure that was not loaded has an allocation's version. From feature level 10, the
+    /// version of its link is 1 if it was loaded, and else 2.
     pub(super) fn external_exposure(&mut self, batch: &Batch, event: &ExposureFact) -> Verdict {
         let (is_load, load) = batch
             .events
@@ -152,8 +153,14 @@ impl State {
                 };
 
                 let mut exposure = identity(&timed, load.max(1), u32::from(!is_load));
-                if let Some(link) = self.external_link(event) {
+                if let Some(mut link) = self.external_link(event) {
                     exposure.unit_hash = link.unit_hash;
+                    if self.unifies_ids() {
+                        // The link is dated like its exposure, and is replaced with it.
+                        link.time_ms = exposure.time_ms;
+                        link.phase = exposure.phase;
+                        link.allocation_version = exposure.allocation_version + 1;
+                    }
                     self.journal.push(link);
                 }
 

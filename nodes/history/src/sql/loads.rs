@@ -8,7 +8,7 @@ use super::Writer;
 use super::dialect::joined;
 use crate::entries::SIGN_IN;
 use crate::format::Table;
-use crate::replaced::tag;
+use crate::replaced::{LOADED_LINK, tag};
 
 /// Keeps kinds of links apart in their priorities. It exceeds every time and log position.
 const PRIORITY_STEP: i64 = 1 << 60;
@@ -104,11 +104,7 @@ impl Writer<'_> {
     pub(super) fn counted_exposures(&self, table: &str) -> String {
         let subject = &self.plan.subject;
         let of_phase = format!("phase = {}", subject.phase);
-        let Some(name) = subject
-            .experiments
-            .first()
-            .filter(|_| subject.is_external && table == Table::Exposures.name())
-        else {
+        let Some(name) = subject.experiments.first().filter(|_| subject.is_external) else {
             return of_phase;
         };
 
@@ -127,18 +123,28 @@ impl Writer<'_> {
             subject.period().0,
             is_of,
         );
-        let counted = joined(
-            [format!("({of_phase} and allocation_version > 0)")]
-                .into_iter()
-                .chain(loaded),
-            "or",
-            "",
-        );
+        let is_link = table == Table::Links.name();
+        let lasting = if is_link {
+            format!("({of_phase} and allocation_version <> {LOADED_LINK})")
+        } else {
+            format!("({of_phase} and allocation_version > 0)")
+        };
+        let counted = joined([lasting].into_iter().chain(loaded), "or", "");
 
         let end = subject
             .last_exposure_ms()
+            .filter(|_| !is_link)
             .map(|ms| format!("{} <= {ms}", self.dialect.milliseconds("event_time")));
         joined([counted].into_iter().chain(end), "and", "")
+    }
+
+    /// The priority of an experiment's own link: the last one decides, or that of the earliest loaded exposure.
+    pub(super) fn link_priority(&self) -> String {
+        if !self.plan.subject.is_external {
+            return "log_position".to_owned();
+        }
+        let time = self.dialect.milliseconds("event_time");
+        format!("case when allocation_version = 0 then log_position else {PRIORITY_STEP} - {time} end")
     }
 
     /// Selects the links in loaded rows, as `population::loaded_links` does.

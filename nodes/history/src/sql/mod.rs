@@ -173,7 +173,8 @@ impl Writer<'_> {
         let mut links = self.loaded_links();
         if self.location.has_links {
             links.push(format!(
-                "select user_hash as id, unit_hash as linked, log_position as priority, case when kind = '{USER}' then 1 else 0 end as is_user {}\n  and unit_hash in (select unit from enrolled)",
+                "select user_hash as id, unit_hash as linked, {} as priority, case when kind = '{USER}' then 1 else 0 end as is_user {}\n  and unit_hash in (select unit from enrolled)",
+                self.link_priority(),
                 self.of_phase("links")
             ));
             if self.plan.subject.is_external {

@@ -72,3 +72,26 @@ fn sign_ins_reach_an_experiment_that_another_system_assigned() {
         assert_eq!(counts(story), [(1, 1), (1, 2)]);
     });
 }
+
+#[test]
+fn the_earliest_loaded_exposure_links_a_user_until_it_is_replaced() {
+    play(|story| {
+        let start_ms = story.now_ms() - 30_000;
+        let mut rows = [
+            ("laptop", "ada", "off", 0),
+            ("phone", "ada", "on", 10),
+            ("tablet", "", "on", 20),
+        ];
+        load_exposures(story, start_ms, &rows);
+        order(story, "ada");
+        assert_eq!(counts(story), [(1, 1), (2, 0)]);
+
+        rows[0].1 = "";
+        load_exposures(story, start_ms, &rows);
+        assert_eq!(counts(story), [(1, 0), (2, 1)]);
+
+        rows[1].1 = "";
+        load_exposures(story, start_ms, &rows);
+        assert_eq!(counts(story), [(1, 0), (2, 0)]);
+    });
+}
