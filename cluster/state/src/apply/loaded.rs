@@ -88,7 +88,7 @@ impl State {
         .map(drop)
     }
 
-    /// Drops a load's rows from before their user's erasure.
+    /// Drops a load's rows from before the erasure of their user or their account.
     pub(super) fn drop_erased_rows(&self, batch: &mut Batch) {
         let Some(log) = batch
             .events
@@ -116,10 +116,20 @@ impl State {
             .map(|exposure| (exposure.index, exposure.unit_hash))
             .collect();
         erased.extend(events.map(|(index, user)| (index, *user)));
-        erased.sort_unstable();
         batch
             .links
             .retain(|link| erased.iter().all(|(_, user)| *user != link.user_hash));
+
+        if self.unifies_ids() {
+            let accounts = batch.groups.iter().filter(|group| {
+                let user = log.users.get(group.index as usize);
+                user.is_some_and(|user| *user != 0) && is_erased(group.hash, time_of(group.index))
+            });
+            erased.extend(accounts.map(|group| (group.index, group.hash)));
+        }
+
+        erased.sort_unstable();
+        erased.dedup_by_key(|(index, _)| *index);
         for (index, _) in &erased {
             batch
                 .message_ids

@@ -264,6 +264,12 @@ impl<'a> Builder<'a> {
         let flattened = with_list_fields(&event.attributes);
         let properties = flattened.as_ref().unwrap_or(&event.attributes);
         self.keep(event, properties, &record, &groups);
+
+        // The state machine drops the loaded rows of an erased account, whether a metric reads them or not.
+        let is_checked_row = self.log.is_load && validator.published.registry.intake().unifies_ids;
+        if is_checked_row {
+            self.add_groups(index, &groups);
+        }
         if self.log.replacing_load != 0 {
             // The state machine drops no repeats of these. Their ids only show rows that have moved between periods.
             let id = (!event.id.is_empty())
@@ -314,13 +320,9 @@ impl<'a> Builder<'a> {
                 Err(verdict) => self.reject(index, verdict),
             }
 
-            let group = |&(name, hash): &(&str, u64)| GroupFact {
-                index,
-                attribute: attribute_id(name),
-                hash,
-            };
-
-            self.batch.groups.extend(groups.iter().map(group));
+            if !is_checked_row || index != record.index {
+                self.add_groups(index, &groups);
+            }
         }
 
         if own_index.is_some() {
@@ -333,6 +335,15 @@ impl<'a> Builder<'a> {
                 },
             );
         }
+    }
+
+    fn add_groups(&mut self, index: u32, groups: &[(&str, u64)]) {
+        let group = |&(name, hash): &(&str, u64)| GroupFact {
+            index,
+            attribute: attribute_id(name),
+            hash,
+        };
+        self.batch.groups.extend(groups.iter().map(group));
     }
 
     /// Hands a valid event's id to the state machine, which drops repeats, and to the history.

@@ -95,3 +95,43 @@ fn the_earliest_loaded_exposure_links_a_user_until_it_is_replaced() {
         assert_eq!(counts(story), [(1, 0), (2, 0)]);
     });
 }
+
+fn start_test(story: &Story) {
+    story.operator().run("flag create cart");
+    story
+        .operator()
+        .run("experiment run cart --name test --metric order");
+    story.wait(2 * SECOND);
+}
+
+fn send_exposures(story: &Story, table: String) {
+    let file = story.file("exposures.csv", table);
+    story
+        .operator()
+        .run(&format!("exposure send --file {file} --experiment test"));
+}
+
+#[test]
+fn a_load_does_not_bring_back_an_erased_account() {
+    play(|story| {
+        let operator = story.operator();
+        operator.run("flag create billing");
+        operator.run("experiment run billing --metric order --randomize-by accountId");
+        start_test(story);
+        send_exposures(story, "unit,variant\nada,off\nbob,on\n".to_owned());
+        story.wait(2 * SECOND);
+
+        let time = timestamp(story.now_ms());
+        let table = format!("id,user_id,account_id,time\n1,ada,acme,{time}\n2,bob,bolt,{time}\n");
+        let file = story.file("orders.csv", table);
+        story.wait(2 * SECOND);
+        operator.run("unit erase --attribute accountId --key acme");
+
+        let start = timestamp(story.now_ms() / 1_000 * 1_000 - 30_000);
+        for options in [String::new(), format!("--replace --from {start} --until now")] {
+            let loaded = operator.json(&format!("event load {file} --event order {options}"));
+            assert_eq!(loaded["erased"], 1);
+            assert_eq!(counts(story), [(1, 0), (1, 1)]);
+        }
+    });
+}
