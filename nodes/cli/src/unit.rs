@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use featureops_api::internal::unary;
+use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Options, Table};
 use featureops_proto::internal::names;
 use featureops_proto::v1;
@@ -78,7 +79,10 @@ pub async fn run(session: &Session, command: UnitCommand) -> Result<(), Failure>
             write,
             table,
         } => {
-            let keys = file.map_or(Ok(key), |path| read_keys(&path, &column, &table))?;
+            let keys = match file {
+                Some(path) => ids_of_cells(&read_keys(&path, &column, &table)?),
+                None => key,
+            };
             erase(
                 session,
                 keys,
@@ -95,8 +99,15 @@ pub async fn run(session: &Session, command: UnitCommand) -> Result<(), Failure>
             attribute,
             table,
         } => {
-            let keys = file.map_or(Ok(keys), |path| read_keys(&path, &column, &table))?;
-            hash(session, &keys, &attribute.unwrap_or_default()).await
+            let (keys, ids) = match file {
+                Some(path) => {
+                    let cells = read_keys(&path, &column, &table)?;
+                    let ids = ids_of_cells(&cells);
+                    (cells, ids)
+                }
+                None => (keys.clone(), keys),
+            };
+            hash(session, &keys, &ids, &attribute.unwrap_or_default()).await
         }
     }
 }
@@ -119,9 +130,16 @@ fn read_keys(path: &Path, column: &str, args: &TableArgs) -> Result<Vec<String>,
     Ok(keys)
 }
 
-async fn hash(session: &Session, keys: &[String], attribute: &str) -> Result<(), Failure> {
+/// The ids that a load reads from these cells.
+fn ids_of_cells(cells: &[String]) -> Vec<String> {
+    let ids = cells.iter().map(|cell| without_fraction(cell).to_owned());
+    ids.collect()
+}
+
+/// Prints each key as it was given, with the hash of its id.
+async fn hash(session: &Session, keys: &[String], ids: &[String], attribute: &str) -> Result<(), Failure> {
     let mut hashes = Vec::with_capacity(keys.len());
-    for units in keys.chunks(2_000) {
+    for units in ids.chunks(2_000) {
         let request = v1::HashUnitsRequest {
             units: units.to_vec(),
             attribute: attribute.to_owned(),

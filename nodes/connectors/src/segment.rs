@@ -348,6 +348,12 @@ impl<'a> Message<'a> {
         self.all(field).find_map(scalar)
     }
 
+    /// A user's or a device's id. The number 17.0 is the id 17, as in an evaluation.
+    fn unit_id(&self, field: Field) -> Option<Cow<'a, str>> {
+        self.all(field)
+            .find_map(|json| scalar(json.strip_suffix(".0").unwrap_or(json)))
+    }
+
     /// Whether its `integrations`, or else its batch's, keep it from featureops. One that Segment forwards is meant for it.
     #[must_use]
     pub fn is_withheld(&self, batch: Option<&Self>) -> bool {
@@ -420,13 +426,13 @@ impl<'a> Message<'a> {
 
     #[must_use]
     pub fn user(&self) -> Option<Cow<'a, str>> {
-        self.text(Field::User)
+        self.unit_id(Field::User)
     }
 
     /// The id that the user had before signing in.
     #[must_use]
     pub fn anonymous(&self) -> Option<Cow<'a, str>> {
-        self.text(Field::Anonymous)
+        self.unit_id(Field::Anonymous)
     }
 
     /// The values at all of the field's paths, in order.

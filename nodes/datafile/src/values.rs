@@ -8,6 +8,15 @@ use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use prost_types::Timestamp;
 
+/// An id as every command reads it. A data frame writes the id 17 as `17.0` when its column has a gap.
+#[doc(hidden)]
+#[must_use]
+pub fn without_fraction(text: &str) -> &str {
+    text.strip_suffix(".0")
+        .filter(|whole| whole.bytes().all(|byte| byte.is_ascii_digit()))
+        .unwrap_or(text)
+}
+
 /// Whether text is empty or is what databases, spreadsheets, R or pandas write for a missing value.
 #[inline]
 pub fn is_missing(text: &str) -> bool {

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use featureops_api::internal::unary;
+use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Header, Options, Table};
 use featureops_evaluation::limits::MAX_UNIT_BYTES;
 use featureops_proto::Collection::Segments;
@@ -285,7 +286,7 @@ fn next_unit(
 ) -> Result<Option<String>, String> {
     while let Some(row) = table.next_row()? {
         let unit = column
-            .map_or(Some(row.raw(0)), |column| row.text(column))
+            .map_or(Some(row.raw(0)), |column| row.text(column).map(without_fraction))
             .unwrap_or_default()
             .trim_ascii();
 

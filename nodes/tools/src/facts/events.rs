@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use featureops_datafile::values::{self, Zone, has_zone};
+use featureops_datafile::values::{self, Zone, has_zone, without_fraction};
 use featureops_datafile::{Options, Row, Table};
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_history::tables::coverage::VALUE;
@@ -11,7 +11,7 @@ use featureops_proto::v1;
 use featureops_text::format::value_of_json;
 
 use super::date_order::DateOrder;
-use super::property::{Property, Type, without_fraction};
+use super::property::{Property, Type};
 
 /// A table without users is one of visitors.
 const USER: &[&str] = &[

@@ -1,6 +1,6 @@
 //! Reads a cell as the metrics that use its column expect it. Text files do not say what type a cell has.
 
-use featureops_datafile::values::{is_missing, is_missing_category};
+use featureops_datafile::values::{is_missing, is_missing_category, without_fraction};
 use featureops_datafile::{Row, same_name};
 use featureops_proto::v1;
 use prost_types::value::Kind;
@@ -141,11 +141,4 @@ impl Property {
             _ => guess(),
         }))
     }
-}
-
-/// A data frame writes the id 17 as `17.0` on a night when the column has a gap.
-pub(super) fn without_fraction(text: &str) -> &str {
-    text.strip_suffix(".0")
-        .filter(|whole| whole.bytes().all(|byte| byte.is_ascii_digit()))
-        .unwrap_or(text)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Row, Table};
 use featureops_proto::v1;
 use featureops_text::format::value_of_json;
@@ -105,6 +106,11 @@ impl Columns {
         }
     }
 
+    fn id(&self, row: Row<'_>, field: &str) -> Result<Option<String>, String> {
+        let text = self.text(row, field)?;
+        Ok(text.map(|text| without_fraction(&text).to_owned()))
+    }
+
     fn event_time(&self, row: Row<'_>) -> Result<Option<Timestamp>, String> {
         let time = |field| {
             self.index(row, field)
@@ -150,12 +156,12 @@ impl Columns {
             metric: self
                 .name(row, "metric", metric)?
                 .ok_or("has no metric; add the column or --metric")?,
-            unit: self.text(row, "unit")?.ok_or("has no user")?,
+            unit: self.id(row, "unit")?.ok_or("has no user")?,
             value,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
             receipt: self.text(row, "receipt")?.unwrap_or_default(),
-            id: self.text(row, "id")?.unwrap_or_default(),
+            id: self.id(row, "id")?.unwrap_or_default(),
         })
     }
 
@@ -164,7 +170,7 @@ impl Columns {
             experiment: self
                 .name(row, "experiment", experiment)?
                 .ok_or("has no experiment; add the column or --experiment")?,
-            unit: self.text(row, "unit")?.ok_or("has no user")?,
+            unit: self.id(row, "unit")?.ok_or("has no user")?,
             variant: self.name(row, "variant", None)?.ok_or("has no variant")?,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,

@@ -1,5 +1,6 @@
 //! Ids name the same users in loaded exposures, late exposures and files as in evaluations.
 
+use axum::http::Request;
 use featureops_proto::{timestamp, v1};
 use featureops_simulation::story::{DAY, MINUTE, SECOND, Story};
 
@@ -133,5 +134,29 @@ fn a_load_does_not_bring_back_an_erased_account() {
             assert_eq!(loaded["erased"], 1);
             assert_eq!(counts(story), [(1, 0), (1, 1)]);
         }
+    });
+}
+
+#[test]
+fn an_id_that_a_data_frame_wrote_with_a_fraction_names_its_user() {
+    play(|story| {
+        let operator = story.operator();
+        start_test(story);
+        send_exposures(story, "unit,variant\n1,off\n2,on\n3.0,on\n".to_owned());
+        story.wait(2 * SECOND);
+
+        let file = story.file("orders.csv", "unit,metric\n1.0,order\n3,order\n");
+        operator.run(&format!("outcome send --file {file}"));
+        let request = Request::post("http://127.0.0.1:7400/v1/track")
+            .header("content-type", "application/json")
+            .body(br#"{"event": "order", "userId": 2.0}"#.to_vec())
+            .unwrap();
+        let connection = operator.connection();
+        assert!(story.block_on(connection.http(request)).status().is_success());
+        assert_eq!(counts(story), [(1, 1), (2, 2)]);
+
+        let file = story.file("requests.csv", "user_id\n2.0\n");
+        operator.run(&format!("unit erase --file {file}"));
+        assert_eq!(counts(story), [(1, 1), (1, 1)]);
     });
 }
