@@ -137,7 +137,12 @@ fn ids_of_cells(cells: &[String]) -> Vec<String> {
 }
 
 /// Prints each key as it was given, with the hash of its id.
-async fn hash(session: &Session, keys: &[String], ids: &[String], attribute: &str) -> Result<(), Failure> {
+async fn hash(
+    session: &Session,
+    keys: &[String],
+    ids: &[String],
+    attribute: &str,
+) -> Result<(), Failure> {
     let mut hashes = Vec::with_capacity(keys.len());
     for units in ids.chunks(2_000) {
         let request = v1::HashUnitsRequest {

@@ -43,7 +43,11 @@ pub(crate) fn load_of_tag(tag: &str) -> Option<u32> {
 
 /// The load that sent an exposure of an experiment that another system assigned, or the link in such an exposure.
 fn load_of_identity(table: Table, row: &Row) -> Option<u32> {
-    let loaded_version = if table == Table::Links { LOADED_LINK } else { 0 };
+    let loaded_version = if table == Table::Links {
+        LOADED_LINK
+    } else {
+        0
+    };
     let replacing = u32::try_from(row.kind)
         .ok()
         .filter(|id| REPLACING_LOAD_IDS.contains(id));

@@ -286,7 +286,9 @@ fn next_unit(
 ) -> Result<Option<String>, String> {
     while let Some(row) = table.next_row()? {
         let unit = column
-            .map_or(Some(row.raw(0)), |column| row.text(column).map(without_fraction))
+            .map_or(Some(row.raw(0)), |column| {
+                row.text(column).map(without_fraction)
+            })
             .unwrap_or_default()
             .trim_ascii();
 

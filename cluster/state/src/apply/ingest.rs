@@ -375,7 +375,7 @@ impl State {
         }
     }
 
-    fn unit_of_exposure(&self, units: Units, event: &ExposureFact) -> u64 {
+    pub(super) fn unit_of_exposure(&self, units: Units, event: &ExposureFact) -> u64 {
         let user = event.unit_hash;
         let anonymous = event.anonymous_hash;
         let Some(ledger) = self.ledgers.get(&event.experiment) else {
@@ -391,7 +391,7 @@ impl State {
             .unwrap_or(if is_thinned { anonymous } else { user })
     }
 
-    fn link_exposure(
+    pub(super) fn link_exposure(
         &mut self,
         environment: &str,
         units: Units,

@@ -240,7 +240,7 @@ impl State {
             ledger.enrolled_unit(ids).is_some()
         });
 
-        if self.feature_level() < REPLACING_LEVEL || !is_in_phase || is_enrolled {
+        if self.feature_level() < REPLACING_LEVEL || !is_in_phase {
             return Verdict::NotRunning;
         }
         let phase = self.history_phase(record.number);
@@ -260,12 +260,35 @@ impl State {
                     && !has_gap()
             });
 
-        // An account's users would need links, which only the ledger makes.
-        if event.is_uncertain
-            || !is_open
-            || !self.records_history()
-            || matches!(Units::of(record), Units::Attribute(_))
-        {
+        let units = Units::of(record);
+        let counts = !event.is_uncertain
+            && is_open
+            && self.records_history()
+            && !matches!(units, Units::Attribute(_));
+
+        // Only a ledger follows sign-ins. For a user whom it has, this exposure may still be the earliest.
+        let ledger = self.ledgers.get(&record.number);
+        let mut enrollment = None;
+        if counts && self.unifies_ids() && ledger.is_some_and(|ledger| !ledger.released) {
+            let verdict = self.expose(
+                record.number,
+                event.arm as u8,
+                record.generations.len() as u8,
+                self.unit_of_exposure(units, event),
+                event.minute,
+                Some(event),
+            );
+            self.link_exposure(&record.environment, units, event, verdict);
+            enrollment = Some(verdict);
+        }
+
+        if is_enrolled {
+            return Verdict::NotRunning;
+        }
+        if let Some(verdict) = enrollment {
+            return verdict;
+        }
+        if !counts {
             return Verdict::AfterStop;
         }
 

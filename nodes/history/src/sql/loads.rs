@@ -144,7 +144,9 @@ impl Writer<'_> {
             return "log_position".to_owned();
         }
         let time = self.dialect.milliseconds("event_time");
-        format!("case when allocation_version = 0 then log_position else {PRIORITY_STEP} - {time} end")
+        format!(
+            "case when allocation_version = 0 then log_position else {PRIORITY_STEP} - {time} end"
+        )
     }
 
     /// Selects the links in loaded rows, as `population::loaded_links` does.

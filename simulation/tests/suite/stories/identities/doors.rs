@@ -129,7 +129,10 @@ fn a_load_does_not_bring_back_an_erased_account() {
         operator.run("unit erase --attribute accountId --key acme");
 
         let start = timestamp(story.now_ms() / 1_000 * 1_000 - 30_000);
-        for options in [String::new(), format!("--replace --from {start} --until now")] {
+        for options in [
+            String::new(),
+            format!("--replace --from {start} --until now"),
+        ] {
             let loaded = operator.json(&format!("event load {file} --event order {options}"));
             assert_eq!(loaded["erased"], 1);
             assert_eq!(counts(story), [(1, 0), (1, 1)]);
@@ -152,11 +155,40 @@ fn an_id_that_a_data_frame_wrote_with_a_fraction_names_its_user() {
             .body(br#"{"event": "order", "userId": 2.0}"#.to_vec())
             .unwrap();
         let connection = operator.connection();
-        assert!(story.block_on(connection.http(request)).status().is_success());
+        assert!(
+            story
+                .block_on(connection.http(request))
+                .status()
+                .is_success()
+        );
         assert_eq!(counts(story), [(1, 1), (2, 2)]);
 
         let file = story.file("requests.csv", "user_id\n2.0\n");
         operator.run(&format!("unit erase --file {file}"));
+        assert_eq!(counts(story), [(1, 1), (1, 1)]);
+    });
+}
+
+#[test]
+fn exposures_that_arrive_after_the_stop_follow_sign_ins() {
+    play(|story| {
+        start_test(story);
+        let [first, second, bought] =
+            [0, 2, 4].map(|after| timestamp(story.now_ms() + after * 1_000));
+        story.wait(10 * SECOND);
+        story.operator().run("experiment stop test");
+
+        let rows = format!("laptop,off,{first},\nphone,on,{first},\nada,off,{second},laptop\n");
+        send_exposures(
+            story,
+            format!("unit,variant,event_time,attribute.anonymousId\n{rows}"),
+        );
+        sign_in(story, "bob", "phone");
+        let orders = ["ada", "bob"].map(|user| v1::Outcome {
+            event_time: Some(bought),
+            ..event("order", user, None)
+        });
+        track(story, orders.into());
         assert_eq!(counts(story), [(1, 1), (1, 1)]);
     });
 }
