@@ -1,5 +1,7 @@
 //! The pace of scheduled changes that widen a rollout. They keep their order and their spacing when they are late.
 
+use std::sync::Arc;
+
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
@@ -49,6 +51,15 @@ fn writes(change: &ScheduledChange, field: &str) -> bool {
 /// Whether a schedule changes what its flag serves.
 fn serves(record: &ScheduleRecord) -> bool {
     change_of(record).is_none_or(|change| SERVING_FIELDS.iter().any(|field| writes(change, field)))
+}
+
+/// Whether a schedule takes back the start of its change request.
+pub(crate) fn ends_a_change(record: &ScheduleRecord) -> bool {
+    is_end(&Name::format(
+        &record.environment,
+        Collection::Schedules,
+        &record.schedule,
+    ))
 }
 
 /// Whether a schedule changes who gets what, and leaves the flag on or off as it finds it.
@@ -295,6 +306,35 @@ impl State {
             || self.is_withdrawal(record)
             || is_overtaken()
             || (is_next && self.guard_hold_ms(&flag_of(record)) == 0 && is_spaced())
+    }
+
+    /// The ends of a pending start's change whose time has come.
+    fn passed_ends(&self, start: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+        if ends_a_change(start) {
+            return Vec::new();
+        }
+        let passed = time_ms(start).saturating_add(1)..=self.log_time_ms();
+        let mut ends = self.rest_of_change(start);
+        ends.retain(|end| ends_a_change(end) && passed.contains(&time_ms(end)));
+        ends
+    }
+
+    /// Whether a start that has missed its time lets its end run first, as in a freeze. The end then overtakes the start, and
+    /// also the steps that were scheduled between the two, which would otherwise never end.
+    pub(crate) fn yields_to_end(&self, start: &ScheduleRecord) -> bool {
+        let ends = self.passed_ends(start);
+        !ends.is_empty()
+            && ends
+                .iter()
+                .all(|end| serves(end) && self.is_withdrawal(end))
+    }
+
+    /// When a change was to end, if that has passed before its start could run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_end_ms(&self, environment: &str, schedule: &str) -> Option<i64> {
+        let start = self.schedules.get(&key(environment, schedule))?;
+        self.passed_ends(start).iter().map(|end| time_ms(end)).min()
     }
 
     /// The id of a later schedule of the same flag that ran while this one waited. Running this one now would undo it.

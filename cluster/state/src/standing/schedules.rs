@@ -10,8 +10,9 @@ use featureops_proto::{Collection, Name};
 
 use super::{Barrier, Reason, Standing, Subject};
 use crate::State;
+use crate::access::changes::change_of;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
-use crate::flags::stages::is_launch;
+use crate::flags::stages::{ends_a_change, is_launch};
 use crate::state::key;
 
 fn action_of(record: &ScheduleRecord) -> Option<&Action> {
@@ -114,7 +115,10 @@ impl State {
         }
 
         let overtaking = rest.iter().find(|later| {
-            (due_ms + 1..until_ms).contains(&time_ms(later)) && self.is_withdrawal(later)
+            let is_own_end =
+                ends_a_change(later) && change_of(&later.schedule) == change_of(&record.schedule);
+            (due_ms + 1..until_ms).contains(&time_ms(later))
+                && (is_own_end || self.is_withdrawal(later))
         });
         Some(match overtaking {
             Some(later) if can_be_overtaken(record) => Reason::MissedInFreeze {

@@ -18,8 +18,9 @@ use featureops_core::targeting::timeline::{Outcome, Timeline};
 use featureops_proto::log::{ExecuteSchedule, entry, reply};
 use featureops_proto::v1::Schedule;
 use featureops_proto::v1::schedule::Action;
-use featureops_proto::{Collection, Name};
+use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::{Effect, State};
+use featureops_text::span::moment_text;
 use prost::Message as _;
 use tokio::sync::Notify;
 
@@ -154,6 +155,14 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
     {
         return ExecuteSchedule {
             failure: format!("the later schedule {later} ran while this one waited"),
+            ..empty()
+        };
+    }
+
+    if let Some(end_ms) = replica.read(|state| state.missed_end_ms(parsed.environment, parsed.id)) {
+        let end = moment_text(Some(&timestamp(end_ms)));
+        return ExecuteSchedule {
+            failure: format!("it could not start before its end at {end}"),
             ..empty()
         };
     }

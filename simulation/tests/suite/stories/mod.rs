@@ -16,6 +16,7 @@ mod history;
 mod history_volume;
 mod identities;
 mod inputs;
+mod late_schedules;
 mod matrix;
 mod operations;
 mod own_variants;

@@ -1,0 +1,54 @@
+//! Schedules that a stopped node or a freeze has held up, or that follow a scheduled switch-off.
+
+use featureops_proto::v1;
+use featureops_simulation::story::{HOUR, MINUTE, Person, Story};
+
+use super::{assert_says, users_with};
+
+const USERS: usize = 20;
+
+fn create_turned_on(operator: &Person<'_>, flag: &str) {
+    operator.run(&format!("flag create {flag}"));
+    operator.run(&format!("flag on {flag}"));
+}
+
+fn inbox_of(operator: &Person<'_>) -> Vec<v1::inbox::Item> {
+    operator.call(v1::GetInboxRequest {}).unwrap().items
+}
+
+#[test]
+fn a_change_whose_end_passed_while_the_node_was_down_never_starts() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        create_turned_on(&operator, "search");
+        operator.run("flag off search --at +1h --until +2h");
+        operator.run("flag create sale");
+        operator.run("flag on sale --share 10% --at +1h --until +3h");
+        operator.run("flag on sale --share 50% --at +2h");
+
+        story.restart_after(5 * HOUR);
+        story.wait(MINUTE);
+        assert_eq!(users_with(&operator, "search", USERS), USERS);
+        assert_eq!(users_with(&operator, "sale", USERS), 0);
+        assert_says(&operator.run("schedule list"), "nothing is scheduled");
+
+        let finished = |flag: &str| operator.run(&format!("schedule list --finished --flag {flag}"));
+        assert_says(&finished("search"), "could not start before its end");
+        assert_says(&finished("sale"), "ran while this one waited");
+    });
+}
+
+#[test]
+fn a_switch_off_that_lies_within_a_freeze_is_announced_to_fail_and_never_starts() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        create_turned_on(&operator, "search");
+        operator.run("flag off search --at +1h --until +2h");
+        let frozen = operator.attempt("freeze add --for 4h --reason Holidays");
+        assert_says(&frozen.stderr, "will fail");
+
+        story.skip(4 * HOUR + MINUTE);
+        assert_eq!(users_with(&operator, "search", USERS), USERS);
+        assert_says(&inbox_of(&operator)[0].detail, "before its end");
+    });
+}
