@@ -62,6 +62,17 @@ pub(crate) fn ends_a_change(record: &ScheduleRecord) -> bool {
     ))
 }
 
+/// Whether a schedule only takes a variant from users. It leaves nothing that must be watched before the next stage.
+fn only_takes_away(record: &ScheduleRecord) -> bool {
+    match intent_of(record) {
+        Some(end) if end.is_end => !end.gives_back,
+        Some(_) => !is_launch(record),
+        None => change_of(record).is_some_and(|change| {
+            writes(change, "disabled") && change.flag.as_ref().is_some_and(|flag| flag.disabled)
+        }),
+    }
+}
+
 /// Whether a schedule changes who gets what, and leaves the flag on or off as it finds it.
 pub(crate) fn is_launch(record: &ScheduleRecord) -> bool {
     if let Some(intent) = intent_of(record) {
@@ -296,10 +307,12 @@ impl State {
         let lateness_ms = || {
             self.ran_meanwhile(record)
                 .next()
+                .filter(|old| !only_takes_away(old))
                 .map_or(0, |old| old.finish_ms - time_ms(old))
         };
         let is_spaced = || {
-            lateness_ms() <= ON_TIME_MS
+            ends_a_change(record)
+                || lateness_ms() <= ON_TIME_MS
                 || self.log_time_ms() >= time_ms(record).saturating_add(lateness_ms())
         };
         !self.is_stage(record)

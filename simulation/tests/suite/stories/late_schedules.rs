@@ -52,3 +52,22 @@ fn a_switch_off_that_lies_within_a_freeze_is_announced_to_fail_and_never_starts(
         assert_says(&inbox_of(&operator)[0].detail, "before its end");
     });
 }
+
+#[test]
+fn a_late_switch_off_delays_neither_its_end_nor_the_next_launch() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        create_turned_on(&operator, "search");
+        operator.run("flag off search --at +1h --until +6h");
+        create_turned_on(&operator, "news");
+        operator.run("flag off news --at +1h");
+        operator.run("flag on news --at +6h");
+        let served = || ["search", "news"].map(|flag| users_with(&operator, flag, USERS));
+
+        story.restart_after(5 * HOUR);
+        story.wait(MINUTE);
+        assert_eq!(served(), [0, 0]);
+        story.skip(HOUR);
+        assert_eq!(served(), [USERS, USERS]);
+    });
+}
