@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use featureops_proto::internal::flag::{FIELDS, Kind};
+use featureops_proto::internal::targeting::edits;
 use featureops_proto::log::{FlagRecord, ScheduleRecord};
 use featureops_proto::v1::GuardAction;
+use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::{Collection, Name};
 
@@ -76,7 +78,10 @@ impl State {
     ) -> Option<Reason> {
         // Any earlier schedule but a launch may turn the flag on again.
         let stays_off = flag.definition.iter().any(|definition| definition.disabled)
-            && earlier.iter().all(|other| other.was_on && is_launch(other));
+            && earlier.iter().all(|other| other.was_on && is_launch(other))
+            && !std::iter::once(record)
+                .chain(earlier.iter().map(Arc::as_ref))
+                .any(|launch| self.turns_back_on(launch));
 
         if flag.archived || earlier.iter().any(|other| archives(other)) {
             Some(Reason::NoUsers(Barrier::Archived))
@@ -90,6 +95,19 @@ impl State {
             self.overtaking_schedule(&record.environment, &record.schedule)
                 .map(|by| Reason::Overtaken { by })
         }
+    }
+
+    /// Whether a launch turns its flag on again. It does if a schedule turned the flag off, and fails if a person did.
+    fn turns_back_on(&self, launch: &ScheduleRecord) -> bool {
+        let turns_on = intent_of(launch)
+            .is_some_and(|intent| edits(intent).any(|edit| matches!(edit, Edit::TurnOn(_))));
+        let history = self.history(&flag_of(launch));
+        let switch_off = history
+            .newest_first()
+            .filter_map(|version| Some((version.definition?.disabled, version.schedule)))
+            .take_while(|(is_off, _)| *is_off)
+            .last();
+        turns_on && switch_off.is_some_and(|(_, schedule)| !schedule.is_empty())
     }
 
     /// Whether the flag cannot be archived. A dependent flag's own schedule may still release it in time.

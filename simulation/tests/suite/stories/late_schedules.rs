@@ -71,3 +71,22 @@ fn a_late_switch_off_delays_neither_its_end_nor_the_next_launch() {
         assert_eq!(served(), [USERS, USERS]);
     });
 }
+
+#[test]
+fn a_launch_cannot_finish_only_if_a_person_turned_its_flag_off() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        create_turned_on(&operator, "news");
+        operator.run("flag off news --at +1h");
+        operator.run("flag on news --at +3h");
+        story.skip(2 * HOUR);
+        assert_eq!(inbox_of(&operator), []);
+        story.skip(2 * HOUR);
+        assert_eq!(users_with(&operator, "news", USERS), USERS);
+
+        operator.run("flag create sale");
+        operator.run("flag on sale --at +1h");
+        operator.run("flag set sale --update --off");
+        assert_eq!(inbox_of(&operator)[0].reason, "no_users");
+    });
+}
