@@ -475,7 +475,7 @@ impl Parser {
                 start
             };
 
-            Some((crate::dates::future(&limit, base)? - start) as f64 / 3_600.0)
+            Some((crate::dates::end(&limit, base)? - start) as f64 / 3_600.0)
         } else {
             limit
                 .iter()

@@ -122,16 +122,28 @@ pub fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
 
 /// A day without a time means 09:00. Returns `None` for an impossible, vague or unclear time.
 pub fn future(found: &[Token], now: i64) -> Option<i64> {
-    instant(found, now)?.ok()
+    instant(found, now, Edge::Start)?.ok()
+}
+
+/// Like [`future`], for the end of something that begins at `start`. It may be later on the same weekday, and "Sunday at
+/// midnight" includes Sunday.
+pub fn end(found: &[Token], start: i64) -> Option<i64> {
+    instant(found, start, Edge::End)?.ok()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edge {
+    Start,
+    End,
 }
 
 /// A question about the first time in a sentence that a change of the clocks skips or repeats.
 pub fn unclear(tokens: &[Token], now: i64) -> Option<String> {
     let mut tokens = tokens.to_vec();
-    std::iter::from_fn(|| take(&mut tokens, "moment")).find_map(|time| instant(&time, now)?.err())
+    std::iter::from_fn(|| take(&mut tokens, "moment")).find_map(|time| instant(&time, now, Edge::Start)?.err())
 }
 
-fn instant(found: &[Token], now: i64) -> Option<Result<i64, String>> {
+fn instant(found: &[Token], now: i64, edge: Edge) -> Option<Result<i64, String>> {
     if let Some(instant) = found
         .iter()
         .find_map(|token| token.raw.parse::<Timestamp>().ok())
@@ -143,7 +155,7 @@ fn instant(found: &[Token], now: i64) -> Option<Result<i64, String>> {
     }
 
     let zone = zone_of(found);
-    let local = local_future(found, local_seconds(&zone, now)?)?;
+    let local = local_future(found, local_seconds(&zone, now)?, edge)?;
     let time = civil(local)?;
     let name = zone.iana_name().unwrap_or_default();
     let text = time.strftime("%H:%M on %Y-%m-%d");
@@ -158,12 +170,13 @@ fn instant(found: &[Token], now: i64) -> Option<Result<i64, String>> {
     })
 }
 
-fn local_future(found: &[Token], now: i64) -> Option<i64> {
+fn local_future(found: &[Token], now: i64, edge: Edge) -> Option<i64> {
     let mut tokens = found.to_vec();
     let is_late = ["tonight", "night", "evening", "afternoon"]
         .iter()
         .any(|word| found.has_word(word));
     let time = match take(&mut tokens, "clock") {
+        Some(clock) if edge == Edge::End && clock.has_word("midnight") => DAY,
         Some(clock) => time_of_day(&clock, is_late)?,
         None if is_late => return None,
         None => 9 * HOUR,
@@ -176,6 +189,10 @@ fn local_future(found: &[Token], now: i64) -> Option<i64> {
             .filter(|day| weekday.is_none_or(|weekday| monday(*day) + weekday * DAY == *day))?
     } else if let Some(weekday) = weekday {
         let day = monday(now) + weekday * DAY;
+        let may_be_today = edge == Edge::End && found.has("clock") && !tokens.has_word("next");
+        if may_be_today && day == today && day + time > now {
+            return Some(day + time);
+        }
         if day == today && tokens.has_word("this") {
             return None;
         }

@@ -107,6 +107,24 @@ mod tests {
     }
 
     #[test]
+    fn an_end_is_the_first_time_after_the_start_that_fits() {
+        for (end, hours) in [
+            ("Friday at 5pm", 8),
+            ("Friday at 8am", 167),
+            ("Friday", 168),
+            ("midnight", 15),
+            ("midnight Friday", 15),
+            ("Sunday at midnight", 63),
+        ] {
+            assert_eq!(
+                read(&format!("on Friday at 9am until {end}")),
+                format!("03-13 09:00 for {hours}"),
+                "{end}"
+            );
+        }
+    }
+
+    #[test]
     fn a_time_is_read_in_its_zone() {
         for (time, expected) in [
             ("tomorrow at 9am Eastern", "03-12 13:00"),
