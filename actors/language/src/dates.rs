@@ -99,7 +99,20 @@ pub fn calendar_day(tokens: &[Token], now: i64, is_past: bool) -> Option<i64> {
     }
 }
 
-pub fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
+pub fn says_night(words: &[Token]) -> bool {
+    ["tonight", "night", "overnight"]
+        .iter()
+        .any(|word| words.has_word(word))
+}
+
+fn says_late(words: &[Token]) -> bool {
+    says_night(words) || words.has_word("evening") || words.has_word("afternoon")
+}
+
+/// The seconds from the start of the day that `words` name. The small hours of its night lie beyond its end.
+pub fn time_of_day(clock: &[Token], words: &[Token]) -> Option<i64> {
+    let is_night = says_night(words);
+    let is_late = says_late(words);
     let first = clock.first()?;
     let (hour, minute): (i64, i64) = match first.word.as_str() {
         "noon" | "midday" => return Some(12 * HOUR),
@@ -110,6 +123,9 @@ pub fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
         },
     };
     let hour = match hour {
+        // Also with "pm", which a rewrite adds to "tonight at 12".
+        0..=3 | 12 if is_night => hour % 12 + 24,
+        4..=7 if is_night && first.word.starts_with('0') && !clock.has_word("pm") => hour + 24,
         1..=12 if clock.has_word("am") => hour % 12 + if is_late { 24 } else { 0 },
         1..=12 if clock.has_word("pm") || is_late => hour % 12 + 12,
         // "5:30" may be in the afternoon; "05:30" is not.
@@ -172,13 +188,10 @@ fn instant(found: &[Token], now: i64, edge: Edge) -> Option<Result<i64, String>>
 
 fn local_future(found: &[Token], now: i64, edge: Edge) -> Option<i64> {
     let mut tokens = found.to_vec();
-    let is_late = ["tonight", "night", "evening", "afternoon"]
-        .iter()
-        .any(|word| found.has_word(word));
     let time = match take(&mut tokens, "clock") {
         Some(clock) if edge == Edge::End && clock.has_word("midnight") => DAY,
-        Some(clock) => time_of_day(&clock, is_late)?,
-        None if is_late => return None,
+        Some(clock) => time_of_day(&clock, found)?,
+        None if says_late(found) => return None,
         None => 9 * HOUR,
     };
 
@@ -214,6 +227,9 @@ fn local_future(found: &[Token], now: i64, edge: Edge) -> Option<i64> {
         } else {
             next_month(now)?
         }
+    } else if today - DAY + time > now {
+        // In the small hours, "tonight" is the night that began yesterday.
+        today - DAY
     } else if today + time > now || tokens.has_word("today") {
         today
     } else {

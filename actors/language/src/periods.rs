@@ -154,10 +154,9 @@ fn within_day(found: &[Token], now: i64, tense: Tense) -> Option<Local> {
     let clock = take(&mut tokens, "clock");
     let day = day(&tokens, now, tense)?;
     let has = |word| tokens.has_word(word);
-    let is_night = has("night") || has("overnight") || has("tonight");
+    let is_night = dates::says_night(&tokens);
     if let Some(clock) = clock {
-        let is_late = is_night || has("evening") || has("afternoon");
-        let time = day + dates::time_of_day(&clock, is_late)?;
+        let time = day + dates::time_of_day(&clock, &tokens)?;
         let is_undated = !tokens.has("period_bound");
         let is_ahead = is_undated && tense == Tense::Past && time > now;
         let time = time - i64::from(is_ahead) * DAY;

@@ -125,6 +125,21 @@ mod tests {
     }
 
     #[test]
+    fn the_small_hours_of_a_night_are_on_the_next_day() {
+        for (time, expected) in [
+            ("tonight at 11", "03-11 23:00"),
+            ("tonight at 12", "03-12 00:00"),
+            ("tonight at 12:30", "03-12 00:30"),
+            ("tonight at 1", "03-12 01:00"),
+            ("tonight at 02:00", "03-12 02:00"),
+            ("on Friday night at 01:00", "03-14 01:00"),
+            ("on Friday afternoon at 2:00", "03-13 14:00"),
+        ] {
+            assert_eq!(read(time), expected, "{time}");
+        }
+    }
+
+    #[test]
     fn a_time_is_read_in_its_zone() {
         for (time, expected) in [
             ("tomorrow at 9am Eastern", "03-12 13:00"),
