@@ -238,6 +238,12 @@ pub async fn run(
         progress(&format!("warning: {warning}"));
     }
 
+    if let Some(zone) = args.time_zone.as_ref().filter(|_| args.days) {
+        progress(&format!(
+            "warning: --days lists days in UTC, while --from, --until and --skip-day are in {zone}; to skip a listed day, write it as 2026-03-09T00:00:00Z"
+        ));
+    }
+
     let result = ask(session, query, batches).await?;
     if args.sql.is_some() && session.settings.output == Output::Table {
         result

@@ -265,6 +265,10 @@ fn a_query_keeps_to_its_dates_and_can_be_handed_on() {
             control(&format!("--until {} --time-zone +06:00", date(story, 19)))[0],
             75.0
         );
+        let by_day = story
+            .operator()
+            .attempt("experiment query test --days --time-zone +06:00");
+        assert!(by_day.stderr.contains("--days lists days in UTC"));
         assert_eq!(control("--where 'tester != true'")[0], 800.0);
         assert_eq!(test.result().headline, verdict);
 
