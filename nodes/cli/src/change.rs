@@ -302,6 +302,11 @@ pub async fn send(
         );
     }
 
+    let has_end = |step: &v1::AskStep| match &step.request {
+        Some(Operation::EditFlag(edit)) => edit.end_time.is_some(),
+        _ => false,
+    };
+    let is_timed = change.apply_time.is_some() || change.operations.iter().any(has_end);
     let request = v1::SubmitChangeRequest {
         etag: std::mem::take(&mut change.etag),
         change: Some(change),
@@ -311,6 +316,10 @@ pub async fn send(
     };
 
     let mut change = session.client.write(&request_id, request, unary).await?;
+    if is_timed {
+        // The change is stored, so a failure to read the clock must not fail the command.
+        let _ = crate::clock::warn_if_behind(session).await;
+    }
 
     // The state machine does not know the memory, so only the review names a past loser.
     let reviewed = change.review.iter().flat_map(|review| &review.consequences);

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
-use featureops_terminal::session::{Session, WriteArgs, verb};
+use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_text::span::{moment_text, parse_moment};
 use prost_types::Timestamp;
 
@@ -48,6 +48,18 @@ pub async fn run(session: &Session, command: ClockCommand) -> Result<(), Failure
             })
         }
     }
+}
+
+/// Warns if cluster time waits for a confirmation, because nothing then happens at its stated time.
+pub async fn warn_if_behind(session: &Session) -> Result<(), Failure> {
+    let status = session.read(v1::GetClockRequest {}).await?;
+    if status.needs_confirmation {
+        progress(&format!(
+            "warning: cluster time is {}, more than 7 days behind the node's clock, so schedules and their ends run that much later; see: featureops clock status",
+            moment_text(status.cluster_time.as_ref())
+        ));
+    }
+    Ok(())
 }
 
 fn describe(page: &mut Page, status: &v1::ClockStatus) {

@@ -193,6 +193,8 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     };
 
     let schedule = writer.change(request).await?;
+    // The schedule is stored, so a failure to read the clock must not fail the command.
+    let _ = crate::clock::warn_if_behind(session).await;
     if let Some(today) = &today {
         items::note_replaced_lists(today, &named_flag, &replaced_lists);
     }

@@ -203,6 +203,7 @@ fn show_inbox(page: &mut Page, inbox: &v1::Inbox) {
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let flags = statuses(session).await?;
     let inbox = session.read(v1::GetInboxRequest {}).await?;
+    crate::clock::warn_if_behind(session).await?;
     let with_release: BTreeSet<(&str, &str)> = inbox
         .under_way
         .iter()

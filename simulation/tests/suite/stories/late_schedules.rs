@@ -1,7 +1,7 @@
 //! Schedules that a stopped node or a freeze has held up, or that follow a scheduled switch-off.
 
 use featureops_proto::v1;
-use featureops_simulation::story::{HOUR, MINUTE, Person, Story};
+use featureops_simulation::story::{DAY, HOUR, MINUTE, Person, Story};
 
 use super::{assert_says, users_with};
 
@@ -88,5 +88,24 @@ fn a_launch_cannot_finish_only_if_a_person_turned_its_flag_off() {
         operator.run("flag on sale --at +1h");
         operator.run("flag set sale --update --off");
         assert_eq!(inbox_of(&operator)[0].reason, "no_users");
+    });
+}
+
+#[test]
+fn cluster_time_that_is_behind_is_named_where_times_matter() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create sale");
+        assert_eq!(operator.attempt("status").stderr, "");
+
+        story.restart_after(9 * DAY);
+        story.wait(MINUTE);
+        for line in [
+            "status",
+            "flag on sale --until +1h",
+            "schedule create sale --at +2h --description later",
+        ] {
+            assert_says(&operator.attempt(line).stderr, "more than 7 days behind");
+        }
     });
 }
