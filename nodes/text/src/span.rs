@@ -25,7 +25,16 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("'{text}' is not a duration: write 500ms, 10s, 5m, 72h or 7d"))
 }
 
-/// Parses RFC 3339, a local time with the name of its zone, or unix time: from 100,000,000,000 on it is milliseconds, below it seconds.
+/// Midnight in UTC of a date such as `20270301`. As Unix time, it would lie in 1970.
+fn compact_date(text: &str) -> Option<Timestamp> {
+    if text.len() != 8 || !text.starts_with("20") {
+        return None;
+    }
+    let date = jiff::civil::Date::strptime("%Y%m%d", text).ok()?;
+    date.to_string().parse().ok()
+}
+
+/// Parses RFC 3339, a date, a local time with the name of its zone, or unix time: from 100,000,000,000 on it is milliseconds, below it seconds.
 ///
 /// # Errors
 /// Names the accepted forms.
@@ -36,6 +45,9 @@ pub fn parse_moment(text: &str) -> Result<Timestamp, String> {
             "'{text}' is not a time: write RFC 3339 (2025-03-01T12:00:00Z), a local time with its zone ('2025-03-01 09:00 Europe/Berlin') or unix seconds"
         )
     };
+    if let Some(date) = compact_date(text) {
+        return Ok(date);
+    }
     if let Ok(number) = text.parse::<f64>() {
         if !number.is_finite() || number < 0.0 {
             return Err(wrong());
@@ -160,6 +172,8 @@ mod tests {
             assert_eq!(parse_moment(text).unwrap().seconds, 1_714_979_289, "{text}");
         }
 
+        assert_eq!(parse_moment("20240506").unwrap().seconds, 1_714_953_600);
+        assert_eq!(parse_moment("20000000").unwrap().seconds, 20_000_000);
         assert_eq!(parse_moment("1714979289.25").unwrap().nanos, 250_000_000);
         assert_eq!(
             parse_moment_from("1714979289000", 7).unwrap().seconds,
