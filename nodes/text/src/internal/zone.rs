@@ -191,6 +191,21 @@ fn instant(zone: &TimeZone, local: DateTime) -> Option<Result<Timestamp, Unclear
     }))
 }
 
+/// Of a time that occurs twice, the instant at which the zone has this abbreviation: `01:30 EDT` comes before `01:30 EST`.
+fn by_abbreviation(zone: &TimeZone, unclear: &Unclear, name: &str) -> Option<Timestamp> {
+    if unclear.is_skipped {
+        return None;
+    }
+    let is_named = |instant: &Timestamp| {
+        let info = zone.to_offset_info(*instant);
+        info.abbreviation().eq_ignore_ascii_case(name.trim())
+    };
+    let offsets = unclear.offsets.iter();
+    offsets
+        .filter_map(|offset| offset.to_timestamp(unclear.local).ok())
+        .find(is_named)
+}
+
 fn local_time(text: &str) -> Option<DateTime> {
     let text = text.to_uppercase().replacen('T', " ", 1);
     let text = text.replace(" AM", "AM").replace(" PM", "PM");
@@ -211,7 +226,9 @@ pub fn moment(text: &str) -> Option<Result<Timestamp, Unclear>> {
     spaces.find_map(|(at, _)| {
         let (time, name) = text.split_at(at);
         let local = local_time(time.trim_end())?;
-        instant(&named(name)?, local)
+        let zone = named(name)?;
+        let found = instant(&zone, local)?;
+        Some(found.or_else(|unclear| by_abbreviation(&zone, &unclear, name).ok_or(unclear)))
     })
 }
 
@@ -260,6 +277,8 @@ mod tests {
     fn a_skipped_or_repeated_time_is_named() {
         assert!(read("2027-03-14 02:30 ET").contains("does not exist in America/New_York"));
         assert!(read("2027-11-07 01:30 ET").contains("UTC-04 for the first, or UTC-05 for"));
+        assert_eq!(read("2027-11-07 01:30:00 EDT"), "2027-11-07T05:30:00Z");
+        assert_eq!(read("2027-11-07 01:30:00 EST"), "2027-11-07T06:30:00Z");
         assert_eq!(read("2027-11-07 01:30 UTC-04"), "2027-11-07T05:30:00Z");
     }
 
