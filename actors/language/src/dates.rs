@@ -156,7 +156,8 @@ enum Edge {
 /// A question about the first time in a sentence that a change of the clocks skips or repeats.
 pub fn unclear(tokens: &[Token], now: i64) -> Option<String> {
     let mut tokens = tokens.to_vec();
-    std::iter::from_fn(|| take(&mut tokens, "moment")).find_map(|time| instant(&time, now, Edge::Start)?.err())
+    std::iter::from_fn(|| take(&mut tokens, "moment"))
+        .find_map(|time| instant(&time, now, Edge::Start)?.err())
 }
 
 fn instant(found: &[Token], now: i64, edge: Edge) -> Option<Result<i64, String>> {

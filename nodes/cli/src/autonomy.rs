@@ -10,7 +10,7 @@ use featureops_proto::v1;
 use featureops_terminal::calls;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
-use featureops_terminal::session::{Session, WriteArgs};
+use featureops_terminal::session::{Session, WriteArgs, progress};
 use featureops_text::format::{key_of, share_text};
 use featureops_text::span::{moment_text, parse_moment, parse_span};
 
@@ -213,11 +213,9 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
             reason,
             request,
         } => {
-            let start = match from {
-                Some(start) => start,
-                // The cluster's clock is the one the window is compared with.
-                None => calls::health(session).await?.log_time.unwrap_or_default(),
-            };
+            // The cluster's clock is the one the window is compared with.
+            let cluster_time = calls::health(session).await?.log_time.unwrap_or_default();
+            let start = from.unwrap_or(cluster_time);
 
             let end = match (until, span) {
                 (Some(end), _) => end,
@@ -237,6 +235,13 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
             if end.seconds <= start.seconds {
                 return Err(Failure::usage(
                     "the freeze must end after it starts; check --from, --until and --for",
+                ));
+            }
+
+            if end.seconds <= cluster_time.seconds {
+                progress(&format!(
+                    "warning: this freeze ended at {}, so it holds nothing; check the dates",
+                    moment_text(Some(&end))
                 ));
             }
 

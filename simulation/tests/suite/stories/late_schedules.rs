@@ -32,7 +32,8 @@ fn a_change_whose_end_passed_while_the_node_was_down_never_starts() {
         assert_eq!(users_with(&operator, "sale", USERS), 0);
         assert_says(&operator.run("schedule list"), "nothing is scheduled");
 
-        let finished = |flag: &str| operator.run(&format!("schedule list --finished --flag {flag}"));
+        let finished =
+            |flag: &str| operator.run(&format!("schedule list --finished --flag {flag}"));
         assert_says(&finished("search"), "could not start before its end");
         assert_says(&finished("sale"), "ran while this one waited");
     });
@@ -107,5 +108,18 @@ fn cluster_time_that_is_behind_is_named_where_times_matter() {
         ] {
             assert_says(&operator.attempt(line).stderr, "more than 7 days behind");
         }
+    });
+}
+
+#[test]
+fn a_freeze_that_is_already_over_gets_a_warning() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let add = |from: &str| {
+            let line = format!("freeze add --from {from} --for 3d --reason Holidays");
+            operator.attempt(&line).stderr
+        };
+        assert_says(&add("2025-12-24"), "holds nothing");
+        assert_eq!(add("2026-12-24"), "");
     });
 }
