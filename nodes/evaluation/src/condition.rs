@@ -219,6 +219,15 @@ impl Test {
         }
     }
 
+    /// Whether its bound is a time or a date.
+    pub(crate) fn compares_time(&self) -> bool {
+        match self {
+            Self::Ordered(_, Bound::Date(..)) => true,
+            Self::Extended(extended) => extended.compares_time(),
+            _ => false,
+        }
+    }
+
     /// The one type of value that the test compares. `None` if it takes several.
     pub(crate) fn compared_type(&self) -> Option<ScalarType> {
         match self {

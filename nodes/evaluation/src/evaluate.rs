@@ -34,6 +34,7 @@ use crate::bucket::{spread, target_of};
 use crate::condition::{Condition, Test};
 use crate::context::{Context, Path, Seen};
 use crate::explain::{Trace, Untraced, step};
+use crate::extended::CURRENT_TIME;
 use crate::flag::{Allocation, CompiledFlag, Rule, Serve, State, find};
 use crate::holdout::held_variant;
 use crate::identity::Id;
@@ -640,8 +641,19 @@ pub(crate) fn all_hold<'c>(
             None => look_up(),
         };
 
+        let reads_clock = || {
+            condition.test.compares_time()
+                && attribute.is_some_and(|path| &*path.text == CURRENT_TIME)
+        };
+        let seen = match seen {
+            Seen::Missing if reads_clock() => members
+                .now_ms()
+                .map_or(Seen::Missing, |now_ms| Seen::Number(now_ms as f64)),
+            given => given,
+        };
+
         let holds = match &condition.test {
-            Test::Extended(extended) => extended.holds(&seen, context, members.now_ms()),
+            Test::Extended(extended) => extended.holds(&seen, context),
             test => test.holds(&seen),
         };
 

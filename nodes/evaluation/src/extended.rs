@@ -20,7 +20,7 @@ use crate::hashing::Hashing;
 use crate::refusal::{Outcome, refused, within};
 use crate::{as_float, compile, limits};
 
-/// For this attribute, the clock stands in when a time is compared.
+/// For this attribute, the clock stands in when a time or a date is compared.
 pub(crate) const CURRENT_TIME: &str = "currentTime";
 /// Matching takes time in proportion to both of these.
 const MAX_PATTERN_BYTES: usize = 32 << 10;
@@ -45,7 +45,6 @@ pub(crate) struct Extended {
     any_item: bool,
     convert: bool,
     or_targeting_key: bool,
-    reads_clock: bool,
 }
 
 /// The condition without options and with a positive operator, and whether it is negated.
@@ -198,7 +197,6 @@ impl Extended {
         Ok(Self {
             operator: given.operator(),
             lowers: ignore_case && matches!(check, Check::Plain(_)),
-            reads_clock: matches!(check, Check::Time(..)) && given.attribute == CURRENT_TIME,
             check,
             negate,
             any_item,
@@ -214,19 +212,19 @@ impl Extended {
         }
     }
 
-    pub(crate) fn holds(
-        &self,
-        seen: &Seen<'_>,
-        context: &Context<'_>,
-        now_ms: Option<i64>,
-    ) -> bool {
+    /// As [`Test::compares_time`].
+    pub(crate) fn compares_time(&self) -> bool {
+        match &self.check {
+            Check::Plain(test) => test.compares_time(),
+            check => matches!(check, Check::Time(..)),
+        }
+    }
+
+    pub(crate) fn holds(&self, seen: &Seen<'_>, context: &Context<'_>) -> bool {
         let holds = match (seen, &self.check) {
             (_, Check::Buckets(hashing, from, to)) => hashing
                 .position(context)
                 .is_some_and(|at| (*from..*to).contains(&at)),
-            (Seen::Missing, _) if self.reads_clock => {
-                now_ms.is_some_and(|ms| self.as_it_is(&Seen::Number(ms as f64)))
-            }
             (Seen::Missing, _) if self.or_targeting_key => context
                 .unit()
                 .is_some_and(|unit| self.in_any_form(&Seen::Text(unit))),

@@ -77,6 +77,7 @@ COMPARISONS: list[tuple[str, str, list[Any]]] = [
     ("seen", "LESS_OR_EQUAL", ["2026-01-01"]),
     ("seen", "GREATER_OR_EQUAL", ["2026-01-01"]),
     ("currentTime", "GREATER", ["2020-01-01T00:00:00Z"]),
+    ("currentTime", "GREATER_OR_EQUAL", ["2020-01-01"]),
     ("amount", "EQUALS", [18]),
     ("amount", "IN", ["18", "10000000000000000000000", "0.0000001", "true"]),
     ("amount", "GREATER", [0.5]),

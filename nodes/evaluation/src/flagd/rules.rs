@@ -493,6 +493,13 @@ fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<
             return Some(Json::Bool(false));
         }
 
+        let x = match bound {
+            Bound::Date(..) if given.attribute == extended::CURRENT_TIME => {
+                json!({ "if": [is_there(&x), x, { "var": "$flagd.timestamp" }] })
+            }
+            _ => x,
+        };
+
         return by_bound(given.operator(), &x, &bound);
     }
 

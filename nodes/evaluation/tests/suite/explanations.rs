@@ -122,3 +122,39 @@ fn no_unit_and_a_trip() {
         ]
     );
 }
+
+/// Whether a rule with this one condition matches.
+fn is_met(attribute: &str, operator: Operator, bound: Value, key: Value, now_ms: i64) -> bool {
+    let mut flag = flag();
+    flag.allocation = None;
+    flag.rules[0].conditions = vec![v1::Condition {
+        attribute: attribute.to_owned(),
+        operator: operator.into(),
+        values: vec![bound],
+        options: None,
+    }];
+
+    let compiled = compile(&flag, &v1::Environment::default()).unwrap();
+    let snapshot = Snapshot::empty().apply([compiled], 1, now_ms);
+    let attributes = Struct {
+        fields: [("targetingKey".to_owned(), key)].into(),
+    };
+    let context = Context::new(&attributes);
+    let explained = explain(&snapshot, ENVIRONMENT, FLAG, &context, now_ms);
+    explained.evaluation.variant == Some("b")
+}
+
+#[test]
+fn the_clock_stands_in_for_a_date_as_for_a_time() {
+    let midnight_ms = 1_772_323_200_000;
+    for bound in ["2026-03-01", "2026-03-01T00:00:00Z"] {
+        let has_begun = |attribute: &str, now_ms: i64| {
+            let operator = Operator::GreaterOrEqual;
+            is_met(attribute, operator, bound.into(), "ada".into(), now_ms)
+        };
+
+        assert!(has_begun("currentTime", midnight_ms), "{bound}");
+        assert!(!has_begun("currentTime", midnight_ms - 1), "{bound}");
+        assert!(!has_begun("signup", midnight_ms), "{bound}");
+    }
+}

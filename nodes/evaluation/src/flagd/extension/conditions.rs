@@ -68,7 +68,10 @@ pub(super) fn written(given: &v1::Condition) -> Option<Json> {
         ("anyItem", options.any_item),
         ("convert", options.convert),
         ("orTargetingKey", options.or_targeting_key),
-        ("orClock", time.is_some() && given.attribute == CURRENT_TIME),
+        (
+            "orClock",
+            matches!(test, "time" | "date") && given.attribute == CURRENT_TIME,
+        ),
     ];
     for (name, _) in switches.into_iter().filter(|(_, is_on)| *is_on) {
         fields.insert(name.to_owned(), true.into());
