@@ -55,8 +55,9 @@ class StockProviders(unittest.TestCase):
         eventually(lambda: sum(users for _, users, _ in arm_totals(self.node)), 41)
         self.node.run(f"""flag set blocked {BOOLEAN} --rule 'targetingKey in [7, "8"] -> on'""")
         self.node.run(f"flag set early {BOOLEAN} --rule 'targetingKey < 100 -> on'")
-        served = [self.variants("blocked", key) for key in (7, "7", 8, "8", "07")] + [self.variants("early", 7)]
-        self.assertEqual(served, [{"on"}] * 4 + [{"off"}, {"on"}])
+        served = [self.variants("blocked", key) for key in (7, "7", 8, "8", "07")]
+        self.assertEqual(served, [{"on"}] * 4 + [{"off"}])
+        self.assertEqual([self.variants("early", key) for key in (7, "7", "700")], [{"on"}, {"on"}, {"off"}])
 
     def test_evaluations_without_a_usable_key_are_counted(self):
         start_experiment(self.node)

@@ -509,7 +509,7 @@ fn condition(given: &v1::Condition, path: &str, conditions: &mut Conditions) -> 
     if given.operator() != Operator::InBuckets {
         check_attribute(&given.attribute, path)?;
     }
-    if !is_plain(given) {
+    if !is_plain(given) || crate::identity::converts_key(given) {
         conditions.patterns += usize::from(given.operator() == Operator::Matches);
         within(
             path,

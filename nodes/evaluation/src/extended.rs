@@ -17,6 +17,7 @@ use crate::condition::Test;
 use crate::context::{Context, Seen};
 use crate::explain::ScalarType;
 use crate::hashing::Hashing;
+use crate::identity::converts_key;
 use crate::refusal::{Outcome, refused, within};
 use crate::{as_float, compile, limits};
 
@@ -200,7 +201,7 @@ impl Extended {
             check,
             negate,
             any_item,
-            convert,
+            convert: convert || converts_key(given),
             or_targeting_key,
         })
     }

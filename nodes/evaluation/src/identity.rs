@@ -92,6 +92,19 @@ pub(crate) fn both_key_forms(condition: &v1::Condition) -> Option<Vec<Value>> {
     (!others.is_empty()).then(|| [condition.values.clone(), others].concat())
 }
 
+/// Whether a condition orders the targeting key as a number, or searches it as text. It then converts the key, which
+/// some clients send as a number and others as its digits.
+pub(crate) fn converts_key(condition: &v1::Condition) -> bool {
+    use Operator::{Contains, EndsWith, Matches, StartsWith};
+    let operator = condition.operator();
+    let first = condition.values.first();
+    let is_ordered =
+        crate::bound::sign(operator).is_some() && first.and_then(crate::as_float).is_some();
+
+    condition.attribute == TARGETING_KEY_ATTRIBUTE
+        && (is_ordered || matches!(operator, StartsWith | EndsWith | Contains | Matches))
+}
+
 impl<'c> Context<'c> {
     /// The anonymous id, if it is another one than the targeting key.
     #[must_use]

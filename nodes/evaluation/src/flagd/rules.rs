@@ -503,6 +503,13 @@ fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<
         return by_bound(given.operator(), &x, &bound);
     }
 
+    if let Some(sign) = bound::sign(given.operator())
+        && crate::identity::converts_key(given)
+    {
+        let as_number = ordered(sign, &x, first?)?;
+        return Some(json!({ "or": [as_number, ordered_digits(sign, &x, first?)?] }));
+    }
+
     let any = |test: &dyn Fn(&Value) -> Option<Json>| {
         let mut tests = given.values.iter().map(test).collect::<Option<Vec<_>>>()?;
         if tests.len() > 1 {
@@ -639,6 +646,20 @@ fn ordered(operator: &str, x: &Json, bound: &Value) -> Option<Json> {
     Some(json!({
         "and": [is_there(x), is_no_list(x), not(is_text(x)), begins_like_a_number(x), compared]
     }))
+}
+
+/// The order of a text of up to 20 digits. Each is checked, because engines differ in how they convert other text.
+fn ordered_digits(sign: &str, x: &Json, bound: &Value) -> Option<Json> {
+    const MAX_DIGITS: u8 = 20;
+    let character = |at: u8| json!({ "substr": [x, at, 1] });
+    let mut digit_or_end: Vec<String> = (0..10).map(|digit| format!("{digit}")).collect();
+    digit_or_end.push(String::new());
+
+    let mut tests = vec![is_text(x), json!({ "!==": [x, ""] })];
+    tests.extend((0..MAX_DIGITS).map(|at| json!({ "in": [character(at), digit_or_end] })));
+    tests.push(json!({ "===": [character(MAX_DIGITS), ""] }));
+    tests.push(json!({ sign: [{ "+": [x] }, number_to_json(crate::as_float(bound)?)] }));
+    Some(json!({ "and": tests }))
 }
 
 /// Engines do not agree on the order of texts, so a date's digits are compared as a number.

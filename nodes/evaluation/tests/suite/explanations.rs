@@ -158,3 +158,21 @@ fn the_clock_stands_in_for_a_date_as_for_a_time() {
         assert!(!has_begun("signup", midnight_ms), "{bound}");
     }
 }
+
+#[test]
+fn a_numeric_key_and_its_digits_meet_the_same_conditions() {
+    for (operator, bound, expected) in [
+        (Operator::Less, Value::from(500.0), true),
+        (Operator::Greater, Value::from(500.0), false),
+        (Operator::StartsWith, Value::from("31"), true),
+        (Operator::EndsWith, Value::from("1"), false),
+        (Operator::Contains, Value::from("17"), true),
+        (Operator::Matches, Value::from("[02468]$"), false),
+        (Operator::Matches, Value::from("[13579]$"), true),
+    ] {
+        for key in [Value::from(317.0), Value::from("317")] {
+            let holds = is_met("targetingKey", operator, bound.clone(), key.clone(), 0);
+            assert_eq!(holds, expected, "{key:?} {operator:?} {bound:?}");
+        }
+    }
+}

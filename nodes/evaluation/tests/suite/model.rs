@@ -338,11 +338,15 @@ fn naive_holds(condition: &v1::Condition, context: &Struct) -> bool {
             .is_some_and(|text| wanted.contains(&Some(text)))
     };
 
+    let is_key = condition.attribute == "targetingKey";
     let numbers = || match (
         seen.as_ref()?.kind.as_ref()?,
         condition.values[0].kind.as_ref()?,
     ) {
         (Kind::NumberValue(seen), Kind::NumberValue(bound)) => seen.partial_cmp(bound),
+        (Kind::StringValue(seen), Kind::NumberValue(bound)) if is_key => {
+            seen.parse::<f64>().ok()?.partial_cmp(bound)
+        }
         _ => None,
     };
 
@@ -351,6 +355,9 @@ fn naive_holds(condition: &v1::Condition, context: &Struct) -> bool {
         condition.values[0].kind.clone()?,
     ) {
         (Kind::StringValue(seen), Kind::StringValue(part)) => Some((seen, part)),
+        (Kind::NumberValue(seen), Kind::StringValue(part)) if is_key => {
+            Some((seen.to_string(), part))
+        }
         _ => None,
     };
 

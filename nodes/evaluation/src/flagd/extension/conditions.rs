@@ -31,7 +31,7 @@ use crate::bound::{self, Bound};
 use crate::extended::{self, CURRENT_TIME};
 use crate::flagd::value::to_json;
 use crate::hashing::DEFAULT_BUCKETS;
-use crate::identity::both_key_forms;
+use crate::identity::{both_key_forms, converts_key};
 
 /// `None` if the condition is not well formed.
 pub(super) fn written(given: &v1::Condition) -> Option<Json> {
@@ -66,7 +66,7 @@ pub(super) fn written(given: &v1::Condition) -> Option<Json> {
         ("negate", negate),
         ("lowercase", lowercase),
         ("anyItem", options.any_item),
-        ("convert", options.convert),
+        ("convert", options.convert || converts_key(given)),
         ("orTargetingKey", options.or_targeting_key),
         (
             "orClock",
