@@ -21,7 +21,6 @@ use featureops_proto::v1;
 pub use featureops_terminal::calls::flag as fetch;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
-use featureops_terminal::render;
 use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{Session, WriteArgs, principal_text, verb};
 use featureops_terminal::surroundings::now_ms;
@@ -589,7 +588,7 @@ impl ContextArgs {
             let (name, value) = split_pair("--attribute", text, "NAME=VALUE, e.g. country=DE")?;
             let value = serde_json::from_slice(&quote_long_ids(value.as_bytes()))
                 .unwrap_or_else(|_| value.into());
-            render::put_attribute(&mut fields, name, value);
+            featureops_text::json::put_attribute(&mut fields, name, value);
         }
 
         if let Some(unit) = &self.unit {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_text::json::put_attribute;
 use featureops_text::three_way::{self, Conflict, Sides};
 use maud::{Markup, html};
 use prost_types::{Struct, Timestamp};
@@ -152,9 +153,11 @@ impl Form {
                 let pairs = lines
                     .lines()
                     .filter_map(|line| line.split_once('=').or_else(|| line.split_once(':')));
-                pairs
-                    .map(|(name, value)| (name.trim().to_owned(), typed(value.trim())))
-                    .collect()
+                let mut fields = serde_json::Map::new();
+                for (name, value) in pairs {
+                    put_attribute(&mut fields, name.trim(), typed(value.trim()));
+                }
+                fields
             }
             json => serde_json::from_str(json).map_err(|_| {
                 invalid(
@@ -167,7 +170,7 @@ impl Form {
         if !self.raw("user").is_empty() {
             fields.insert("targetingKey".to_owned(), self.text("user").into());
         }
-        Ok(featureops_text::json::object(fields))
+        Ok(featureops_text::json::context(fields))
     }
 }
 
@@ -232,4 +235,22 @@ pub fn time(field: &str, text: &str) -> Result<Option<Timestamp>> {
             .map_err(|_| invalid(field, "needs a date and a time"))
     };
     (!text.is_empty()).then(parse).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn typed_attributes_are_read_as_a_node_reads_them() {
+        let mut form = Form::default();
+        form.extend(b"attributes=org.plan+%3D+pro%0Aorg.id+%3D+1152921504606846977")
+            .unwrap();
+
+        let expected = r#"{"org": {"plan": "pro", "id": "1152921504606846977"}}"#;
+        assert_eq!(
+            Some(form.user_context().unwrap().fields),
+            featureops_text::json::parse_fields(expected)
+        );
+    }
 }

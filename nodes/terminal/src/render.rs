@@ -236,25 +236,6 @@ pub fn parse_share(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Adds an attribute to a context. As in a rule, a dot in its name descends into an object.
-#[doc(hidden)]
-pub fn put_attribute(
-    context: &mut serde_json::Map<String, serde_json::Value>,
-    name: &str,
-    value: serde_json::Value,
-) {
-    let Some((first, rest)) = name.split_once('.') else {
-        return drop(context.insert(name.to_owned(), value));
-    };
-    if let Some(inner) = context
-        .entry(first)
-        .or_insert_with(|| serde_json::json!({}))
-        .as_object_mut()
-    {
-        put_attribute(inner, rest, value);
-    }
-}
-
 /// Splits the `NAME=VALUE` given to `option`. `form` is what the error says it must look like.
 #[doc(hidden)]
 pub fn split_pair<'t>(

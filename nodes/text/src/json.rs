@@ -142,6 +142,48 @@ pub fn quote_long_ids(json: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(quoted)
 }
 
+/// Adds an attribute to a context. As in a rule, a dot in its name descends into an object.
+#[doc(hidden)]
+pub fn put_attribute(
+    context: &mut serde_json::Map<String, serde_json::Value>,
+    name: &str,
+    value: serde_json::Value,
+) {
+    const MAX_KEYS: usize = 16;
+    let mut keys = Vec::from_iter(name.splitn(MAX_KEYS, '.'));
+    let last = keys.pop().unwrap_or(name);
+    let innermost = keys.into_iter().try_fold(context, |outer, key| {
+        let inner = outer.entry(key).or_insert_with(|| serde_json::json!({}));
+        inner.as_object_mut()
+    });
+
+    if let Some(innermost) = innermost {
+        innermost.insert(last.to_owned(), value);
+    }
+}
+
+/// A context that was already parsed, as a node reads its text: with each long id as text.
+#[doc(hidden)]
+#[must_use]
+pub fn context(mut fields: serde_json::Map<String, serde_json::Value>) -> Struct {
+    fields.values_mut().for_each(keep_long_ids);
+    object(fields)
+}
+
+fn keep_long_ids(json: &mut serde_json::Value) {
+    match json {
+        serde_json::Value::Array(items) => items.iter_mut().for_each(keep_long_ids),
+        serde_json::Value::Object(fields) => fields.values_mut().for_each(keep_long_ids),
+        serde_json::Value::Number(number) => {
+            let digits = number.to_string();
+            if is_long_id(digits.as_bytes(), b"") {
+                *json = digits.into();
+            }
+        }
+        _ => {}
+    }
+}
+
 /// The object of a JSON text.
 #[must_use]
 pub fn object(fields: serde_json::Map<String, serde_json::Value>) -> Struct {

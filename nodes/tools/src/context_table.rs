@@ -20,6 +20,7 @@ use featureops_proto::v1::{EvaluationError, Reason};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::{render, session};
 use featureops_text::format::value_of_json;
+use featureops_text::json;
 use featureops_text::nearest::suggestion;
 use prost_types::{Struct, Value};
 use serde_json::Value as Json;
@@ -119,7 +120,7 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
                 }
                 attribute => {
                     let attribute = attribute.strip_prefix("context.").unwrap_or(attribute);
-                    render::put_attribute(&mut context, attribute, read());
+                    json::put_attribute(&mut context, attribute, read());
                     None
                 }
             };
@@ -185,8 +186,8 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
             "name" => case.name = format!("{place} ({})", text(given)?),
             "unit" if given.is_u64() => unit = Some(given.to_string()),
             "unit" => unit = Some(text(given)?),
-            "context" => match value_of_json(&given).kind {
-                Some(prost_types::value::Kind::StructValue(context)) => case.context = context,
+            "context" => match given {
+                Json::Object(context) => case.context = json::context(context),
                 _ => return Err("context: must be an object".to_owned()),
             },
             "variant" if given.is_null() => case.variant = Some(None),
@@ -322,6 +323,15 @@ mod tests {
         let first = "{\"flag\": \"f\", \"value\": 1}\n".repeat(20_000);
         let cases = of_csv(&(first + r#"{"flag": "f", "value": 1, "zip": "12345"}"#)).unwrap();
         assert_eq!(cases[20_000].context.fields["zip"], Value::from("12345"));
+    }
+
+    #[test]
+    fn long_ids_keep_their_digits() {
+        let csv = of_csv("flag,variant,org.id\nf,on,1152921504606846977\n").unwrap();
+        let yaml = "- {flag: f, variant: a, context: {org: {id: 1152921504606846977}}}";
+        let expected = value_of_json(&serde_json::json!({ "id": "1152921504606846977" }));
+        assert_eq!(csv[0].context.fields["org"], expected);
+        assert_eq!(of_json(yaml).unwrap()[0].context.fields["org"], expected);
     }
 
     #[test]

@@ -72,7 +72,7 @@ fn context(row: Row<'_>) -> Result<Struct, String> {
         };
 
         if !value.is_null() {
-            insert(&mut user, &name.splitn(16, '.').collect::<Vec<_>>(), value);
+            featureops_text::json::put_attribute(&mut user, name, value);
         }
     }
 
@@ -81,7 +81,7 @@ fn context(row: Row<'_>) -> Result<Struct, String> {
         Value::from(row.raw(key)),
     );
 
-    Ok(featureops_text::json::object(user))
+    Ok(featureops_text::json::context(user))
 }
 
 /// Types a CSV cell. `NO` and `NA` are countries and `007` is a code, so they stay text.
@@ -104,18 +104,6 @@ fn infer_type(row: Row<'_>, column: usize) -> Result<Value, String> {
     Ok(boolean
         .or_else(|_| serde_json::from_str::<Value>(text))
         .unwrap_or_else(|_| Value::from(text)))
-}
-
-/// A dot in a column's name descends into an object, as it does in a rule.
-fn insert(object: &mut User, path: &[&str], value: Value) {
-    let Some((&first, rest)) = path.split_first() else {
-        return;
-    };
-    if rest.is_empty() {
-        object.insert(first.to_owned(), value);
-    } else if let Value::Object(inner) = object.entry(first).or_insert_with(|| User::new().into()) {
-        insert(inner, rest, value);
-    }
 }
 
 #[cfg(test)]
