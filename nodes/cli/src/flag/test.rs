@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_evaluation::{Context, evaluate};
+use featureops_evaluation::{Context, accept_numeric_key, evaluate};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Page, Tone};
@@ -135,7 +135,9 @@ fn answers_of_file(
         .into_iter()
         .try_for_each(|key| definitions.check_lists(key))?;
     let answer = |case: &Case| {
-        let context = Context::new(&case.context).with_unit_key(&KEY);
+        let mut attributes = case.context.clone();
+        accept_numeric_key(&mut attributes);
+        let context = Context::new(&attributes).with_unit_key(&KEY);
         v1::EvaluateResponse::from(&evaluate(
             &snapshot,
             environment,

@@ -1,0 +1,26 @@
+"""One context gets one variant from a node, a relay, `flag explain` and `flag test`."""
+
+import json
+import unittest
+from contextlib import ExitStack
+
+from harness import Cluster
+
+BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
+
+
+class Agreement(unittest.TestCase):
+    def setUp(self) -> None:
+        self.cluster = Cluster(self.enterContext(ExitStack()), logs=True)
+        self.cluster.create_token("root", "--role admin")
+
+    def saved(self, name: str, command: str) -> str:
+        file = self.cluster.folder / name
+        file.write_text(self.cluster.run(command))
+        return str(file)
+
+    def test_a_file_takes_a_numeric_key_for_a_user(self) -> None:
+        self.cluster.run(f"flag set menu {BOOLEAN}")
+        self.cluster.run("flag force menu --unit 317 --variant on")
+        cases = json.dumps([{"flag": "menu", "context": {"targetingKey": 317}, "variant": "on"}])
+        self.cluster.run(f"flag test --file - --definitions {self.saved('flags.yaml', 'export')}", stdin=cases)
