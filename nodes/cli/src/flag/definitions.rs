@@ -89,7 +89,6 @@ impl DefinitionsArgs {
 
         if let Some(path) = &self.segments {
             let parsed = parse_segments(&render::read_text(path)?, environment);
-            found.unknown_lists.clear();
             (found.segments, found.units) = parsed
                 .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))?;
         }
@@ -105,8 +104,6 @@ pub struct Definitions {
     pub segments: Vec<v1::Segment>,
     /// Who is on their lists, by the segment's name. A server does not say.
     units: Units,
-    /// The segments of a flags file that have a list, and do not name its file.
-    unknown_lists: Vec<String>,
     /// The shared exclusions of flags files that this environment's own rules leave out.
     pub lost_exclusions: Vec<LostExclusion>,
 }
@@ -168,16 +165,8 @@ fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
         }
     }
 
-    let has_no_users =
-        |segment: &&v1::Segment| segment.unit_count > 0 && !units.contains_key(&segment.name);
     Ok(Definitions {
         lost_exclusions,
-        unknown_lists: file
-            .segments
-            .values()
-            .filter(has_no_users)
-            .map(|segment| key_of(&segment.name).to_owned())
-            .collect(),
         environment: file.environment.unwrap_or_else(|| v1::Environment {
             name: names::environment(id),
             ..Default::default()
@@ -396,11 +385,16 @@ impl Definitions {
         }
 
         while let Some(id) = segments.pop() {
-            if self.unknown_lists.iter().any(|segment_id| segment_id == id) {
+            let lacks_list = |segment: &v1::Segment| {
+                key_of(&segment.name) == id
+                    && segment.unit_count > 0
+                    && !self.units.contains_key(&segment.name)
+            };
+            if self.segments.iter().any(lacks_list) {
                 return Err(Failure::usage(format!(
                     "flag {key} uses the list of the segment {id}, which is not in the file"
                 ))
-                .note("name the file of its users with 'list: FILE' in place of 'hasList'"));
+                .note(WITH_LIST));
             }
 
             let segment = self
@@ -473,6 +467,9 @@ impl Definitions {
             .apply(compiled, 1, now_ms))
     }
 }
+
+const WITH_LIST: &str = "name the file of its users with 'list: FILE' in place of 'hasList', or in the file of \
+ --segments list them with 'units: [user-1]'";
 
 /// The hint for whoever asks about a segment that a file does not hold.
 pub const WITH_SEGMENTS: &str = "pass them with --segments FILE, in the format of `segment list -o yaml`; list members with `units: \
