@@ -4,14 +4,16 @@ import json
 import unittest
 from contextlib import ExitStack
 
-from harness import Cluster
+from harness import Cluster, wait_for
+from relay.deployment import start_relay
 
 BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
 
 
 class Agreement(unittest.TestCase):
     def setUp(self) -> None:
-        self.cluster = Cluster(self.enterContext(ExitStack()), logs=True)
+        settings = {"context_values": "zone=north", "context_from_headers": "X-Tier=tier"}
+        self.cluster = Cluster(self.enterContext(ExitStack()), settings=settings, logs=True)
         self.cluster.create_token("root", "--role admin")
 
     def saved(self, name: str, command: str) -> str:
@@ -34,3 +36,18 @@ class Agreement(unittest.TestCase):
         cases = json.dumps([{"flag": "menu", "unit": "ada", "variant": "off"}])
         error = self.cluster.refused(f"flag test --file - --definitions {flags} --segments {segments}", stdin=cases)
         self.assertIn("the list of the segment staff, which is not in the file", error)
+
+    def test_every_door_applies_the_context_settings(self) -> None:
+        self.cluster.run(f"""flag set menu {BOOLEAN} --rule 'zone = "north" and tier = "gold" -> on'""")
+        token = self.cluster.create_token("service", "--role evaluate --in production")
+        relay = start_relay(self.cluster)
+        ofrep = "/ofrep/v1/evaluate/flags/menu"
+        wait_for("the relay's rules", lambda: relay.request(ofrep, {}, token)[0] == 200)
+
+        context = {"context": {"targetingKey": "ada", "zone": "south"}}
+        doors = {ofrep: context}
+        for server in (self.cluster.nodes[1], relay):
+            for path, body in doors.items():
+                for tier, variant in (("gold", "on"), ("free", "off")):
+                    _, answer = server.post(path, body, {"X-Tier": tier}, token)
+                    self.assertEqual(answer.get("variant"), variant, (path, answer))

@@ -25,6 +25,7 @@ use featureops_text::json;
 use prost_types::Struct;
 use prost_types::value::Kind;
 
+use crate::fronts::context::Overlay;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
@@ -143,7 +144,7 @@ pub async fn enrich_flagd(
     if is_configured(host)
         && let Ok(scope) = host.fronts.scope(headers, extensions, "")
     {
-        let complete = host.fronts.overlay.over(context.take(), headers);
+        let complete = Overlay::of(host).over(context.take(), headers);
         enrich(
             host,
             Flags::Scope(&scope),

@@ -3,12 +3,23 @@
 //!
 //! Only the engine writes `$flagd`, whatever a caller sends. `featureopsReceipt` comes from the caller.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
 use axum::http::{HeaderMap, HeaderName};
+use featureops_core::mirror;
+use featureops_proto::internal::value::string_of;
+use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
 use crate::fronts::settings::Settings;
+use crate::host::Host;
+
+/// Beside the static values that a relay gets: the attribute for each header.
+const HEADERS_FIELD: &str = "$headers";
 
 /// The values that override every caller's context.
+#[derive(Clone)]
 pub struct Overlay {
     values: Struct,
     headers: Box<[(HeaderName, String)]>,
@@ -31,6 +42,50 @@ impl Overlay {
             values: Struct { fields },
             headers: headers.collect(),
         }
+    }
+
+    /// The overlay of a server. A relay has its node's.
+    pub(crate) fn of(host: &Host) -> Cow<'_, Self> {
+        match mirror::rules(host) {
+            Some(rules) => Cow::Owned(Self::received(rules.context.clone().unwrap_or_default())),
+            None => Cow::Borrowed(&host.fronts.overlay),
+        }
+    }
+
+    /// The form in which a relay gets it.
+    pub(crate) fn for_relays(&self) -> Struct {
+        let mut sent = self.values.clone();
+        let headers: BTreeMap<String, Value> = self
+            .headers
+            .iter()
+            .map(|(header, key)| (header.as_str().to_owned(), key.as_str().into()))
+            .collect();
+
+        if !headers.is_empty() {
+            sent.fields.insert(HEADERS_FIELD.to_owned(), headers.into());
+        }
+        sent
+    }
+
+    fn received(mut values: Struct) -> Self {
+        let sent = values.fields.remove(HEADERS_FIELD);
+        let headers = match sent.and_then(|headers| headers.kind) {
+            Some(Kind::StructValue(headers)) => headers.fields,
+            _ => BTreeMap::new(),
+        };
+
+        let headers = headers
+            .iter()
+            .filter_map(|(header, key)| Some((header.parse().ok()?, string_of(key)?.to_owned())));
+        Self {
+            values,
+            headers: headers.collect(),
+        }
+    }
+
+    /// Whether a header can set this attribute.
+    pub(crate) fn takes_from_header(&self, attribute: &str) -> bool {
+        self.headers.iter().any(|(_, key)| key == attribute)
     }
 
     /// The static values, which are also sent to in-process clients.
@@ -82,7 +137,9 @@ mod tests {
         };
 
         let headers = HeaderMap::from_iter([("x-tier".parse().unwrap(), "2".parse().unwrap())]);
-        let seen = Overlay::new(&settings).over(Some(caller_context), &headers);
+        let relayed = Overlay::received(Overlay::new(&settings).for_relays());
+        let seen = Overlay::new(&settings).over(Some(caller_context.clone()), &headers);
+        assert_eq!(relayed.over(Some(caller_context), &headers), seen);
         for (key, value) in [("region", "eu"), ("tier", "2"), ("mine", "own")] {
             assert_eq!(seen.fields[key], Value::from(value), "{key}");
         }

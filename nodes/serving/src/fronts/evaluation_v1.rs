@@ -18,6 +18,7 @@ use prost_types::{Struct, Value};
 use tonic::{Request, Response, Status};
 
 use crate::connectors::features::{self, Flags};
+use crate::fronts::context::Overlay;
 use crate::fronts::flagd_service::flagd_service;
 use crate::fronts::outcome::{self, Failure, Outcome, bad_selector};
 use crate::fronts::resolve_all;
@@ -47,7 +48,7 @@ impl EvaluationV1 {
         let scope = fronts
             .scope(headers.as_ref(), &extensions, "")
             .map_err(|fault| bad_selector(&fault))?;
-        let mut attributes = fronts.overlay.over(message.context, headers.as_ref());
+        let mut attributes = Overlay::of(&self.0).over(message.context, headers.as_ref());
         features::enrich(&self.0, Flags::Scope(&scope), None, &mut attributes).await;
         let published = Guard::into_inner(self.0.publisher.load());
         let selection = scope.select(&published);

@@ -229,7 +229,7 @@ pub fn ask<T>(
     let scope = fronts
         .scope(headers, extensions, "")
         .map_err(|fault| outcome::bad_selector(&fault))?;
-    let attributes = fronts.overlay.over(context, headers);
+    let attributes = Overlay::of(host).over(context, headers);
     resolve(host, &scope, key, &attributes, read).map_err(|failure| fronts.status(failure))
 }
 

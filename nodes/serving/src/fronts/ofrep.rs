@@ -37,6 +37,7 @@ use tokio_stream::StreamExt as _;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::connectors::features::{self, Flags};
+use crate::fronts::context::Overlay;
 use crate::fronts::outcome::{self, Failure, Outcome, selector_fault};
 use crate::fronts::selector::Scope;
 use crate::fronts::sse::{self, EVENTS, INACTIVITY_DELAY_S, Version};
@@ -478,11 +479,11 @@ async fn asked(
     check_type(&parts.headers)?;
     let body = read(body).await?;
     let context = context(&body)?;
-    let mut attributes = host.fronts.overlay.over(context, &parts.headers);
+    let mut attributes = Overlay::of(host).over(context, &parts.headers);
     if let Some(relay) = host.connectors.relay() {
         // Most requests need no node, and then no future.
         if let Some(missing) =
-            relay.missing_answers(host, Flags::Scope(&scope), key, &mut attributes)
+            relay.missing_answers(host, Flags::Scope(&scope), key, &attributes)
         {
             Box::pin(relay.fetch_answers(host, missing, &attributes)).await;
         }

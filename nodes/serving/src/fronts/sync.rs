@@ -37,6 +37,7 @@ use self::provider_rules::{Operators, Rules};
 use self::providers::Provider;
 use crate::cache::{Latest, Slots};
 use crate::fronts::changes::Follower;
+use crate::fronts::context::Overlay;
 use crate::fronts::events::{expired, expiry};
 use crate::fronts::in_process;
 use crate::fronts::outcome::bad_selector;
@@ -128,10 +129,7 @@ impl Sync {
 
 /// The attributes that override every context. A relay has its node's.
 fn static_context(host: &Host) -> Struct {
-    match featureops_core::mirror::rules(host) {
-        Some(rules) => rules.context.clone().unwrap_or_default(),
-        None => host.fronts.overlay.values().clone(),
-    }
+    Overlay::of(host).values().clone()
 }
 
 #[tonic::async_trait]

@@ -412,25 +412,16 @@ impl Relay {
             .count_at(host.clock.monotonic_ms())
     }
 
-    /// Adds the node's context values for flagd's protocols and OFREP, and finds the answers to fetch before the evaluation.
+    /// Finds the answers to fetch before the evaluation.
     pub(crate) fn missing_answers(
         &self,
         host: &Host,
         flags: Flags<'_>,
         key: Option<&str>,
-        attributes: &mut Struct,
+        attributes: &Struct,
     ) -> Option<Missing> {
         let rules = mirror::rules(host)?;
         let published = host.publisher.load();
-        if let (Flags::Scope(_), Some(values)) = (flags, &rules.context) {
-            attributes.fields.extend(
-                values
-                    .fields
-                    .iter()
-                    .map(|(name, value)| (name.clone(), value.clone())),
-            );
-        }
-
         let snapshot = &published.snapshot;
         let is_candidate = |flag: &&CompiledFlag| may_need_node(flag) || is_enriched(&rules, flag);
         let mut candidates: Vec<&CompiledFlag> = match key {

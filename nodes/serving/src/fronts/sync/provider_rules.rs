@@ -24,6 +24,7 @@ use super::catalog::Catalog;
 use super::document::{Lists, export};
 use crate::connectors::features;
 use crate::fronts::changes::heartbeat;
+use crate::fronts::context::Overlay;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
@@ -193,10 +194,9 @@ fn limits_of<'p>(
     let snapshot = &published.snapshot;
     let mut limits = local_limits(snapshot, flag, &published.registry)?;
 
-    let is_added_here = |name: &str| {
-        let mut from_headers = host.fronts.settings.context_headers.values();
-        from_headers.any(|attribute| attribute == name) || features::provides(host, name)
-    };
+    let overlay = Overlay::of(host);
+    let is_added_here =
+        |name: &str| overlay.takes_from_header(name) || features::provides(host, name);
     limits.needs_node |= is_added_here(TARGETING_KEY_ATTRIBUTE)
         || snapshot.depends_on(flag, &is_added_here, &|_| false);
 

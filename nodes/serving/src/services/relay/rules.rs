@@ -235,7 +235,7 @@ impl Catalog {
 
     fn common(&self, host: &Host, published: &Published, environment: &str) -> RelayRules {
         let mut rules = RelayRules {
-            context: Some(host.fronts.overlay.values().clone()),
+            context: Some(host.fronts.overlay.for_relays()),
             store_attributes: features::store_attributes(host),
             ..RelayRules::default()
         };
