@@ -45,9 +45,14 @@ class Agreement(unittest.TestCase):
         wait_for("the relay's rules", lambda: relay.request(ofrep, {}, token)[0] == 200)
 
         context = {"context": {"targetingKey": "ada", "zone": "south"}}
-        doors = {ofrep: context}
+        native = {"environment": "production", "flag": "menu", **context}
+        doors = {ofrep: context, "/featureops.v1.EvaluationService/Evaluate": native}
         for server in (self.cluster.nodes[1], relay):
             for path, body in doors.items():
                 for tier, variant in (("gold", "on"), ("free", "off")):
                     _, answer = server.post(path, body, {"X-Tier": tier}, token)
                     self.assertEqual(answer.get("variant"), variant, (path, answer))
+
+        explained = self.cluster.read("flag explain menu --unit ada -a zone=south -a tier=gold")
+        self.assertEqual(explained["evaluation"]["variant"], "on")
+        self.assertEqual(explained["steps"][0]["subject"], "attribute zone")

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use arc_swap::Guard;
+use axum::http::HeaderMap;
 use featureops_api::rpc::evaluation_service_server::EvaluationService;
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::publish::view::View;
@@ -23,7 +24,7 @@ use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{Context, Evaluation, accept_numeric_key, evaluate, explain};
 use featureops_proto::v1::{
     EvaluateAllRequest, EvaluateAllResponse, EvaluateRequest, EvaluateResponse, EvaluationError,
-    ExplainRequest, ExplainResponse, Reason, ValueType,
+    ExplainRequest, ExplainResponse, ExplainStep, Reason, ValueType,
 };
 use prost::Message as _;
 use prost_types::Struct;
@@ -33,6 +34,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::answer::{Answer, Question};
 use crate::connectors::features::{self, Flags};
 use crate::fronts::applications::{self, Visit};
+use crate::fronts::context::Overlay;
 use crate::host::Host;
 use crate::spans::EvaluationSpan;
 use crate::transport::slice::Walk;
@@ -171,8 +173,9 @@ impl Evaluations {
         &self,
         request: &mut EvaluateRequest,
         grant: Option<&Arc<Grant>>,
+        headers: &HeaderMap,
     ) -> Result<EvaluateResponse, Status> {
-        let expected = validate(request, grant)?;
+        let expected = validate(&self.0, request, grant, headers)?;
         let attributes = request.context.get_or_insert_default();
         features::enrich(
             &self.0,
@@ -260,10 +263,28 @@ fn fill_environment(environment: &mut String, grant: Option<&Arc<Grant>>) {
     }
 }
 
-/// Checks the caller's scope and the request, and returns the expected type.
+/// A step for each attribute of the caller that one of the node's static values replaces.
+fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
+    let is_replaced = |name: &String| {
+        let own = given.fields.get(name);
+        own.is_some() && own != values.fields.get(name)
+    };
+    let step = |name: &String| ExplainStep {
+        subject: format!("attribute {name}"),
+        finding: "replaced by the node's setting context_values".to_owned(),
+        matched: true,
+    };
+
+    let names = values.fields.keys();
+    names.filter(|name| is_replaced(name)).map(step).collect()
+}
+
+/// Checks the caller's scope and the request, puts the overlay on its context, and returns the expected type.
 fn validate(
+    host: &Host,
     request: &mut EvaluateRequest,
     grant: Option<&Arc<Grant>>,
+    headers: &HeaderMap,
 ) -> Result<ValueType, Status> {
     fill_environment(&mut request.environment, grant);
     check(grant, &request.environment, &request.flag)?;
@@ -275,7 +296,7 @@ fn validate(
         )
     })?;
     bounded(request.context.as_ref())?;
-    accept_numeric_key(request.context.get_or_insert_default());
+    request.context = Some(Overlay::of(host).over(request.context.take(), headers));
     Ok(expected)
 }
 
@@ -295,7 +316,7 @@ impl EvaluationService for Evaluations {
     async fn evaluate(&self, request: Request<EvaluateRequest>) -> Reply<EvaluateResponse> {
         let (headers, extensions, mut request) = request.into_parts();
         applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
-        Self::evaluate(self, &mut request, granted(&extensions))
+        Self::evaluate(self, &mut request, granted(&extensions), headers.as_ref())
             .await
             .map(Response::new)
     }
@@ -309,8 +330,9 @@ impl EvaluationService for Evaluations {
         let grant = granted(&extensions);
         fill_environment(&mut request.environment, grant);
         check(grant, &request.environment, "")?;
+        let given = Overlay::of(&self.0).over(request.context.take(), headers.as_ref());
         let attributes = self
-            .attributes(&request.environment, None, request.context.take())
+            .attributes(&request.environment, None, Some(given))
             .await?;
 
         // One snapshot for all flags, however long they take.
@@ -351,6 +373,7 @@ impl EvaluationService for Evaluations {
     ) -> Reply<Self::EvaluateStreamStream> {
         let service = self.clone();
         let grant = granted(request.extensions()).cloned();
+        let headers = Arc::new(request.metadata().clone().into_headers());
         let visit = Visit::of(request.extensions());
         let requests = request.into_inner().map(move |request| {
             if let (Some(visit), Ok(request)) = (&visit, &request) {
@@ -363,7 +386,7 @@ impl EvaluationService for Evaluations {
         if !features::is_configured(&self.0) {
             let answers = requests.map(move |request| {
                 let mut request = request?;
-                Ok(match validate(&mut request, grant.as_ref()) {
+                Ok(match validate(&service.0, &mut request, grant.as_ref(), &headers) {
                     Ok(expected) => service.answer(&mut request, expected, grant.as_ref()),
                     Err(status) => rejected(&request.flag, &status),
                 })
@@ -375,9 +398,10 @@ impl EvaluationService for Evaluations {
         let answers = requests.then(move |request| {
             let service = service.clone();
             let grant = grant.clone();
+            let headers = Arc::clone(&headers);
             async move {
                 let mut request = request?;
-                let answer = Self::evaluate(&service, &mut request, grant.as_ref()).await;
+                let answer = Self::evaluate(&service, &mut request, grant.as_ref(), &headers).await;
                 Ok(answer.unwrap_or_else(|status| rejected(&request.flag, &status)))
             }
         });
@@ -395,12 +419,13 @@ impl EvaluationService for Evaluations {
             ));
         }
 
+        // The headers describe whoever asks for the explanation, and not the user whom it is about.
+        let overlay = &self.0.fronts.overlay;
+        let given = request.context.take().unwrap_or_default();
+        let mut steps = replacements(overlay.values(), &given);
+        let given = overlay.over(Some(given), &HeaderMap::new());
         let attributes = self
-            .attributes(
-                &request.environment,
-                Some(&request.flag),
-                request.context.take(),
-            )
+            .attributes(&request.environment, Some(&request.flag), Some(given))
             .await?;
 
         let published = self.0.publisher.load();
@@ -415,6 +440,7 @@ impl EvaluationService for Evaluations {
         );
 
         let evaluation = explanation.evaluation;
+        steps.extend(explanation.steps);
         Ok(Response::new(ExplainResponse {
             evaluation: Some(response(
                 &self.0,
@@ -424,7 +450,7 @@ impl EvaluationService for Evaluations {
                 &evaluation,
             )),
             bucket: evaluation.bucket.map(u32::from),
-            steps: explanation.steps,
+            steps,
         }))
     }
 }
