@@ -482,9 +482,7 @@ async fn asked(
     let mut attributes = Overlay::of(host).over(context, &parts.headers);
     if let Some(relay) = host.connectors.relay() {
         // Most requests need no node, and then no future.
-        if let Some(missing) =
-            relay.missing_answers(host, Flags::Scope(&scope), key, &attributes)
-        {
+        if let Some(missing) = relay.missing_answers(host, Flags::Scope(&scope), key, &attributes) {
             Box::pin(relay.fetch_answers(host, missing, &attributes)).await;
         }
     } else if features::is_configured(host) {

@@ -386,10 +386,12 @@ impl EvaluationService for Evaluations {
         if !features::is_configured(&self.0) {
             let answers = requests.map(move |request| {
                 let mut request = request?;
-                Ok(match validate(&service.0, &mut request, grant.as_ref(), &headers) {
-                    Ok(expected) => service.answer(&mut request, expected, grant.as_ref()),
-                    Err(status) => rejected(&request.flag, &status),
-                })
+                Ok(
+                    match validate(&service.0, &mut request, grant.as_ref(), &headers) {
+                        Ok(expected) => service.answer(&mut request, expected, grant.as_ref()),
+                        Err(status) => rejected(&request.flag, &status),
+                    },
+                )
             });
 
             return Ok(Response::new(until_drain(&self.0, answers, None)));
