@@ -19,7 +19,7 @@ pub(super) const PREFIX: &str = "/featureops.peer.v1.QuestionService/";
 fn link_for(topic: &str) -> Option<Use> {
     match topic {
         "Health" => Some(Use::Prompt),
-        "Traffic" => Some(Use::Bulk),
+        "Traffic" | "Proposals" => Some(Use::Bulk),
         _ => None,
     }
 }

@@ -1,7 +1,9 @@
 //! Keeps the ideas and variations that a node has shown, so that accepting them saves what was read.
 //!
 //! A language model answers differently each time, and data arrive in between. Proposals are kept in memory only, because a
-//! viewer may ask for them. A request that names one fails once it is gone.
+//! viewer may ask for them. Any node finds them there. A request that names one fails once it is gone.
+
+mod peers;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,6 +22,8 @@ use prost::Message as _;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::peers::answer_peers;
+use self::peers::{Applied, Asked, Search};
 use super::{design, invalid, variations};
 use crate::Automation;
 
@@ -30,10 +34,13 @@ const MAX_KEPT_BYTES: usize = 64 << 20;
 const DEFAULT_COUNT: u32 = 5;
 
 /// Who asked about what.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, prost::Message)]
 struct Question {
+    #[prost(message, required, tag = "1")]
     reader: Principal,
+    #[prost(string, tag = "2")]
     parent: String,
+    #[prost(string, tag = "3")]
     subject: String,
 }
 
@@ -80,14 +87,15 @@ impl<T> Recent<T> {
         }
     }
 
-    /// The proposal with this id, whoever read it. Without an id, the reader's latest on the subject.
-    fn find(&self, question: &Question, id: &str, now_ms: u64) -> Result<Option<Arc<T>>, Status> {
+    /// This node's latest match, and its age in milliseconds.
+    fn find(&self, search: &Search, now_ms: u64) -> Option<(u64, Arc<T>)> {
+        let Search { question, id } = search;
         let is_meant = |shown: &&Shown<T>| {
             let asked = &shown.question;
             let is_chosen = if id.is_empty() {
                 asked.reader == question.reader
             } else {
-                shown.id == id
+                shown.id == *id
             };
             is_chosen
                 && asked.parent == question.parent
@@ -95,32 +103,98 @@ impl<T> Recent<T> {
                 && now_ms < shown.time_ms + KEPT_MS
         };
 
-        let found = self
-            .0
-            .lock()
-            .iter()
-            .rfind(is_meant)
-            .map(|shown| Arc::clone(&shown.content));
-        if found.is_none() && !id.is_empty() {
-            return Err(refusal::invalid(
-                "proposal",
-                id,
-                "is not one that this node has for this request. A node keeps a proposal for 24 hours, or until it restarts; list the proposals again",
-            ));
-        }
-        Ok(found)
+        let all = self.0.lock();
+        let shown = all.iter().rfind(is_meant)?;
+        let age_ms = now_ms.saturating_sub(shown.time_ms);
+        Some((age_ms, Arc::clone(&shown.content)))
     }
 }
 
+impl Recent<AskResponse> {
+    /// Forgets every plan for the sentences that led to a plan. Returns those for which this node had shown it.
+    fn forget(&self, applied: &Applied) -> Vec<Question> {
+        let mut all = self.0.lock();
+        let is_applied = |shown: &&Shown<AskResponse>| {
+            shown.question.reader == applied.reader
+                && shown.content.plan.as_ref() == Some(&applied.plan)
+        };
+        let questions: Vec<Question> = all
+            .iter()
+            .filter(is_applied)
+            .map(|shown| shown.question.clone())
+            .collect();
+
+        all.retain(|shown| {
+            !questions.contains(&shown.question) && !applied.questions.contains(&shown.question)
+        });
+        questions
+    }
+}
+
+/// What one node shows, and another may be asked to save.
+trait Proposal: prost::Message + Default {
+    fn asked(search: Search) -> Asked;
+}
+
+#[derive(prost::Message)]
 struct Ideas {
+    #[prost(message, required, tag = "1")]
     request: DesignExperimentRequest,
-    from_model: design::Ideas,
+    #[prost(string, repeated, tag = "2")]
+    from_model: Vec<String>,
+    /// Why the model was not used.
+    #[prost(string, optional, tag = "3")]
+    model_failure: Option<String>,
+    #[prost(message, required, tag = "4")]
     design: GoalDesign,
 }
 
+impl Proposal for Ideas {
+    fn asked(search: Search) -> Asked {
+        Asked::Ideas(search)
+    }
+}
+
+#[derive(prost::Message)]
 struct Variations {
+    #[prost(message, required, tag = "1")]
     request: GenerateVariationsRequest,
+    #[prost(message, required, tag = "2")]
     set: VariationSet,
+}
+
+impl Proposal for Variations {
+    fn asked(search: Search) -> Asked {
+        Asked::Variations(search)
+    }
+}
+
+impl Proposal for AskResponse {
+    fn asked(search: Search) -> Asked {
+        Asked::Plan(search)
+    }
+}
+
+/// The proposal with this id, whoever read it. Without an id, the reader's latest on the subject.
+async fn find<T: Proposal>(
+    automation: &Automation,
+    recent: &Recent<T>,
+    question: &Question,
+    id: &str,
+) -> Result<Option<Arc<T>>, Status> {
+    let search = Search {
+        question: question.clone(),
+        id: id.to_owned(),
+    };
+    let found = Box::pin(peers::find(automation, recent, search)).await;
+    if found.is_none() && !id.is_empty() {
+        return Err(refusal::invalid(
+            "proposal",
+            id,
+            "is not one that a running node has for this request. A node keeps a proposal for 24 hours, or until it restarts; list the proposals again",
+        ));
+    }
+    Ok(found)
 }
 
 #[derive(Default)]
@@ -149,30 +223,31 @@ pub fn keep_plan(
 
 /// The latest plan that was kept for this reader and sentence.
 #[doc(hidden)]
-pub fn kept_plan(
+pub async fn kept_plan(
     automation: &Automation,
     reader: &Principal,
     request: &AskRequest,
 ) -> Option<AskResponse> {
     let question = Question::new(reader, &request.parent, &request.text);
     let plans = &automation.memory.proposals.plans;
-    let found = plans.find(&question, "", automation.clock.monotonic_ms());
+    let found = find(automation, plans, &question, "").await;
     found.ok().flatten().map(Arc::unwrap_or_clone)
 }
 
 /// Forgets every plan for the sentence whose plan was applied, so that the sentence can be used again.
 #[doc(hidden)]
-pub fn forget_plan(automation: &Automation, reader: &Principal, applied: &AskPlan) {
-    let mut all = automation.memory.proposals.plans.0.lock();
-    let is_applied = |shown: &&Shown<AskResponse>| {
-        shown.question.reader == *reader && shown.content.plan.as_ref() == Some(applied)
+pub fn forget_plan(automation: &Arc<Automation>, reader: &Principal, plan: &AskPlan) {
+    let mut applied = Applied {
+        reader: reader.clone(),
+        plan: plan.clone(),
+        questions: Vec::new(),
     };
-    let questions: Vec<Question> = all
-        .iter()
-        .filter(is_applied)
-        .map(|shown| shown.question.clone())
-        .collect();
-    all.retain(|shown| !questions.contains(&shown.question));
+    applied.questions = automation.memory.proposals.plans.forget(&applied);
+
+    // In the background, because the plan may be a kill switch, which waits for no node.
+    if automation.llm.has_chat() {
+        tokio::spawn(peers::forget(Arc::clone(automation), applied));
+    }
 }
 
 fn id_of(content: &[u8]) -> String {
@@ -204,11 +279,7 @@ pub async fn design(
     let kept = &automation.memory.proposals.ideas;
     let question = Question::new(reader, &request.parent, &request.goal);
     if (request.reuse || !request.proposal.is_empty())
-        && let Some(read) = kept.find(
-            &question,
-            &request.proposal,
-            automation.clock.monotonic_ms(),
-        )?
+        && let Some(read) = find(automation, kept, &question, &request.proposal).await?
     {
         return Box::pin(design_again(automation, &read, request)).await;
     }
@@ -229,7 +300,8 @@ pub async fn design(
         bytes: content.len() + request.encoded_len(),
         content: Arc::new(Ideas {
             request,
-            from_model,
+            model_failure: from_model.as_ref().err().cloned(),
+            from_model: from_model.unwrap_or_default(),
             design: design.clone(),
         }),
     });
@@ -253,7 +325,11 @@ async fn design_again(
 
     let mut design = read.design.clone();
     if request != read.request {
-        design = design::with_ideas(automation, request, read.from_model.clone()).await?;
+        let from_model = match &read.model_failure {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(read.from_model.clone()),
+        };
+        design = design::with_ideas(automation, request, from_model).await?;
         let kinds = |design: &GoalDesign| -> Vec<(String, String, String)> {
             let kind = |idea: &GoalHypothesis| {
                 (
@@ -325,11 +401,7 @@ pub async fn variations(
     let subject = element.filter(|element| !element.trim().is_empty());
     let question = Question::new(reader, &request.parent, subject.unwrap_or(&request.flag));
     if (request.reuse || !request.proposal.is_empty())
-        && let Some(read) = kept.find(
-            &question,
-            &request.proposal,
-            automation.clock.monotonic_ms(),
-        )?
+        && let Some(read) = find(automation, kept, &question, &request.proposal).await?
         && let Some(set) = variations_again(automation, &read, &request)?
     {
         return Ok(set);

@@ -121,7 +121,7 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
     let stands_alone = request.history.is_empty() && !request.no_model;
     if request.reuse
         && stands_alone
-        && let Some(mut read) = proposals::kept_plan(&caller.host, &caller.principal, request)
+        && let Some(mut read) = proposals::kept_plan(&caller.host, &caller.principal, request).await
     {
         let note = "This is the plan that you read before. The language model was not asked again.";
         read.notes.push(note.to_owned());

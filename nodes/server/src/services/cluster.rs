@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use featureops_actors::supervisor;
 use featureops_api::rpc::cluster_service_server::ClusterService;
+use featureops_automation::memory::proposals;
 use featureops_automation::tasks::placement;
 use featureops_cluster::{Change, ChangeError, Health, MemberHealth, Newcomer};
 use featureops_core::access::caller;
@@ -180,6 +181,7 @@ pub async fn follow_members(host: Arc<Host>) {
     let mut seen = 0;
     loop {
         members::listen(&host);
+        proposals::answer_peers(&host);
         supervisor::sleep(NOTE_INTERVAL).await;
         if !host.replica.health().leads || !host.replica.read(State::is_initialized) {
             continue;

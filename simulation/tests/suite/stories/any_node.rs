@@ -256,3 +256,44 @@ fn a_node_that_hangs_is_named_and_delays_no_kill_switch() {
         assert_says(&answer(&nodes[0], ASSESS), "node 3 did not answer");
     });
 }
+
+#[test]
+fn a_list_that_one_node_showed_is_saved_by_any_node() {
+    const GOAL: &str = "design goal 'more signups'";
+
+    Story::play_on_three(1, |story, peers| {
+        let first = story.operator();
+        let [second, third] = [first.at(&peers[0]), first.at(&peers[1])];
+        first.run("metric set signup --kind proportion");
+
+        let listed = second.json(GOAL);
+        let id = listed["proposal"].as_str().unwrap();
+        for node in [&first, &third] {
+            let created = node.json(&format!("{GOAL} --create 1 --proposal {id}"));
+            assert_eq!(created["hypothesis"], listed["hypotheses"][0]["hypothesis"]);
+        }
+
+        // Without an id, the latest list counts, although another node has an earlier one.
+        story.wait(MINUTE);
+        let request = |reuse| v1::DesignExperimentRequest {
+            parent: "environments/production".into(),
+            goal: "more signups".into(),
+            baseline: 0.05,
+            daily_users: 5_000.0,
+            reuse,
+            ..Default::default()
+        };
+        let latest = third.call(request(false)).unwrap();
+        assert_ne!(latest.proposal, id);
+        for node in [&first, &second] {
+            let found = node.call(request(true)).unwrap();
+            assert!(found.reused);
+            assert_eq!(found.proposal, latest.proposal);
+        }
+
+        peers[0].restart();
+        story.wait(10 * SECOND);
+        let gone = format!("{GOAL} --create 1 --proposal {id}");
+        assert_says(&answer(&first, &gone), "list the proposals again");
+    });
+}
