@@ -233,6 +233,9 @@ impl State {
             );
         }
 
+        if self.resumes_after_restore(batch) {
+            return Admission::New;
+        }
         self.producers
             .admit(&batch.producer, batch.sequence, batch.content_hash)
     }

@@ -96,6 +96,17 @@ impl Producers {
         self.by_id.contains_key(producer)
     }
 
+    /// Whether a batch is a producer's first since a restore, and newer than all of its batches in the backup. It may be
+    /// any distance ahead, because the producer went on counting after the backup.
+    pub(crate) fn resumes(&self, producer: &str, sequence: u64, backup_position: u64) -> bool {
+        self.by_id.get(producer).is_some_and(|known| {
+            let mut replies = known.replies.iter();
+            known.high < sequence
+                && sequence < MAX_FIRST_SEQUENCE
+                && replies.all(|(_, _, reply)| reply.position <= backup_position)
+        })
+    }
+
     /// Classifies a batch as new, duplicate or rejected.
     pub fn admit(&self, producer: &str, sequence: u64, content_hash: u64) -> Admission {
         let refuse = |code, message: String| {
@@ -453,7 +464,7 @@ impl Producer {
     fn mark(&mut self, sequence: u64) {
         // Clear the bits of sequences that leave the window, for reuse.
         if sequence > self.high {
-            for entering in self.high + 1..=sequence {
+            for entering in (self.high + 1..=sequence).take(WINDOW as usize) {
                 let (word, bit) = place(entering);
                 if let Some(w) = self.seen.get_mut(word) {
                     *w &= !bit;

@@ -10,8 +10,9 @@
 //! differently. This is not a log command, so a running cluster cannot be marked as restored.
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::levels;
 use featureops_proto::log::{
-    HistoryCheck, HistoryPart, HistoryProgress, MembersRecord, ReceiptKey, Refusal, RestoredRecord,
+    Batch, HistoryCheck, HistoryPart, HistoryProgress, MembersRecord, ReceiptKey, Refusal, RestoredRecord,
     StoredRecord,
 };
 use featureops_proto::v1::{HistorySettings, Principal, Webhook, principal};
@@ -65,6 +66,15 @@ impl State {
     pub fn receipts_until(&self, key_id: u32) -> Option<u64> {
         let restored = self.restored.as_ref()?;
         (restored.receipt_key_id == Some(key_id)).then_some(restored.position)
+    }
+
+    /// Whether a batch comes from a sender that has run on since the backup, whose sequence is therefore ahead.
+    pub(crate) fn resumes_after_restore(&self, batch: &Batch) -> bool {
+        self.feature_level() >= levels::RESTORED_RESULTS
+            && self.restored.as_ref().is_some_and(|from| {
+                self.producers
+                    .resumes(&batch.producer, batch.sequence, from.position)
+            })
     }
 
     /// Takes from a restored state all that would reach the original cluster's surroundings: its webhooks, and the history's

@@ -1,6 +1,6 @@
 //! What is lost, expires or is deleted over months.
 
-use featureops_proto::v1::{RelayStatus, ReportRelayRequest};
+use featureops_proto::v1::{Outcome, RelayStatus, ReportOutcomesRequest, ReportRelayRequest};
 use featureops_simulation::story::{DAY, MINUTE, Person, Story};
 
 use super::{unwrapped, users_with};
@@ -90,5 +90,42 @@ fn only_a_person_deletes_an_environment_and_is_warned_if_it_is_in_use() {
             unwrapped(&admin.attempt("environment delete japan").stderr)
                 .contains("in use, with 1 request in the last day and 1 application token")
         );
+    });
+}
+
+#[test]
+fn a_sender_that_ran_on_after_the_backup_is_heard_by_the_restored_cluster() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("flag create till");
+        admin.run("metric set sale --kind proportion");
+        let is_duplicate = |producer: &str, sequence| {
+            let request = ReportOutcomesRequest {
+                environment: "production".into(),
+                producer: producer.into(),
+                sequence,
+                outcomes: vec![Outcome {
+                    metric: "sale".into(),
+                    unit: "ada".into(),
+                    ..Default::default()
+                }],
+            };
+            let response = admin.call(request).map_err(|status| status.code());
+            response.map(|response| response.duplicate)
+        };
+        assert_eq!(is_duplicate("shop", 7), Ok(false));
+        story.restore_with_hold(&admin);
+
+        // What the backup has still counts once.
+        assert_eq!(is_duplicate("shop", 7), Ok(true));
+
+        // This number shares its place in the window with 7.
+        let far = 7 + (1 << 40);
+        assert_eq!(is_duplicate("shop", far + 1), Ok(false));
+        assert_eq!(is_duplicate("shop", far), Ok(false));
+        assert_eq!(is_duplicate("shop", far), Ok(true));
+
+        // Only the first batch may jump.
+        assert_eq!(is_duplicate("shop", 2 * far), Err(tonic::Code::OutOfRange));
     });
 }
