@@ -12,8 +12,8 @@
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::levels;
 use featureops_proto::log::{
-    Batch, HistoryCheck, HistoryPart, HistoryProgress, MembersRecord, ReceiptKey, Refusal, RestoredRecord,
-    StoredRecord,
+    Batch, HistoryCheck, HistoryPart, HistoryProgress, MembersRecord, ReceiptKey, Refusal,
+    RestoredRecord, StoredRecord,
 };
 use featureops_proto::v1::{HistorySettings, Principal, Webhook, principal};
 

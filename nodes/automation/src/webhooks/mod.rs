@@ -23,7 +23,7 @@ use featureops_core::replication::replica::Replica;
 use featureops_core::{Core, store};
 use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
-use featureops_proto::v1::{Webhook, WebhookEvent};
+use featureops_proto::v1::{GuardHealth, Incident, Webhook, WebhookEvent};
 use featureops_state::State;
 use featureops_state::store::{ABSENT, put_record};
 #[doc(hidden)]
@@ -78,6 +78,18 @@ fn flags_of(state: &State, event: &WebhookEvent) -> BTreeSet<String> {
     flags
 }
 
+/// When the record last changed, for an event that is derived from a record. A new leader derives a day of those again.
+fn record_time_ms(state: &State, environment: &str, event: &WebhookEvent) -> Option<i64> {
+    let id = event.resource.rsplit('/').next()?;
+    if selects("incident", &event.r#type) {
+        Some(state.stored::<Incident>(environment, id)?.update_ms)
+    } else if selects("guardrail", &event.r#type) {
+        Some(state.stored::<GuardHealth>(environment, id)?.update_ms)
+    } else {
+        None
+    }
+}
+
 /// The command that queues an event, unless no webhook wants it or its id is queued already.
 pub(crate) fn queue_command(
     state: &State,
@@ -109,11 +121,13 @@ pub(crate) fn queue_command(
         }
     }
 
+    let time_ms = record_time_ms(state, environment, &event).unwrap_or(i64::MAX);
     let is_needed = state
         .stored::<WebhookEvent>(environment, &event.id)
         .is_none()
         && state
             .stored_in::<Webhook>(environment, "")
+            .filter(|webhook| webhook.create_ms <= time_ms)
             .any(|webhook| wants(&webhook.id, &webhook.value, &event));
 
     if !is_needed {

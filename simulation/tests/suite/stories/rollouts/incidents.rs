@@ -2,10 +2,10 @@
 
 use featureops_proto::v1::rollout::State;
 use featureops_proto::v1::{decision, incident};
-use featureops_simulation::story::SECOND;
+use featureops_simulation::story::{MINUTE, SECOND, Story};
 
 use super::application::{Application, calm};
-use super::endpoints::prometheus;
+use super::endpoints::{Receiver, prometheus};
 use super::shop::{EXIT_NEEDS_A_PERSON, EXIT_ROLLED_BACK, Shop};
 use crate::stories::assert_says;
 
@@ -334,5 +334,41 @@ fn a_job_that_first_runs_during_the_watch_and_fails_needs_a_person() {
 
         assert_eq!(statuses, [decision::Status::Proposed]);
         shop.wait_until(|| shop.an_incident_says("100% of close books failed"));
+    });
+}
+
+#[test]
+fn a_restart_tells_a_new_webhook_of_no_earlier_incident() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let webhook = |name: &str, events: &str| {
+            let receiver = Receiver::start(story);
+            let url = &receiver.url;
+            operator.run(&format!(
+                "webhook create {name} --url {url}/ --event {events}"
+            ));
+            receiver
+        };
+        let break_flag = |flag: &str| {
+            operator.run(&format!("flag create {flag}"));
+            operator.run(&format!("flag on {flag}"));
+            operator.run(&format!("alarm {flag} --source monitor --reason errors"));
+            story.wait(10 * SECOND);
+        };
+
+        let _chat = webhook("chat", "campaign");
+        break_flag("cart");
+        operator.run("incident resolve 1 --resolution fixed");
+        story.wait(10 * SECOND);
+
+        let pager = webhook("pager", "incident");
+        story.restart_after(SECOND);
+        story.wait(10 * SECOND);
+        break_flag("till");
+
+        // Events arrive in order, so any about the first incident would come before this one.
+        story.wait_until(10 * MINUTE, || !pager.types().is_empty());
+        assert_says(&pager.summaries("incident.opened")[0], "Incident 2");
+        assert!(pager.summaries("incident.resolved").is_empty());
     });
 }
