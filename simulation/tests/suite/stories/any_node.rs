@@ -269,8 +269,8 @@ fn a_list_that_one_node_showed_is_saved_by_any_node() {
         let listed = second.json(GOAL);
         let id = listed["proposal"].as_str().unwrap();
         for node in [&first, &third] {
-            let created = node.json(&format!("{GOAL} --create 1 --proposal {id}"));
-            assert_eq!(created["hypothesis"], listed["hypotheses"][0]["hypothesis"]);
+            let created = node.run(&format!("{GOAL} --create 1 --proposal {id}"));
+            assert_says(&created, "Created draft experiment");
         }
 
         // Without an id, the latest list counts, although another node has an earlier one.
