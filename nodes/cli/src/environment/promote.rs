@@ -1,6 +1,7 @@
 //! `environment promote`: flags of one environment, as another one is to have them.
 
 use clap::Args;
+use featureops_core::targeting::intent::uncopied_end;
 use featureops_proto::internal::flag::{FIELDS, Kind};
 use featureops_proto::v1;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -10,6 +11,7 @@ use featureops_terminal::session;
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::everywhere::uncopied_kill_switch;
 use featureops_text::internal::pages;
 
 use super::name;
@@ -65,39 +67,24 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     };
 
     let to = request.to.clone();
-    let filters = v1::ListSchedulesRequest {
-        parent: request.from.clone(),
-        ..Default::default()
-    };
-
     let done = writer.change(request.clone()).await?;
     note_replaced_labels(&done, key_of(&to));
 
-    // A change request has no differences yet, and its review gives this warning.
-    if !done.differences.is_empty() {
-        let is_copied = |schedule: &&v1::Schedule| {
-            done.differences
-                .iter()
-                .any(|difference| difference.flag == schedule.flag)
-        };
-
-        let pending = pages::all(filters, |page| session.read(page)).await?;
-        for schedule in pending.schedules.iter().filter(is_copied) {
-            if let Some(warning) =
-                featureops_core::targeting::intent::uncopied_end(schedule, &args.from)
-            {
-                session::progress(&format!("warning: {warning}"));
-            }
-        }
+    let warnings = left_behind(session, key_of(&request.from), &done).await?;
+    for warning in &warnings {
+        session::progress(&format!("warning: {warning}"));
     }
 
     let has_effect =
         done.changed_count + done.archived_count > 0 || !done.copied_segments.is_empty();
-    let review = if args.write.dry_run && has_effect && session.settings.output == Output::Table {
+    let mut review = if args.write.dry_run && has_effect && session.settings.output == Output::Table {
         review(session, request).await
     } else {
         None
     };
+    if let Some(review) = &mut review {
+        review.warnings.retain(|warning| !warnings.contains(warning));
+    }
 
     session.show(&done, |page| {
         describe(page, &done, key_of(&to), args.write.dry_run);
@@ -105,6 +92,43 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
             crate::change::describe_effect(page, review);
         }
     })
+}
+
+/// Warns of the kill switches and the ends of timed changes that the copied flags have only in `from`.
+async fn left_behind(
+    session: &Session,
+    from: &str,
+    done: &v1::PromoteFlagsResponse,
+) -> Result<Vec<String>, Failure> {
+    // A change request has no differences yet, and its review gives these warnings.
+    if done.differences.is_empty() {
+        return Ok(Vec::new());
+    }
+    let is_copied = |key: &str| {
+        done.differences
+            .iter()
+            .any(|difference| difference.flag == key)
+    };
+
+    let mut source = session.clone();
+    from.clone_into(&mut source.settings.environment);
+    let flags = crate::flag::fetch_all(&source, false).await?.flags;
+    let filters = v1::ListSchedulesRequest {
+        parent: source.parent(),
+        ..Default::default()
+    };
+    let pending = pages::all(filters, |page| session.read(page)).await?;
+
+    let kill_switches = flags
+        .iter()
+        .filter(|flag| is_copied(key_of(&flag.name)))
+        .filter_map(|flag| uncopied_kill_switch(flag, from));
+    let ends = pending
+        .schedules
+        .iter()
+        .filter(|schedule| is_copied(&schedule.flag))
+        .filter_map(|schedule| uncopied_end(schedule, from));
+    Ok(kill_switches.chain(ends).collect())
 }
 
 /// Who would get what, as a change request of the same promotion says.

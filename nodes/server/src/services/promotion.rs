@@ -22,6 +22,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
+use featureops_text::internal::everywhere::uncopied_kill_switch;
 use prost::Message as _;
 use tonic::Status;
 
@@ -43,6 +44,8 @@ struct Promotion {
     environment: Option<Environment>,
     remaining: usize,
     not_copied: Vec<NotCopied>,
+    /// For a change request's review.
+    warnings: Vec<String>,
 }
 
 /// One attempt to promote, against the target's current state.
@@ -102,9 +105,11 @@ pub async fn promote(
         environment,
         remaining,
         not_copied,
+        warnings,
     } = planned?;
 
     // A change request has a review in place of this response.
+    featureops_core::capture::warn(warnings);
     featureops_core::capture::warn((remaining > 0).then(|| {
         format!("{remaining} more flags do not fit into one change. Copy them in another.")
     }));
@@ -266,6 +271,7 @@ fn plan(
         fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
+            promotion.warnings.extend(uncopied_kill_switch(source, from));
             promotion.differences.push(FlagDifference {
                 flag: id.clone(),
                 created,

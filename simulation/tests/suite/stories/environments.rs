@@ -305,3 +305,20 @@ fn a_copy_brings_named_users_only_on_request() {
         }
     });
 }
+
+const PROMOTE: &str = "environment promote --from staging --to production --flag cart";
+
+#[test]
+fn a_copy_of_a_stopped_flag_says_that_it_is_not_stopped() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        admin.run("flag off cart");
+        staging.run("flag on cart");
+        staging.run("trip cart --reason broken");
+
+        let warning = "The kill switch of cart is on in staging";
+        let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
+        assert_says(&admin.run(&request), warning);
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
+    });
+}

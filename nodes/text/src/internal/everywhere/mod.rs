@@ -4,6 +4,7 @@
 //! says what would happen in one, and [`apply`] what did. One environment's refusal never stops another.
 
 mod edit;
+mod copies;
 mod start;
 
 pub use edit::{Edit, Labels};
@@ -11,6 +12,7 @@ use featureops_proto::internal::{Rpc, WriteRpc, levels, names};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, ChangeRequest, Flag};
+pub use copies::uncopied_kill_switch;
 pub use start::{Started, not_copied_text, start};
 
 use crate::format::{key_of, plural};

@@ -1,0 +1,16 @@
+//! What stays behind when a flag is copied.
+
+use featureops_proto::v1::Flag;
+
+use crate::format::key_of;
+
+/// Warns that the copy of a stopped flag is not stopped.
+#[must_use]
+pub fn uncopied_kill_switch(flag: &Flag, from: &str) -> Option<String> {
+    (flag.trip.is_some() && !flag.disabled).then(|| {
+        format!(
+            "The kill switch of {} is on in {from}. It is not copied, so the copy has the rules that it has stopped.",
+            key_of(&flag.name)
+        )
+    })
+}
