@@ -22,7 +22,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
-use featureops_text::internal::everywhere::uncopied_kill_switch;
+use featureops_text::internal::everywhere::{remove_audience_rule, uncopied_kill_switch};
 use prost::Message as _;
 use tonic::Status;
 
@@ -199,7 +199,9 @@ fn plan(
         promotion.not_copied = batch.not_copied;
         batch.flags
     } else {
-        held(state, from, &request.flags)?
+        let mut flags = held(state, from, &request.flags)?;
+        flags.values_mut().for_each(remove_audience_rule);
+        flags
     };
 
     let coming: BTreeSet<&str> = held.keys().map(String::as_str).collect();

@@ -322,3 +322,17 @@ fn a_copy_of_a_stopped_flag_says_that_it_is_not_stopped() {
         assert_says(&admin.attempt(PROMOTE).stderr, warning);
     });
 }
+
+#[test]
+fn a_copy_leaves_an_experiments_audience_behind() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        staging.run("flag on cart");
+        staging.run("metric set buy --kind proportion --direction higher");
+        staging.run(r#"experiment run cart --metric buy --for 'country = "DE"'"#);
+        assert_eq!(flag(admin, "staging", "cart").rules.len(), 1);
+
+        admin.run(PROMOTE);
+        assert_eq!(flag(admin, "production", "cart").rules, []);
+    });
+}

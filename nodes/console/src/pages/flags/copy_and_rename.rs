@@ -1,6 +1,7 @@
 //! Duplicating a flag, and renaming a variant that its rules use.
 
 use featureops_proto::internal::flag::{clear_maps, definition};
+use featureops_text::internal::everywhere::remove_audience_rule;
 use v1::rule::Serve;
 
 use crate::pages::changes::submit::Change;
@@ -35,12 +36,13 @@ pub fn show(cx: &Context, flag: &v1::Flag) -> Markup {
 }
 
 pub async fn duplicate(cx: &Context) -> Result<Outcome> {
-    let original = cx
+    let mut original = cx
         .read(v1::GetFlagRequest {
             name: cx.resource(),
         })
         .await?;
 
+    remove_audience_rule(&mut original);
     let key = cx.form.key("new_key")?;
     let disabled_serves_safe = original.safe_variant.is_some();
     let mut flag = v1::Flag {

@@ -14,3 +14,11 @@ pub fn uncopied_kill_switch(flag: &Flag, from: &str) -> Option<String> {
         )
     })
 }
+
+/// Removes the rule that keeps the flag's experiment to its audience. In a copy, nothing would ever remove it.
+pub fn remove_audience_rule(flag: &mut Flag) {
+    if let Some(allocation) = &flag.allocation {
+        let id = format!("outside-{}", allocation.experiment_number);
+        flag.rules.retain(|rule| rule.id != id);
+    }
+}

@@ -12,7 +12,7 @@ use featureops_proto::internal::{Rpc, WriteRpc, levels, names};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, ChangeRequest, Flag};
-pub use copies::uncopied_kill_switch;
+pub use copies::{remove_audience_rule, uncopied_kill_switch};
 pub use start::{Started, not_copied_text, start};
 
 use crate::format::{key_of, plural};
