@@ -11,7 +11,7 @@ mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::definition::without_log;
+use featureops_core::definition::{keep_buckets, without_log};
 use featureops_core::sent::Sent;
 use featureops_core::{Write, refusal};
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
@@ -269,7 +269,7 @@ fn plan(
         }
 
         let live = present.as_ref().filter(|flag| !flag.archived);
-        let mut fields = differing(live.unwrap_or(&Flag::default()), &flag);
+        let mut fields = differing(live, &flag);
         fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
@@ -329,9 +329,9 @@ fn held(state: &State, from: &str, named: &[String]) -> Result<BTreeMap<String, 
     Ok(held)
 }
 
-/// The flag for the target environment, with that environment's name and user overrides.
+/// The flag for the target environment, with that environment's name, user overrides and buckets.
 fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
-    Flag {
+    let copied = Flag {
         name: Name::format(to, Collection::Flags, id),
         forced: present
             .map(|present| present.forced.clone())
@@ -344,12 +344,23 @@ fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
             _ => flag.safe_variant.clone(),
         },
         ..without_log(flag.clone())
+    };
+
+    match present {
+        Some(present) => keep_buckets(copied, present),
+        None => copied,
     }
 }
 
-/// Names of the fields by which two definitions differ.
-fn differing(one: &Flag, other: &Flag) -> Vec<String> {
-    let mut fields = featureops_proto::internal::flag::differing(one, other);
-    fields.extend((one.imported != other.imported).then(|| "imported".to_owned()));
+/// Names of the fields that writing `flag` changes.
+fn differing(live: Option<&Flag>, flag: &Flag) -> Vec<String> {
+    // The write itself names a fault in a split.
+    let mut settled = flag.clone();
+    let _ = featureops_state::settle_sticky_splits(&mut settled, live);
+
+    let nothing = Flag::default();
+    let live = live.unwrap_or(&nothing);
+    let mut fields = featureops_proto::internal::flag::differing(live, &settled);
+    fields.extend((live.imported != flag.imported).then(|| "imported".to_owned()));
     fields
 }

@@ -336,3 +336,22 @@ fn a_copy_leaves_an_experiments_audience_behind() {
         assert_eq!(flag(admin, "production", "cart").rules, []);
     });
 }
+
+#[test]
+fn a_copied_share_keeps_the_targets_users_under_another_rule_id() {
+    with_cart(|_, admin| {
+        let split = r#"always -> split on=25%,off=75% hashed unleash "cart""#;
+        admin.run(&format!("flag set cart --update --rule '{split}'"));
+        let has_flag = |user: &String| variant(admin, "production", "cart", user) == "on";
+        let users = (0..60).map(|number| format!("user-{number}"));
+        let first: Vec<String> = users.filter(has_flag).collect();
+        assert!(first.len() > 5);
+
+        let staging = admin.working_in("staging");
+        staging.run(r#"flag on cart --for 'plan = "pro"'"#);
+        staging.run("flag on cart --share 30%");
+        admin.run(PROMOTE);
+        assert!(first.iter().all(has_flag));
+        assert_says(&admin.run(PROMOTE), "no differences");
+    });
+}
