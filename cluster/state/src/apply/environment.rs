@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use featureops_proto::internal::names;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::log::{
     Done, EnvironmentRecord, ImportFlags, Imported, Refusal, Reply, SetEnvironment, reply,
 };
@@ -226,8 +226,8 @@ impl State {
             }
             let record = self.flags.get(&key);
             let held = record.and_then(|record| record.definition.as_ref());
-            let mut definition =
-                checked_flag(&completed(flag, held)).map_err(|refusal| of_flag(&key, refusal))?;
+            let whole = completed(flag, held.filter(|_| !self.has_every_field(c)));
+            let mut definition = checked_flag(&whole).map_err(|refusal| of_flag(&key, refusal))?;
             sticky::settle(&mut definition, held).map_err(|refusal| of_flag(&key, refusal))?;
             let origin = flag
                 .origin
@@ -303,6 +303,11 @@ impl State {
         }
 
         Ok(plan)
+    }
+
+    /// Unlike a document, another environment can express every field of a flag.
+    fn has_every_field(&self, c: &ImportFlags) -> bool {
+        !c.promoted_from.is_empty() && self.feature_level() >= levels::REQUESTED_COPIES
     }
 
     /// Keeps flags that are prerequisites of others from being archived.

@@ -355,3 +355,22 @@ fn a_copied_share_keeps_the_targets_users_under_another_rule_id() {
         assert_says(&admin.run(PROMOTE), "no differences");
     });
 }
+
+const FLAGD: &str = r#"{"flags": {"banner": {
+    "state": "ENABLED", "variants": {"on": true, "off": false}, "defaultVariant": "off",
+    "targeting": {"if": [{"in": [{"var": "country"}, ["DE"]]}, "on", null]}
+}}}"#;
+
+#[test]
+fn a_copy_of_an_imported_flag_replaces_what_it_says() {
+    with_cart(|story, admin| {
+        let import = format!("flag import {}", story.file("flagd.json", FLAGD));
+        admin.run(&import);
+        admin.working_in("staging").run(&import);
+        admin.run("flag set banner --update --client --owner shop");
+
+        admin.run("environment promote --from staging --to production --flag banner");
+        let copy = flag(admin, "production", "banner");
+        assert_eq!((copy.for_clients, copy.owner.as_str()), (false, ""));
+    });
+}
