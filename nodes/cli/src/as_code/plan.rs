@@ -66,6 +66,11 @@ pub fn with_live_ids(mut flag: Flag, live: &Flag) -> Flag {
     definition::keep_buckets(flag, live)
 }
 
+/// Whether `flag set` would take the definition. flagd accepts more.
+fn is_settable(flag: &Flag, environment: &v1::Environment) -> bool {
+    featureops_evaluation::check(&definition::flag(flag.clone()), environment).is_ok()
+}
+
 /// Each after the entries that it needs. A cycle is left for the server to name.
 fn in_order<'a, T>(
     all: &'a BTreeMap<String, T>,
@@ -360,6 +365,7 @@ impl<'a> Plan<'a> {
     }
 
     fn add_flags(&mut self, parent: &str, file: &Definitions, live: &Definitions) {
+        let live_environment = live.environment.clone().unwrap_or_default();
         for (key, wanted) in flags_in_order(&file.flags) {
             let present = live.flags.get(key);
             let mut flag = wanted.clone();
@@ -411,6 +417,19 @@ impl<'a> Plan<'a> {
                 );
             }
 
+            // An import would keep the fields that an edit removes, and accept targeting that cannot be evaluated.
+            let shared = file.environment.as_ref().unwrap_or(&live_environment);
+            let stays_imported = flag.imported
+                && present.is_none_or(|live_flag| {
+                    !is_settable(&flag, shared) && !is_settable(live_flag, &live_environment)
+                });
+            if stays_imported {
+                let faults = featureops_evaluation::warnings(&flag, shared).into_iter();
+                self.notes.extend(faults.map(|(path, message)| {
+                    format!("flag {key} is imported as it is, but its {path} cannot be evaluated: {message}")
+                }));
+            }
+
             let etag = present
                 .map(|live_flag| live_flag.etag.clone())
                 .unwrap_or_default();
@@ -420,7 +439,7 @@ impl<'a> Plan<'a> {
             self.push(
                 "flags",
                 key,
-                match flag.imported || (has_buckets && present.is_none()) {
+                match stays_imported || (has_buckets && present.is_none()) {
                     // Only an import takes a split's buckets, and what flagd accepts and `flag set` does not.
                     true => Operation::ImportFlags(v1::ImportFlagsRequest {
                         parent: parent.to_owned(),

@@ -374,3 +374,24 @@ fn a_copy_of_an_imported_flag_replaces_what_it_says() {
         assert_eq!((copy.for_clients, copy.owner.as_str()), (false, ""));
     });
 }
+
+#[test]
+fn a_file_edits_an_imported_flag_as_it_does_any_other() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run(&format!("flag import {}", story.file("flagd.json", FLAGD)));
+        let exported = operator.run("export");
+        let apply = |text: &str| format!("apply {}", story.file("flags.yaml", text));
+
+        let typo = operator.attempt(&apply(&exported.replace("- in:", "- inn:")));
+        assert_ne!(typo.exit_code, 0, "{}", typo.stdout);
+        assert_eq!(variant(&operator, "production", "banner", "ada"), "off");
+
+        let public = exported.replace("imported: true", "imported: true\n    forClients: true");
+        for (text, for_clients) in [(&public, true), (&exported, false)] {
+            operator.run(&apply(text));
+            assert_eq!(flag(&operator, "production", "banner").for_clients, for_clients);
+            assert_says(&operator.run(&apply(text)), "nothing to apply");
+        }
+    });
+}
