@@ -77,13 +77,16 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
 
     let has_effect =
         done.changed_count + done.archived_count > 0 || !done.copied_segments.is_empty();
-    let mut review = if args.write.dry_run && has_effect && session.settings.output == Output::Table {
+    let mut review = if args.write.dry_run && has_effect && session.settings.output == Output::Table
+    {
         review(session, request).await
     } else {
         None
     };
     if let Some(review) = &mut review {
-        review.warnings.retain(|warning| !warnings.contains(warning));
+        review
+            .warnings
+            .retain(|warning| !warnings.contains(warning));
     }
 
     session.show(&done, |page| {

@@ -273,7 +273,9 @@ fn plan(
         fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
-            promotion.warnings.extend(uncopied_kill_switch(source, from));
+            promotion
+                .warnings
+                .extend(uncopied_kill_switch(source, from));
             promotion.differences.push(FlagDifference {
                 flag: id.clone(),
                 created,

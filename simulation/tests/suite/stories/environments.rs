@@ -390,7 +390,10 @@ fn a_file_edits_an_imported_flag_as_it_does_any_other() {
         let public = exported.replace("imported: true", "imported: true\n    forClients: true");
         for (text, for_clients) in [(&public, true), (&exported, false)] {
             operator.run(&apply(text));
-            assert_eq!(flag(&operator, "production", "banner").for_clients, for_clients);
+            assert_eq!(
+                flag(&operator, "production", "banner").for_clients,
+                for_clients
+            );
             assert_says(&operator.run(&apply(text)), "nothing to apply");
         }
     });

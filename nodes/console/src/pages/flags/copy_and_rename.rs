@@ -1,6 +1,7 @@
 //! Duplicating a flag, and renaming a variant that its rules use.
 
-use featureops_proto::internal::flag::{clear_maps, definition};
+use featureops_proto::internal::flag::{clear_maps, definition, off_variant};
+use featureops_proto::internal::levels;
 use featureops_text::internal::everywhere::remove_audience_rule;
 use v1::rule::Serve;
 
@@ -35,6 +36,37 @@ pub fn show(cx: &Context, flag: &v1::Flag) -> Markup {
     }
 }
 
+/// The definition of a duplicate: it is off, and its percentages choose other users.
+fn copy_of(original: &v1::Flag, key: &str, feature_level: u32) -> v1::Flag {
+    let safe = original.safe_variant.as_ref();
+    let is_safe_on = safe.is_some() && off_variant(original).is_some_and(|off| Some(off) != safe);
+    let disabled_serves_off = is_safe_on && feature_level >= levels::EXACT_UNDO;
+    let mut flag = v1::Flag {
+        disabled: true,
+        disabled_serves_safe: safe.is_some() && (!is_safe_on || disabled_serves_off),
+        disabled_serves_off,
+        ..definition(original)
+    };
+
+    clear_maps(&mut flag.rules);
+
+    // Another product's hash does not read the flag's key.
+    for rule in &mut flag.rules {
+        let of_split = match &mut rule.serve {
+            Some(Serve::Split(split)) => split.hashing.as_mut(),
+            _ => None,
+        };
+        let of_conditions = rule
+            .conditions
+            .iter_mut()
+            .filter_map(|condition| condition.options.as_mut()?.hashing.as_mut());
+        for hashing in of_conditions.chain(of_split) {
+            hashing.seed = format!("{key}.{}", hashing.seed);
+        }
+    }
+    flag
+}
+
 pub async fn duplicate(cx: &Context) -> Result<Outcome> {
     let mut original = cx
         .read(v1::GetFlagRequest {
@@ -44,15 +76,11 @@ pub async fn duplicate(cx: &Context) -> Result<Outcome> {
 
     remove_audience_rule(&mut original);
     let key = cx.form.key("new_key")?;
-    let disabled_serves_safe = original.safe_variant.is_some();
-    let mut flag = v1::Flag {
+    let flag = v1::Flag {
         name: cx.name("flags", &key),
-        disabled: true,
-        disabled_serves_safe,
-        ..definition(&original)
+        ..copy_of(&original, &key, cx.caller.feature_level)
     };
 
-    clear_maps(&mut flag.rules);
     super::create::check_free(cx, &flag.name).await?;
     let set = Operation::SetFlag(v1::SetFlagRequest {
         flag: Some(flag),
@@ -153,4 +181,34 @@ pub async fn rename(cx: &Context) -> Result<Outcome> {
     };
 
     changes::submit::one(cx, Operation::SetFlag(set), "Variant renamed").await
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::internal::flag::fixed_variant;
+    use featureops_text::rule::parse_rule;
+
+    use super::*;
+
+    #[test]
+    fn a_duplicate_is_off_and_chooses_other_users() {
+        let split = |seed: &str| {
+            let text = format!(r#"always -> split on=25%,off=75% hashed unleash "{seed}""#);
+            vec![parse_rule(&text, "rule-1").unwrap()]
+        };
+
+        for safe in ["on", "off"] {
+            let original = v1::Flag {
+                r#type: v1::ValueType::Boolean.into(),
+                variants: [("on".into(), true.into()), ("off".into(), false.into())].into(),
+                safe_variant: Some(safe.into()),
+                rules: split("cart"),
+                ..Default::default()
+            };
+
+            let copy = copy_of(&original, "basket", levels::NEWEST);
+            assert_eq!(fixed_variant(&copy).unwrap(), "off");
+            assert_eq!(copy.rules, split("basket.cart"));
+        }
+    }
 }

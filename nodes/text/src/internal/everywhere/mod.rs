@@ -3,16 +3,16 @@
 //! Each environment gets its own change request, so its rights, teams, freezes and approvals apply as to any other. [`plan`]
 //! says what would happen in one, and [`apply`] what did. One environment's refusal never stops another.
 
-mod edit;
 mod copies;
+mod edit;
 mod start;
 
+pub use copies::{remove_audience_rule, uncopied_kill_switch};
 pub use edit::{Edit, Labels};
 use featureops_proto::internal::{Rpc, WriteRpc, levels, names};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, ChangeRequest, Flag};
-pub use copies::{remove_audience_rule, uncopied_kill_switch};
 pub use start::{Started, not_copied_text, start};
 
 use crate::format::{key_of, plural};
