@@ -4,16 +4,19 @@
 use featureops_decision::analysis::segments::{
     Against, Discovery, Finding, Search, SearchError, Units, discover,
 };
+use featureops_decision::special::normal_cdf;
 use featureops_proto::v1::{SegmentCondition, SegmentConfirmation, SegmentFinding, SegmentSearch};
 use serde_json::{Value, json};
 
 use super::balance::unequal_spread;
 use super::metrics::Metric;
+use super::ratios;
 use super::report::Report;
 use super::sample::Named;
 
 /// Findings of one arm that are told.
 pub const TOLD_MAX: usize = 20;
+const MIN_ERROR: f64 = 1e-9;
 
 /// A finding without what would confirm it.
 #[must_use]
@@ -77,21 +80,35 @@ fn leave_out_changed(units: &mut Units, threshold: f64) -> Vec<String> {
     changed
 }
 
-/// The difference between the variants' means among some units, and its standard error.
-fn plain_difference(units: &Units, is_chosen: impl Fn(usize) -> bool) -> Option<(f64, f64)> {
-    let mean_and_variance = |wanted: bool| {
-        let outcomes: Vec<f64> = (units.outcomes.iter().zip(&units.treated).enumerate())
-            .filter(|(at, (_, is_treated))| **is_treated == wanted && is_chosen(*at))
-            .map(|(_, (outcome, _))| *outcome)
-            .collect();
-        let count = outcomes.len() as f64;
-        let mean = outcomes.iter().sum::<f64>() / count;
-        let squares: f64 = outcomes.iter().map(|value| (value - mean).powi(2)).sum();
-
-        (outcomes.len() > 1).then(|| (mean, squares / (count - 1.0) / count))
+/// The difference between the variants' means or ratios among some units, and its standard error by the delta method.
+fn plain_difference(
+    units: &Units,
+    denominators: Option<&[f64]>,
+    is_chosen: impl Fn(usize) -> bool,
+) -> Option<(f64, f64)> {
+    let denominator = |at: usize| {
+        denominators
+            .and_then(|all| all.get(at))
+            .map_or(1.0, |value| *value)
     };
-    let (control, control_variance) = mean_and_variance(false)?;
-    let (treated, treated_variance) = mean_and_variance(true)?;
+    let ratio_and_variance = |wanted: bool| {
+        let rows: Vec<(f64, f64)> = (units.outcomes.iter().zip(&units.treated).enumerate())
+            .filter(|(at, (_, is_treated))| **is_treated == wanted && is_chosen(*at))
+            .map(|(at, (outcome, _))| (*outcome, denominator(at)))
+            .collect();
+        let count = rows.len() as f64;
+        let total: f64 = rows.iter().map(|(_, below)| below).sum();
+        let ratio = rows.iter().map(|(above, _)| above).sum::<f64>() / total;
+        let squares: f64 = rows
+            .iter()
+            .map(|(above, below)| (above - ratio * below).powi(2))
+            .sum();
+
+        (rows.len() > 1 && total > 0.0)
+            .then(|| (ratio, squares / (total * total) * count / (count - 1.0)))
+    };
+    let (control, control_variance) = ratio_and_variance(false)?;
+    let (treated, treated_variance) = ratio_and_variance(true)?;
 
     Some((
         treated - control,
@@ -100,7 +117,15 @@ fn plain_difference(units: &Units, is_chosen: impl Fn(usize) -> bool) -> Option<
 }
 
 /// A finding is tested on half of the units. Its figures become those of all units, as a breakdown shows them.
-fn with_plain_effects(finding: Finding, units: &Units) -> Option<Finding> {
+///
+/// The search only approximates a ratio, so its finding must also differ from the other units in those figures, at
+/// Bonferroni's level for all candidates.
+fn with_plain_effects(
+    mut finding: Finding,
+    (units, denominators): (&Units, Option<&[f64]>),
+    candidates: u64,
+    alpha: f64,
+) -> Option<Finding> {
     let locate = |(name, value): &(String, String)| {
         let mut columns = units.dimensions.iter().zip(&units.codes);
         let (dimension, codes) = columns.find(|(dimension, _)| dimension.name == *name)?;
@@ -118,8 +143,20 @@ fn with_plain_effects(finding: Finding, units: &Units) -> Option<Finding> {
             .all(|(codes, code)| codes.get(at) == Some(code))
     };
 
-    let (effect, error) = plain_difference(units, is_inside)?;
-    let (others, _) = plain_difference(units, |at| !is_inside(at))?;
+    let (effect, error) = plain_difference(units, denominators, is_inside)?;
+    let (others, others_error) = plain_difference(units, denominators, |at| !is_inside(at))?;
+
+    if denominators.is_some() {
+        // Where every event of a group has the same value, only rounding errors are left.
+        let z = (effect - others).abs() / error.hypot(others_error).max(MIN_ERROR);
+        let p_value = 2.0 * normal_cdf(-z) * candidates as f64;
+        if p_value > alpha {
+            return None;
+        }
+        finding.against = Against::Others;
+        finding.adjusted_p = finding.adjusted_p.max(p_value);
+    }
+
     Some(Finding {
         effect,
         error,
@@ -130,6 +167,7 @@ fn with_plain_effects(finding: Finding, units: &Units) -> Option<Finding> {
 
 /// The search of a file and of a live experiment, for one variant against control.
 ///
+/// For a ratio, the units' outcomes are the numerators that belong to `denominators`.
 /// It also returns the dimensions that it left out, because they differ between the variants at `threshold`.
 ///
 /// # Errors
@@ -137,15 +175,27 @@ fn with_plain_effects(finding: Finding, units: &Units) -> Option<Finding> {
 #[doc(hidden)]
 pub fn search_pair(
     mut units: Units,
+    denominators: Option<&[f64]>,
     search: Search,
     threshold: f64,
 ) -> Result<(Discovery, Vec<String>), SearchError> {
     let changed = leave_out_changed(&mut units, threshold);
-    let mut found = discover(&units, search)?;
+    let mut found = match denominators {
+        None => discover(&units, search)?,
+        Some(denominators) => {
+            let linear = Units {
+                outcomes: ratios::residuals(&units, denominators),
+                ..units.clone()
+            };
+            discover(&linear, search)?
+        }
+    };
+
+    let candidates = found.candidates;
     found.findings = found
         .findings
         .into_iter()
-        .filter_map(|finding| with_plain_effects(finding, &units))
+        .filter_map(|finding| with_plain_effects(finding, (&units, denominators), candidates, search.alpha))
         .collect();
 
     Ok((found, changed))
@@ -191,9 +241,9 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
     let alpha = report.alpha / treatments;
     let mut changed_columns = Vec::new();
     for (at, (arm, _)) in report.arms.iter().enumerate().skip(1) {
-        let units = named.pair(at);
+        let (units, denominators) = named.pair_with_denominators(at);
         answer.is_rate = metric.kind == crate::metrics::Kind::Proportion;
-        answer.control_mean = control_mean(&units).filter(|_| metric.kind.adjusts());
+        answer.control_mean = control_mean(&units).filter(|_| metric.kind.adjusts() && denominators.is_none());
         let treated = units.treated.iter().filter(|treated| **treated).count();
         let treated_share = treated as f64 / units.treated.len().max(1) as f64;
         let search = Search {
@@ -201,7 +251,8 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
             alpha,
             steady: true,
         };
-        match search_pair(units, search, report.srm_threshold / treatments) {
+        let threshold = report.srm_threshold / treatments;
+        match search_pair(units, denominators.as_deref(), search, threshold) {
             Ok((found, changed)) => {
                 changed_columns.extend(changed);
                 answer.units = answer.units.max(found.units);

@@ -14,6 +14,7 @@ pub mod lift;
 pub mod metrics;
 mod options;
 mod quantiles;
+mod ratios;
 pub mod report;
 pub mod rivals;
 #[doc(hidden)]

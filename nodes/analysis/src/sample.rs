@@ -92,6 +92,15 @@ impl Named {
     /// The units of control and of one other arm, by its place.
     #[must_use]
     pub fn pair(&self, arm: usize) -> Units {
+        let (mut units, denominators) = self.pair_with_denominators(arm);
+        if let Some(denominators) = denominators {
+            linearise(&mut units.outcomes, &denominators);
+        }
+        units
+    }
+
+    /// As [`Self::pair`], but a ratio's outcomes are its numerators, and its denominators come with them.
+    pub(crate) fn pair_with_denominators(&self, arm: usize) -> (Units, Option<Vec<f64>>) {
         let mut units = Units {
             dimensions: self.dimensions.clone(),
             codes: vec![Vec::new(); self.dimensions.len()],
@@ -133,10 +142,8 @@ impl Named {
             }
         }
 
-        if matches!(self.sample.kind, Kind::Ratio(_)) {
-            linearise(&mut units.outcomes, &over);
-        }
-        units
+        let is_ratio = matches!(self.sample.kind, Kind::Ratio(_));
+        (units, is_ratio.then_some(over))
     }
 }
 

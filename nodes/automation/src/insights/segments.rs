@@ -6,7 +6,7 @@ use featureops_analysis::confirm::literal;
 use featureops_analysis::discover::{TOLD_MAX, message_of, nothing_searched, search_pair};
 use featureops_analysis::live::Question;
 use featureops_decision::analysis::balance::equal_shares;
-use featureops_decision::analysis::segments::{Dimension, Finding, Search, Units, linearise};
+use featureops_decision::analysis::segments::{Dimension, Finding, Search, Units};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
@@ -167,7 +167,8 @@ fn search_users(
     let alpha = question.alpha / treatments;
     let steady = view.inputs.allocation_version <= 1 && view.inputs.generation <= 1;
     for (at, arm) in view.experiment.arms.iter().enumerate().skip(1) {
-        let units = rows.pair(at, &users.dimensions, steady);
+        let (units, denominators) = rows.pair(at, &users.dimensions, steady);
+        let denominators = users.is_ratio.then_some(denominators.as_slice());
         answer.is_rate = metric.kind() == Kind::Proportion;
         answer.control_mean =
             featureops_analysis::discover::control_mean(&units).filter(|_| !users.is_ratio);
@@ -187,7 +188,7 @@ fn search_users(
             steady,
         };
         let threshold = question.srm_threshold / treatments;
-        let Ok((found, changed)) = search_pair(units, search, threshold) else {
+        let Ok((found, changed)) = search_pair(units, denominators, search, threshold) else {
             continue;
         };
 
@@ -216,18 +217,16 @@ fn search_users(
 /// A unit's hash and cohort.
 type Enrolled = (u64, usize);
 
-/// The sampled units: enrollment, arm, codes of its values, outcome.
+/// The sampled units: enrollment, arm, codes of its values, and outcome with its denominator.
 struct Rows {
     values: Vec<Vec<String>>,
-    units: Vec<(Enrolled, u8, Vec<u16>, f64)>,
+    units: Vec<(Enrolled, u8, Vec<u16>, [f64; 2])>,
 }
 
 impl Rows {
     fn of(users: &ResultUsers) -> Self {
         let mut codes: Vec<BTreeMap<String, u16>> = vec![BTreeMap::new(); users.dimensions.len()];
         let mut units = Vec::new();
-        let mut above = Vec::new();
-        let mut below = Vec::new();
         for user in &users.users {
             let unit_codes = codes.iter_mut().zip(&user.values).map(|(known, value)| {
                 let next = u16::try_from(known.len()).unwrap_or(u16::MAX);
@@ -235,14 +234,10 @@ impl Rows {
             });
 
             let enrolled = (user.hash, user.cohort);
-            units.push((enrolled, user.arm, unit_codes.collect::<Vec<_>>()));
-            above.push(user.outcome);
-            below.push(user.denominator);
+            let sums = [user.outcome, user.denominator];
+            units.push((enrolled, user.arm, unit_codes.collect::<Vec<_>>(), sums));
         }
 
-        if users.is_ratio {
-            linearise(&mut above, &below);
-        }
         let values = codes.into_iter().map(|known| {
             let mut values = vec![String::new(); known.len()];
             for (value, code) in known {
@@ -256,16 +251,12 @@ impl Rows {
 
         Self {
             values: values.collect(),
-            units: units
-                .into_iter()
-                .zip(above)
-                .map(|((unit, arm, unit_codes), outcome)| (unit, arm, unit_codes, outcome))
-                .collect(),
+            units,
         }
     }
 
-    /// Those of control and of one arm. Unless the weights were `steady`, only so many that every cohort has the same split.
-    fn pair(&self, arm: usize, dimensions: &[String], steady: bool) -> Units {
+    /// Those of control and of one arm, and their denominators. Unless the weights were `steady`, only so many that every cohort has the same split.
+    fn pair(&self, arm: usize, dimensions: &[String], steady: bool) -> (Units, Vec<f64>) {
         let named = dimensions.iter().zip(&self.values);
         let mut units = Units {
             dimensions: named
@@ -290,13 +281,15 @@ impl Rows {
             })
             .collect();
 
-        for (((hash, _), unit_arm, codes, outcome), _) in pair()
+        let mut denominators = Vec::new();
+        for (((hash, _), unit_arm, codes, [outcome, denominator]), _) in pair()
             .zip(equal_shares(&cohorts))
             .filter(|(_, stays)| *stays)
         {
             units.hashes.push(*hash);
             units.treated.push(*unit_arm != 0);
             units.outcomes.push(*outcome);
+            denominators.push(*denominator);
             units
                 .codes
                 .iter_mut()
@@ -304,7 +297,7 @@ impl Rows {
                 .for_each(|(column, code)| column.push(*code));
         }
 
-        units
+        (units, denominators)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Segments and uplift rest on the result's own users, and their effects are plain differences in the table.
 
 mod files;
+mod loaded;
 mod team;
 mod trial;
 

@@ -242,3 +242,23 @@ fn few_tests_without_an_effect_have_a_segment_or_a_rule() {
         assert!(with_segment <= limit && with_rule <= limit);
     });
 }
+
+#[test]
+fn more_orders_make_no_segment_of_the_order_value() {
+    Story::play(1, |story| {
+        let row = |user: usize| {
+            let (country, usual) = [("US", 100), ("IN", 20)][user / 2 % 2];
+            let orders = usize::from(user / 4 % 10 < 5 + 3 * (user % 2));
+            let total = orders * (usual + user / 40 % 10);
+            format!("{},{country},{orders},{total}", VARIANTS[user % 2])
+        };
+        let file = csv(story, "variant,country,orders,total", (0..4_000).map(row));
+        let search = &story.operator().json(&format!(
+            "analyze {file} --arm variant --control control --metric basket=total:ratio/orders \
+             --segment country --discover"
+        ))["discovered"];
+
+        assert_eq!(search["candidates"], 2, "{search}");
+        assert!(items(&search["findings"]).is_empty(), "{search}");
+    });
+}
