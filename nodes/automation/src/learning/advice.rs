@@ -31,7 +31,12 @@ fn objection(
             .any(|cell| cell.variant == *name && cell.reading() == Reading::Worse)
     });
 
+    // The model weighs a loss in the primary metric only if that is its outcome.
+    let primary = result.metrics.first().and_then(|row| row.metric.as_ref());
+    let sees_primary = primary.is_some_and(|metric| metric.metric == report.outcome);
+
     let does_harm = !treatment.harmed_metrics.is_empty()
+        || (is_primary_worse && !sees_primary)
         || (treatment.reading() == Reading::Worse && !is_primary_worse);
     Some(match treatment.reading() {
         Reading::Blocked => (format!("There is no advice. {text}"), false),

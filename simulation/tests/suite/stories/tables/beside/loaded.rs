@@ -5,6 +5,7 @@ use featureops_simulation::story::Story;
 
 use super::super::{DAY_MS, csv};
 use super::{items, number};
+use crate::stories::assert_says;
 
 const USERS: usize = 4_000;
 
@@ -87,4 +88,26 @@ fn a_segment_of_a_ratio_needs_a_change_in_its_own_ratio() {
             assert!(effects.iter().all(|effect| (effect - 20.0).abs() < 1e-6));
         });
     }
+}
+
+#[test]
+fn a_model_of_another_metric_gives_no_rule_for_a_variant_that_loses() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set paid --event paid --direction higher");
+        operator.run("metric set click --event click --direction higher");
+        load_events(story, "paid", |user| {
+            (tenth(user) < if is_treated(user) { 1 } else { 2 }).then_some(1)
+        });
+        load_events(story, "click", |user| {
+            let gains = is_treated(user) && is_in_us(user);
+            (tenth(user) < if gains { 6 } else { 2 }).then_some(1)
+        });
+        load_exposures(story, "--metric paid --secondary click");
+
+        let report = &operator.json("experiment uplift test --metric click")["report"];
+        assert_eq!(report["heterogeneity"], true, "{report}");
+        assert!(items(&report["rules"]).is_empty(), "{report}");
+        assert_says(&report["summary"].to_string(), "cannot advise");
+    });
 }
