@@ -238,8 +238,25 @@ fn add_similarities(memory: &Memory, matches: &mut [MemoryMatch], ranking: &[(us
     }
 }
 
+/// The matches with only their results on a metric, primary or not. A result that names no metric may be on any.
+fn results_on(metric: &str, matches: &[MemoryMatch]) -> Vec<MemoryMatch> {
+    let mut matches = matches.to_vec();
+    if metric.is_empty() {
+        return matches;
+    }
+
+    for entry in matches.iter_mut().filter_map(|found| found.entry.as_mut()) {
+        entry.effects.retain_mut(|effect| {
+            let is_on_metric = effect.metric.eq_ignore_ascii_case(metric);
+            effect.secondary &= !is_on_metric;
+            is_on_metric || effect.metric.is_empty()
+        });
+    }
+    matches
+}
+
 /// Lets close matches move the forecast. A text that may be the reverse of a match gets no forecast.
-fn weigh_matches(memory: &Memory, text: &str, response: &mut MemoryMatches) {
+fn weigh_matches(memory: &Memory, text: &str, metric: &str, response: &mut MemoryMatches) {
     let Some(forecast) = &mut response.forecast else {
         return;
     };
@@ -253,7 +270,17 @@ fn weigh_matches(memory: &Memory, text: &str, response: &mut MemoryMatches) {
             entry.id
         ));
     } else {
-        memory.weigh_repeats(forecast, text, &response.matches);
+        let mut on_any_metric = forecast.clone();
+        memory.weigh_repeats(&mut on_any_metric, text, &response.matches);
+        memory.weigh_repeats(forecast, text, &results_on(metric, &response.matches));
+
+        let repeat = on_any_metric.evidence.first();
+        if let Some(repeat) = repeat.filter(|_| forecast.evidence.is_empty()) {
+            response.notes.push(format!(
+                "{repeat} tested a similar change, but has no result for {metric}, so the forecast does not use it."
+            ));
+            return;
+        }
 
         let nearest = response
             .matches
@@ -349,6 +376,7 @@ pub async fn similar(
         weigh_matches(
             &memory,
             named.map_or(&subject.text, |named| &named.id),
+            &subject.metric,
             &mut response,
         );
         (response.results, response.wins) = forecast::record(&response.matches);

@@ -258,3 +258,20 @@ fn ask_and_design_give_one_sample_size() {
         );
     });
 }
+
+#[test]
+fn a_repeat_moves_only_the_forecast_of_the_metric_that_it_measured() {
+    Story::play(1, |story| {
+        import(story, "Primary Metric", "Learnings");
+        let similar = |metric: &str| {
+            story.operator().json(&format!(
+                "memory similar 'Offer to pause the subscription' --metric {metric}"
+            ))
+        };
+
+        assert_eq!(similar("churn")["forecast"]["basis"], "similar");
+        let other = similar("order");
+        assert_eq!(other["forecast"]["basis"], "base_rate", "{other}");
+        assert!(other["notes"].to_string().contains("no result for order"));
+    });
+}
