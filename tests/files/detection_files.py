@@ -6,6 +6,7 @@ import random
 import tempfile
 import unittest
 from collections.abc import Sequence
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
@@ -110,6 +111,17 @@ class DetectionFiles(unittest.TestCase):
             result = self.result(f"impact causal a.csv --at 2026-03-24 --controls france --method {method}")
             self.assertTrue(3.5 < result["lower"] < result["effect"] < result["upper"] < 6.5, result)
         self.assertIn("covers 2026-03-01 to 2026-03-31", self.call("impact causal a.csv --at 2027-01-01", 2))
+
+    def test_causal_finds_no_effect_in_missing_days(self) -> None:
+        days = [date(2026, 1, 5) + timedelta(day) for day in range(84)]
+        rows = [(day, self.random.gauss(600 if day.weekday() > 4 else 1000, 10)) for day in days]
+        lacks_rows = [*rows[:20], *rows[21:79], *rows[80:]]
+        lags = [*rows[:81], *((day, "") for day in days[81:])]
+        for table in (lacks_rows, lags):
+            self.write("a.csv", "date,orders", table)
+            result = self.result("impact causal a.csv --at 2026-03-23")
+            self.assertTrue(-45 < result["lower"] and result["upper"] < 45, result["effect"])
+            self.assertEqual(len(result["counterfactual"]), len(table))
 
     def test_rca_reads_both_header_and_graph_forms(self) -> None:
         self.write("edges.csv", "caller,callee", [("web", "db")])

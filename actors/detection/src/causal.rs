@@ -42,7 +42,8 @@ pub struct Impact {
     pub counterfactual: Vec<f64>,
 }
 
-/// `at` is the index of the first point after the change. Values that are not finite are interpolated.
+/// `at` is the index of the first point after the change. A point with a value that is not finite is left out, and keeps its
+/// place in the trend and the season.
 pub fn estimate(
     target: &[f64],
     controls: &[Vec<f64>],
@@ -52,20 +53,30 @@ pub fn estimate(
     seed: u64,
 ) -> Result<Impact, Error> {
     validate(target, controls, at, method, confidence).map_err(Error)?;
-    let target = fill_gaps(target, at)?;
+    let is_used = usable_points(target, controls, at);
+    let used = |series: &[f64]| -> Vec<f64> {
+        let points = series.iter().zip(&is_used).filter(|(_, is_used)| **is_used);
+        points.map(|(value, _)| *value).collect()
+    };
+
+    let whole = fill_gaps(target, at)?;
     let controls = controls
         .iter()
-        .map(|control| fill_gaps(control, at))
+        .map(|control| fill_gaps(control, at).map(|filled| used(&filled)))
         .collect::<Result<Vec<_>, _>>()?;
+    let target = used(&whole);
+    let whole_at = at;
+    let at = is_used.iter().take(at).filter(|is_used| **is_used).count();
 
     let mut weights = None;
     let mut placebo_p_value = None;
     let (counterfactual, mut effects) = if method == Method::StructuralTimeSeries {
-        let trend = vec![(0..target.len()).map(|index| index as f64).collect()];
+        let times: Vec<f64> = (0..whole.len()).map(|index| index as f64).collect();
+        let terms = season(&whole, whole_at);
         let components = Components {
             controls,
-            trend,
-            season: season(&target, at),
+            trend: vec![used(&times)],
+            season: terms.iter().map(|term| used(term)).collect(),
             drifting_level: true,
         };
 
@@ -129,8 +140,45 @@ pub fn estimate(
         cumulative_effect: effect * (target.len() - at) as f64,
         weights,
         placebo_p_value,
-        counterfactual,
+        counterfactual: at_every_point(&counterfactual, &is_used, whole_at)?,
     })
+}
+
+/// The points at which every series has a value. If the controls' gaps would cost over half of a side of the change, the
+/// points at which the target has one: the controls are then interpolated.
+fn usable_points(target: &[f64], controls: &[Vec<f64>], at: usize) -> Vec<bool> {
+    let measured: Vec<bool> = target.iter().map(|value| value.is_finite()).collect();
+    let mut complete = measured.clone();
+    for control in controls {
+        for (is_complete, value) in complete.iter_mut().zip(control) {
+            *is_complete &= value.is_finite();
+        }
+    }
+
+    let sides = |points: &[bool]| {
+        <[&[bool]; 2]>::from(points.split_at(at))
+            .map(|side| side.iter().filter(|is_used| **is_used).count())
+    };
+    let [before, after] = sides(&complete);
+    let [all_before, all_after] = sides(&measured);
+
+    if before >= MIN_POINTS_BEFORE && 2 * before >= all_before && 2 * after >= all_after {
+        complete
+    } else {
+        measured
+    }
+}
+
+/// Spreads the values of the used points over all points, and interpolates the others.
+fn at_every_point(values: &[f64], is_used: &[bool], at: usize) -> Result<Vec<f64>, Error> {
+    let mut values = values.iter().copied();
+    let spread: Vec<f64> = is_used
+        .iter()
+        .map(|is_used| if *is_used { values.next() } else { None })
+        .map(|value| value.unwrap_or(f64::NAN))
+        .collect();
+
+    fill_gaps(&spread, at)
 }
 
 fn validate(

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use featureops_detection::causal::{Method, estimate};
+use featureops_detection::causal::{Impact, Method, estimate};
 use featureops_plot::charts::{Panel, lines};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::Tone;
@@ -12,7 +12,7 @@ use featureops_terminal::table_args::in_file;
 use featureops_text::format::{digits, number_text};
 use serde_json::json;
 
-use super::frame::{Column, Frame, parse_time};
+use super::frame::{Column, Frame, MIN_UNIX_TIME, parse_time};
 use super::{FileArgs, note_count};
 use crate::analyze::print_value;
 
@@ -99,11 +99,73 @@ fn select<'a>(
         .chain(&target.values);
 
     note_count(
-        "missing values that were interpolated",
+        "missing values, which do not count as measured",
         values.filter(|value| value.is_nan()).count(),
     );
 
     Ok((target, controls))
+}
+
+/// Larger numbers that are no Unix times may be codes, such as 202612 for a month, whose steps are uneven.
+const MAX_PERIOD_NUMBER: f64 = 10_000.0;
+
+/// Each row's place among evenly spaced times, so that a missing row does not shift the season.
+/// Rows at irregular times are taken as consecutive.
+fn places(frame: &Frame) -> Vec<usize> {
+    let times = &frame.times;
+    let gaps: Vec<f64> = (times.iter().zip(times.iter().skip(1)))
+        .map(|(earlier, later)| later.value - earlier.value)
+        .collect();
+    let mut sorted = gaps.clone();
+    sorted.sort_by(f64::total_cmp);
+    let step = sorted.get(sorted.len() / 2).copied().unwrap_or(1.0);
+
+    let mut places = vec![0];
+    let mut last = 0_usize;
+    for gap in gaps {
+        last = last.saturating_add(((gap / step).round() as usize).max(1));
+        places.push(last);
+    }
+
+    let has_codes =
+        times.iter().any(|time| (MAX_PERIOD_NUMBER..MIN_UNIX_TIME).contains(&time.value));
+    if has_codes || last >= 2 * times.len() {
+        (0..times.len()).collect()
+    } else {
+        places
+    }
+}
+
+/// Estimates on evenly spaced times. `at` and the counterfactual go by the file's rows.
+fn estimate_rows(
+    frame: &Frame,
+    (target, controls): (&[f64], &[Vec<f64>]),
+    at: usize,
+    method: Method,
+    confidence: f64,
+) -> Result<Impact, featureops_detection::Error> {
+    let places = places(frame);
+    let length = places.last().map_or(0, |last| last + 1);
+    note_count("times without a row", length - places.len());
+
+    let spread = |values: &[f64]| {
+        let mut series = vec![f64::NAN; length];
+        for (place, value) in places.iter().zip(values) {
+            if let Some(point) = series.get_mut(*place) {
+                *point = *value;
+            }
+        }
+        series
+    };
+    let controls: Vec<Vec<f64>> = controls.iter().map(|control| spread(control)).collect();
+    let at = places.get(at).copied().unwrap_or(length);
+
+    let mut impact = estimate(&spread(target), &controls, at, method, confidence, 0)?;
+    impact.counterfactual = places
+        .iter()
+        .filter_map(|place| impact.counterfactual.get(*place).copied())
+        .collect();
+    Ok(impact)
 }
 
 pub fn run(output: Option<Output>, args: &CausalArgs) -> Result<(), Failure> {
@@ -126,8 +188,9 @@ pub fn run(output: Option<Output>, args: &CausalArgs) -> Result<(), Failure> {
 
     let at = frame.times.partition_point(|time| time.value < args.at);
     let points = frame.times.len();
+    let series = (target.values.as_slice(), controls.as_slice());
     let impact =
-        estimate(&target.values, &controls, at, method, args.confidence, 0).map_err(|error| {
+        estimate_rows(&frame, series, at, method, args.confidence).map_err(|error| {
             invalid(error.0).note(format!(
                 "the file covers {} to {}",
                 frame.label(0),
