@@ -133,11 +133,12 @@ pub(super) fn at_end(inputs: &DecisionInputs) -> CampaignResults {
     of_round(&ended)
 }
 
-/// The users and the holdout lift of each round in which a variant was the champion.
-fn holdout_lifts(campaign: &Campaign, champion: &str) -> Vec<(f64, CampaignLift)> {
-    let results = campaign
-        .rounds
-        .iter()
+/// The users and the holdout lift of each of these rounds in which a variant was the champion.
+fn holdout_lifts<'a>(
+    rounds: impl Iterator<Item = &'a CampaignRound>,
+    champion: &str,
+) -> Vec<(f64, CampaignLift)> {
+    let results = rounds
         .filter(|round| round.control == champion)
         .filter_map(|round| round.results.as_ref());
     results
@@ -165,7 +166,7 @@ fn pooled(lifts: &[(f64, CampaignLift)]) -> Option<CampaignLift> {
 
 /// Whether the champion's lift in its later rounds is two standard errors below that in its earlier ones.
 pub(super) fn lift_has_faded(campaign: &Campaign) -> bool {
-    let lifts = holdout_lifts(campaign, &campaign.champion);
+    let lifts = holdout_lifts(campaign.rounds.iter(), &campaign.champion);
     let (earlier, later) = lifts.split_at(lifts.len() / 2);
     pooled(earlier)
         .zip(pooled(later))
@@ -198,11 +199,12 @@ pub fn scorecard(campaign: &Campaign, lower_is_better: bool) -> CampaignScorecar
             .count() as u32
     };
 
+    // An early reading shows who converts sooner, and not who converts more.
     let is_measured = |round: &&CampaignRound| {
         round
             .results
             .as_ref()
-            .is_some_and(|results| results.holdout.is_some())
+            .is_some_and(|results| results.holdout.is_some() && !results.early)
             && campaign
                 .blocked
                 .iter()
@@ -227,7 +229,7 @@ pub fn scorecard(campaign: &Campaign, lower_is_better: bool) -> CampaignScorecar
         shipped: count(Outcome::Shipped),
         reverted: count(Outcome::Reverted),
         harmful: count(Outcome::Harm),
-        holdout_lift: pooled(&holdout_lifts(campaign, measured)),
+        holdout_lift: pooled(&holdout_lifts(campaign.rounds.iter().filter(is_measured), measured)),
         measured_variant: measured.to_owned(),
         predicted_lift: predicted_lift(
             campaign,

@@ -355,3 +355,31 @@ fn a_runoff_that_the_flag_cannot_take_leaves_room_for_a_full_round() {
     plan.retain(|_| false);
     assert_eq!(plan.vacancies(), 3);
 }
+
+#[test]
+fn an_early_round_does_not_count_for_the_gain_over_the_holdout() {
+    let round = |champion_converted: u64, early: bool| CampaignRound {
+        control: "champion".to_owned(),
+        results: Some(CampaignResults {
+            early,
+            ..results::of_round(&inputs([
+                (15_000, champion_converted),
+                (4_000, 400),
+                (1_000, 80),
+            ]))
+        }),
+        ..Default::default()
+    };
+    let gain = |rounds: Vec<CampaignRound>| {
+        let campaign = Campaign {
+            rounds,
+            ..Default::default()
+        };
+        results::scorecard(&campaign, false).holdout_lift
+    };
+
+    let complete = gain(vec![round(1_500, false)]);
+    assert!(complete.unwrap().estimate > 0.0);
+    assert_eq!(gain(vec![round(1_500, false), round(300, true)]), complete);
+    assert_eq!(gain(vec![round(300, true)]), None);
+}
