@@ -95,9 +95,7 @@ pub fn wait(users: f64, daily: &[f64], alpha: f64) -> Option<Wait> {
         return at_steady_pace(daily);
     }
 
-    // Only the newer days show whether arrivals have levelled off.
-    let newer_days = daily.len().div_ceil(2).max(MIN_DAYS);
-    let (_, newer) = daily.split_at(daily.len() - newer_days);
+    let newer = newer_days(daily);
     let Some(decline) = Decline::fit(newer) else {
         return at_steady_pace(newer);
     };
@@ -135,6 +133,31 @@ pub fn wait_from_start(users: f64, daily: &[f64], alpha: f64) -> Option<Wait> {
     })
 }
 
+/// The users whom a test enrolls in its first `days`. `None` unless arrivals fall.
+#[doc(hidden)]
+#[must_use]
+pub fn users_within(days: usize, daily: &[f64]) -> Option<f64> {
+    Decline::fit(daily)?;
+    let arrived: f64 = daily.iter().take(days).sum();
+    let days_left = days.saturating_sub(daily.len()) as f64;
+
+    let newer = newer_days(daily);
+    let to_come = match Decline::fit(newer) {
+        Some(decline) => {
+            decline.users_to_come() * (1.0 - libm::pow(decline.daily_factor, days_left))
+        }
+        None => days_left * newer.iter().sum::<f64>() / newer.len() as f64,
+    };
+
+    Some(arrived + to_come)
+}
+
+/// Only the newer days show whether arrivals have levelled off.
+fn newer_days(daily: &[f64]) -> &[f64] {
+    let count = daily.len().div_ceil(2).max(MIN_DAYS);
+    daily.split_at(daily.len().saturating_sub(count)).1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,6 +181,16 @@ mod tests {
                 .days
                 .is_infinite()
         );
+    }
+
+    #[test]
+    fn a_month_of_a_shrinking_audience_has_the_users_that_its_days_add_up_to() {
+        let first_month: f64 = shrinking(0..30).iter().sum();
+        for days in [8, 40] {
+            let users = users_within(30, &shrinking(0..days)).unwrap();
+            assert!((users - first_month).abs() < 1e-6, "{users}");
+        }
+        assert_eq!(users_within(30, &[500.0; 8]), None);
     }
 
     #[test]

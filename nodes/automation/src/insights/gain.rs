@@ -1,14 +1,15 @@
 //! What a winner is worth: the lift to plan for, and that lift per month at the experiment's traffic.
 
+use featureops_decision::analysis::arrivals::users_within;
 use featureops_decision::analysis::winners_curse::planning_lift;
 use featureops_proto::internal::units::{DAY_MINUTES, WEEK_MINUTES};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Form;
-use featureops_proto::v1::{ExpectedGain, ExperimentResult, LoadedExperiment};
+use featureops_proto::v1::{ExpectedGain, ExperimentResult, LoadedExperiment, Stratum};
 use featureops_state::{ExperimentView, State};
 
-const MONTH_MINUTES: f64 = 30.0 * (DAY_MINUTES as f64);
+const MONTH_DAYS: usize = 30;
 
 /// What turns a difference per user into an amount per month.
 pub(super) struct Scale {
@@ -20,25 +21,51 @@ fn minute(time_ms: i64) -> f64 {
     time_ms as f64 / 60_000.0
 }
 
-/// The new users in the last week of enrollment, and the minutes that this week covers.
-fn last_week(view: &ExperimentView) -> Option<(f64, f64)> {
+/// The users who enrolled between two minutes. Those of a cohort are spread evenly over it.
+fn users_between(cohorts: &[Stratum], start: f64, end: f64) -> f64 {
+    let users = |cohort: &Stratum| {
+        let part_before = |minute: f64| {
+            let elapsed = minute - f64::from(cohort.start_minute);
+            (elapsed / f64::from(cohort.minutes.max(1))).clamp(0.0, 1.0)
+        };
+        let size: u64 = cohort.arms.iter().map(|arm| arm.units).sum();
+        size as f64 * (part_before(end) - part_before(start))
+    };
+
+    cohorts.iter().map(users).sum()
+}
+
+/// The new users in a month at the pace of the last week of enrollment.
+///
+/// Regular users all enroll in the first days. So if arrivals fall, it is at most what a test of a month would enroll.
+fn monthly_enrollment(cohorts: &[Stratum], end: f64) -> Option<f64> {
+    let first = f64::from(cohorts.first()?.start_minute);
+    let start = first.max(end - (WEEK_MINUTES as f64));
+    let at_recent_pace = monthly(users_between(cohorts, start, f64::INFINITY), end - start)?;
+
+    let day = f64::from(DAY_MINUTES);
+    let daily: Vec<f64> = (0..((end - first) / day) as usize)
+        .map(|days| first + days as f64 * day)
+        .map(|start| users_between(cohorts, start, start + day))
+        .collect();
+
+    Some(users_within(MONTH_DAYS, &daily).map_or(at_recent_pace, |users| users.min(at_recent_pace)))
+}
+
+/// `None` for less than a day, because a few hours say too little about a month.
+fn monthly(users: f64, minutes: f64) -> Option<f64> {
+    let day = f64::from(DAY_MINUTES);
+    (users >= 1.0 && minutes >= day).then(|| users * (MONTH_DAYS as f64 * day) / minutes)
+}
+
+fn enrolled(view: &ExperimentView) -> Option<f64> {
     let closed = view
         .experiment
         .enrollment_close_time
         .or(view.experiment.end_time);
     let end = minute(closed.as_ref().map_or(view.inputs.log_time_ms, unix_ms));
-    let start = f64::from(view.strata.first()?.start_minute).max(end - (WEEK_MINUTES as f64));
 
-    let mut users = 0.0;
-    for cohort in &view.strata {
-        let earlier_part =
-            (start - f64::from(cohort.start_minute)) / f64::from(cohort.minutes.max(1));
-        let size: u64 = cohort.arms.iter().map(|arm| arm.units).sum();
-        users += size as f64 * (1.0 - earlier_part.clamp(0.0, 1.0));
-    }
-
-    let users = users * super::external::counted_share(view);
-    Some((users / view.kept, end - start))
+    Some(monthly_enrollment(&view.strata, end)? * super::external::counted_share(view) / view.kept)
 }
 
 /// All users of a loaded experiment, and the minutes from the first to the last.
@@ -55,17 +82,14 @@ fn loaded(state: &State, environment: &str, view: &ExperimentView) -> Option<(f6
 
 impl Scale {
     pub fn of(state: &State, environment: &str, view: &ExperimentView) -> Self {
-        let traffic = match view.experiment.external {
-            Some(_) => loaded(state, environment, view),
-            None => last_week(view),
+        let monthly_users = match view.experiment.external {
+            Some(_) => loaded(state, environment, view).and_then(|(users, minutes)| monthly(users, minutes)),
+            None => enrolled(view),
         };
         let metric = state.metric(environment, &view.experiment.primary_metric);
 
         Self {
-            // A few hours say too little about a month.
-            monthly_users: traffic
-                .filter(|(users, minutes)| *users >= 1.0 && *minutes >= (DAY_MINUTES as f64))
-                .map(|(users, minutes)| users * MONTH_MINUTES / minutes),
+            monthly_users,
             unit: metric.map(|metric| metric.unit).unwrap_or_default(),
         }
     }
@@ -97,5 +121,35 @@ impl Scale {
             monthly_upper: per_month(cell.difference_upper),
             unit: self.unit.clone(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::ArmMoments;
+
+    use super::*;
+
+    fn month_after(daily: &[u64]) -> f64 {
+        let cohort = |(day, units): (u32, &u64)| Stratum {
+            start_minute: day * DAY_MINUTES,
+            minutes: DAY_MINUTES,
+            arms: vec![ArmMoments {
+                units: *units,
+                ..ArmMoments::default()
+            }],
+            ..Stratum::default()
+        };
+        let cohorts: Vec<Stratum> = (0..).zip(daily).map(cohort).collect();
+
+        monthly_enrollment(&cohorts, daily.len() as f64 * f64::from(DAY_MINUTES)).unwrap()
+    }
+
+    #[test]
+    fn an_audience_that_runs_out_is_counted_once() {
+        assert_eq!(month_after(&[200; 10]), 6_000.0);
+
+        let users = month_after(&[2_048, 1_024, 512, 256, 128, 64, 32, 16]);
+        assert!((users - 4_096.0).abs() < 0.01, "{users}");
     }
 }
