@@ -387,6 +387,26 @@ impl Users {
         }
     }
 
+    /// Counts missing outcomes as 0, as `analyze` does, if most are missing and none is 0. That is how a join of users
+    /// with their orders looks. Returns how many it filled.
+    fn fill_joined_outcomes(&mut self) -> usize {
+        let no_variant = self.arms.levels.get("");
+        let (missing, present): (Vec<&mut f64>, Vec<&mut f64>) = self.outcomes.iter_mut()
+            .zip(&self.arms.codes)
+            .filter(|(_, code)| Some(*code) != no_variant)
+            .map(|(outcome, _)| outcome)
+            .partition(|outcome| outcome.is_nan());
+
+        let has_zero = present.iter().any(|outcome| **outcome == 0.0);
+        if has_zero || present.is_empty() || missing.len() <= present.len() {
+            return 0;
+        }
+
+        let filled = missing.len();
+        missing.into_iter().for_each(|outcome| *outcome = 0.0);
+        filled
+    }
+
     /// Each user's variant and outcome, and whether outcomes are missing more often in one of the two variants.
     fn compare(&self, variants: [&str; 2]) -> (Data, bool) {
         let [control, variant] = variants.map(|name| self.arms.levels.get(name));
@@ -422,6 +442,7 @@ pub fn read(args: &UpliftArgs) -> Result<Input, String> {
     let mut users = Users::read(args, &mut table, &layout)?;
     let columns = std::mem::take(&mut users.columns);
     let ids = std::mem::take(&mut users.ids);
+    let filled = users.fill_joined_outcomes();
     print_notes(&table);
 
     let names: Vec<&str> = users
@@ -470,6 +491,13 @@ pub fn read(args: &UpliftArgs) -> Result<Input, String> {
     };
 
     let mut notes = screen_features(&mut data, &options, are_chosen);
+    if filled > 0 {
+        notes.push(format!(
+            "{} is missing for {} and never 0, so missing counts as 0. To leave those users out, remove their rows.",
+            args.outcome,
+            plural(filled as u64, "user")
+        ));
+    }
     if is_unevenly_missing {
         notes.push(format!(
             "{} is missing more often in one variant, so the remaining users are not comparable. If missing means 0, write 0.",

@@ -262,3 +262,23 @@ fn more_orders_make_no_segment_of_the_order_value() {
         assert!(items(&search["findings"]).is_empty(), "{search}");
     });
 }
+
+#[test]
+fn users_without_an_order_count_in_both_commands() {
+    Story::play(1, |story| {
+        // The variant doubles the buyers, whose orders are a little smaller.
+        let row = |user: usize| {
+            let pays = user / 2 % 10 <= user % 2;
+            let total = if pays { ["50", "45"][user % 2] } else { "" };
+            format!("{},{},{total}", VARIANTS[user % 2], user / 20 % 3)
+        };
+        let file = csv(story, "variant,tier,paid", (0..1_200).map(row));
+        let analysis = story.operator().json(&format!(
+            "analyze {file} --arm variant --control control --metric paid:revenue"
+        ));
+        let report = uplift(story, &file, "");
+
+        assert_same_effect(&analysis, &report);
+        assert_says(&report["notes"].to_string(), "missing counts as 0");
+    });
+}
