@@ -148,6 +148,10 @@ class DetectionFiles(unittest.TestCase):
         self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"region": "NA"}])
         self.assertIn("did you mean 'region'", self.call(command + "s", 2))
 
+        outage = [(platform, region, "" if platform == "ios" else 1000, 1000) for platform, region, *_ in rows]
+        self.write("a.csv", "platform,region,orders,forecast", outage)
+        self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"platform": "ios"}])
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -70,8 +70,14 @@ fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
     let expected = table.column(&args.expected)?;
     let mut totals = BTreeMap::<Vec<String>, (f64, f64)>::new();
     let mut incomplete = 0;
+    let mut vanished = 0;
+    let mut has_actual = false;
     read_rows(&mut table, |row| {
-        if let Some((actual, expected)) = row.number(actual)?.zip(row.number(expected)?) {
+        let actual = row.number(actual)?;
+        if let Some(expected) = row.number(expected)? {
+            // A join leaves the cell empty where nothing happened, as in an outage.
+            vanished += usize::from(actual.is_none());
+            has_actual |= actual.is_some();
             let total = totals
                 .entry(
                     dimensions
@@ -81,7 +87,7 @@ fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
                 )
                 .or_default();
 
-            *total = (total.0 + actual, total.1 + expected);
+            *total = (total.0 + actual.unwrap_or(0.0), total.1 + expected);
         } else {
             incomplete += 1;
         }
@@ -92,9 +98,10 @@ fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
     let leaves = totals.len();
     totals.retain(|values, _| !values.iter().any(|value| is_total(value)));
     note_count("rows skipped as totals", leaves - totals.len());
-    if totals.is_empty() {
+    if totals.is_empty() || !has_actual {
         return Err("has no row with both an actual and an expected value".to_owned());
     }
+    note_count("rows without an actual value, which count as 0", vanished);
     note_count("rows skipped for a missing value", incomplete);
     Ok(totals
         .into_iter()
