@@ -195,7 +195,9 @@ pub fn search_pair(
     found.findings = found
         .findings
         .into_iter()
-        .filter_map(|finding| with_plain_effects(finding, (&units, denominators), candidates, search.alpha))
+        .filter_map(|finding| {
+            with_plain_effects(finding, (&units, denominators), candidates, search.alpha)
+        })
         .collect();
 
     Ok((found, changed))
@@ -243,7 +245,8 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
     for (at, (arm, _)) in report.arms.iter().enumerate().skip(1) {
         let (units, denominators) = named.pair_with_denominators(at);
         answer.is_rate = metric.kind == crate::metrics::Kind::Proportion;
-        answer.control_mean = control_mean(&units).filter(|_| metric.kind.adjusts() && denominators.is_none());
+        answer.control_mean =
+            control_mean(&units).filter(|_| metric.kind.adjusts() && denominators.is_none());
         let treated = units.treated.iter().filter(|treated| **treated).count();
         let treated_share = treated as f64 / units.treated.len().max(1) as f64;
         let search = Search {

@@ -229,7 +229,10 @@ pub fn scorecard(campaign: &Campaign, lower_is_better: bool) -> CampaignScorecar
         shipped: count(Outcome::Shipped),
         reverted: count(Outcome::Reverted),
         harmful: count(Outcome::Harm),
-        holdout_lift: pooled(&holdout_lifts(campaign.rounds.iter().filter(is_measured), measured)),
+        holdout_lift: pooled(&holdout_lifts(
+            campaign.rounds.iter().filter(is_measured),
+            measured,
+        )),
         measured_variant: measured.to_owned(),
         predicted_lift: predicted_lift(
             campaign,

@@ -83,7 +83,8 @@ fn loaded(state: &State, environment: &str, view: &ExperimentView) -> Option<(f6
 impl Scale {
     pub fn of(state: &State, environment: &str, view: &ExperimentView) -> Self {
         let monthly_users = match view.experiment.external {
-            Some(_) => loaded(state, environment, view).and_then(|(users, minutes)| monthly(users, minutes)),
+            Some(_) => loaded(state, environment, view)
+                .and_then(|(users, minutes)| monthly(users, minutes)),
             None => enrolled(view),
         };
         let metric = state.metric(environment, &view.experiment.primary_metric);

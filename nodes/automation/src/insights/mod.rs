@@ -292,7 +292,10 @@ impl Material {
         }
     }
 
-    fn add_segments(&self, searched: SegmentSearch, answer: &mut ExperimentAnalysis) {
+    fn add_segments(&self, mut searched: SegmentSearch, answer: &mut ExperimentAnalysis) {
+        if let Some(result) = &answer.result {
+            segments::withhold_if_blocked(&mut searched, result);
+        }
         if let Some(result) = answer
             .result
             .as_mut()

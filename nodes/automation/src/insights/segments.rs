@@ -9,6 +9,7 @@ use featureops_decision::analysis::balance::equal_shares;
 use featureops_decision::analysis::segments::{Dimension, Finding, Search, Units};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
@@ -65,6 +66,15 @@ pub fn search(
 /// An early result names no segment, because a variant that only makes some users act sooner would stand out.
 pub(super) fn is_too_early(result: &ExperimentResult) -> bool {
     result.metrics.first().is_some_and(|primary| primary.early)
+}
+
+/// Data that cannot be trusted have no findings, as in a file's search.
+pub(super) fn withhold_if_blocked(search: &mut SegmentSearch, result: &ExperimentResult) {
+    if result.reading() == Reading::Blocked && !search.findings.is_empty() {
+        search.findings.clear();
+        search.unavailable =
+            "the result is blocked, so its segments cannot be trusted either".to_owned();
+    }
 }
 
 /// The clearest findings, as a result names them.

@@ -127,8 +127,9 @@ fn places(frame: &Frame) -> Vec<usize> {
         places.push(last);
     }
 
-    let has_codes =
-        times.iter().any(|time| (MAX_PERIOD_NUMBER..MIN_UNIX_TIME).contains(&time.value));
+    let has_codes = times
+        .iter()
+        .any(|time| (MAX_PERIOD_NUMBER..MIN_UNIX_TIME).contains(&time.value));
     if has_codes || last >= 2 * times.len() {
         (0..times.len()).collect()
     } else {
@@ -189,14 +190,13 @@ pub fn run(output: Option<Output>, args: &CausalArgs) -> Result<(), Failure> {
     let at = frame.times.partition_point(|time| time.value < args.at);
     let points = frame.times.len();
     let series = (target.values.as_slice(), controls.as_slice());
-    let impact =
-        estimate_rows(&frame, series, at, method, args.confidence).map_err(|error| {
-            invalid(error.0).note(format!(
-                "the file covers {} to {}",
-                frame.label(0),
-                frame.label(points.saturating_sub(1))
-            ))
-        })?;
+    let impact = estimate_rows(&frame, series, at, method, args.confidence).map_err(|error| {
+        invalid(error.0).note(format!(
+            "the file covers {} to {}",
+            frame.label(0),
+            frame.label(points.saturating_sub(1))
+        ))
+    })?;
 
     args.files.plot("causal.svg", || {
         let gaps: Vec<f64> = target

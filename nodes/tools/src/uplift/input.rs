@@ -391,7 +391,9 @@ impl Users {
     /// with their orders looks. Returns how many it filled.
     fn fill_joined_outcomes(&mut self) -> usize {
         let no_variant = self.arms.levels.get("");
-        let (missing, present): (Vec<&mut f64>, Vec<&mut f64>) = self.outcomes.iter_mut()
+        let (missing, present): (Vec<&mut f64>, Vec<&mut f64>) = self
+            .outcomes
+            .iter_mut()
             .zip(&self.arms.codes)
             .filter(|(_, code)| Some(*code) != no_variant)
             .map(|(outcome, _)| outcome)

@@ -111,3 +111,20 @@ fn a_model_of_another_metric_gives_no_rule_for_a_variant_that_loses() {
         assert_says(&report["summary"].to_string(), "cannot advise");
     });
 }
+
+#[test]
+fn a_blocked_result_has_no_segments() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set click --event click --direction higher");
+        load_events(story, "click", |user| {
+            let gains = is_treated(user) && is_in_us(user);
+            (tenth(user) < if gains { 6 } else { 2 }).then_some(1)
+        });
+        load_exposures(story, "--metric click --share on=40");
+
+        let search = &operator.json("experiment analyze test --segments")["segments"];
+        assert!(items(&search["findings"]).is_empty(), "{search}");
+        assert_says(&search["unavailable"].to_string(), "blocked");
+    });
+}
