@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{OversightRecord, Refusal, SetFlagAutonomy, SetOversight};
 use featureops_proto::v1::experiment::State as Phase;
@@ -189,11 +190,23 @@ impl State {
         effects.push(flag_changed(&key));
         let number = self.flags.get(&key).map_or(0, |record| record.experiment);
 
-        // An explicit level also applies after the running experiment ends.
-        if given.growth != 0
-            && let Some(record) = self.experiment_mut(number)
-        {
-            record.growth_before = 0;
+        // Clients that change only the protection level send back the growth level that they read.
+        let is_by_effect = self.feature_level() >= levels::APPROVAL_BY_EFFECT;
+        let is_sent_back = after.growth == before.growth && after.protection != before.protection;
+        let names_growth = given.growth != 0 && !(is_by_effect && is_sent_back);
+
+        // A level below the experiment's can still be above the flag's own, and nobody has approved that.
+        let may_raise_alone = ctx.is_human() && !self.requires_approval(&key.0);
+        let outlasts_experiment = !is_by_effect
+            || after.growth > before.growth
+            || (after.growth < before.growth && may_raise_alone);
+
+        if names_growth && let Some(record) = self.experiment_mut(number) {
+            record.growth_before = if outlasts_experiment {
+                0
+            } else {
+                record.growth_before.min(after.growth)
+            };
         }
 
         self.mark_dirty(number);

@@ -5,6 +5,7 @@
 mod checks;
 mod crowd;
 mod examples;
+mod limits;
 mod shop;
 mod steps;
 

@@ -1,0 +1,45 @@
+//! A level ends with what it was given for, and a revert reaches only what is still in force.
+
+use featureops_server::config::NodeConfig;
+use featureops_simulation::story::{Person, Story};
+
+const AUTOPILOT: &str = "experiment run f --name e --metric buy --autopilot";
+
+/// Plays on a node with the flag `f`.
+fn play(steps: impl FnOnce(&Story, &Person<'_>) + Send) {
+    Story::play_on(NodeConfig::default(), 1, |story| {
+        let operator = story.operator();
+        operator.run("metric set buy --kind proportion");
+        operator.run("metric set err --kind proportion --direction lower");
+        operator.run("flag set f --type string --variant a=A --variant b=B --default a --safe a");
+        steps(story, &operator);
+    });
+}
+
+#[track_caller]
+fn assert_growth(operator: &Person<'_>, level: &str) {
+    let flag = operator.json("autonomy get f");
+    assert_eq!(flag["autonomy"]["growth"], level);
+}
+
+#[test]
+fn no_change_of_levels_makes_an_experiments_autonomy_last_by_accident() {
+    for lines in [
+        &["autonomy set f --protection recommend"][..],
+        &["autonomy set f --growth autopilot"],
+        &["--principal agent:bot autonomy set f --growth bounded"],
+        &[
+            "change policy --require-approval",
+            "autonomy set f --growth bounded",
+        ],
+    ] {
+        play(|_, operator| {
+            operator.run(AUTOPILOT);
+            for line in lines {
+                operator.run(line);
+            }
+            operator.run("experiment stop e");
+            assert_growth(operator, "A2_RECOMMEND");
+        });
+    }
+}
