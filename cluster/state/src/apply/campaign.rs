@@ -523,8 +523,8 @@ impl State {
     ) {
         campaign.set_state(Status::Paused);
         campaign.status = reason.chars().take(MAX_REASON_CHARACTERS).collect();
-        let lower = |level: AutonomyLevel| level.min(AutonomyLevel::A2Recommend);
-        self.update_growth(ctx, &key(environment, &campaign.flag), lower, effects);
+        let most = AutonomyLevel::A2Recommend;
+        self.lower_growth(ctx, environment, campaign, most, effects);
     }
 
     pub(super) fn stop_campaign(
@@ -539,12 +539,33 @@ impl State {
         campaign.status = reason;
         campaign.proposal = None;
         let previous = campaign.previous_autonomy();
-        self.update_growth(
-            ctx,
-            &key(environment, &campaign.flag),
-            |level| level.min(previous),
-            effects,
-        );
+        self.lower_growth(ctx, environment, campaign, previous, effects);
+    }
+
+    /// Takes back the campaign's level. Another experiment with a level of its own keeps it, and gives back the lower one.
+    fn lower_growth(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        campaign: &Campaign,
+        most: AutonomyLevel,
+        effects: &mut Vec<Effect>,
+    ) {
+        let flag = key(environment, &campaign.flag);
+        let other = self
+            .flags
+            .get(&flag)
+            .filter(|record| self.is_lent(record, campaign))
+            .map(|record| record.experiment);
+
+        if let Some(number) = other
+            && let Some(experiment) = self.experiment_mut(number)
+            && experiment.growth_before != 0
+        {
+            experiment.growth_before = experiment.growth_before.min(most as i32);
+            return;
+        }
+        self.update_growth(ctx, &flag, |level| level.min(most), effects);
     }
 
     /// Changes a flag's growth autonomy and returns the earlier level.

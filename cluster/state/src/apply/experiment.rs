@@ -1,6 +1,7 @@
 //! Experiments: start, pause, stop.
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::serve_rest;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{
@@ -94,6 +95,15 @@ impl State {
                 return wrong_state("name", record.state().as_str_name(), message);
             }
         }
+
+        // A campaign raised the flag's level for its own rounds, and not for other experiments.
+        let takes_flags_level = level == AutonomyLevel::Unspecified
+            && record.state() == Phase::Draft
+            && self.feature_level() >= levels::APPROVAL_BY_EFFECT;
+        let level = self
+            .growth_before_campaign(&flag)
+            .filter(|earlier| takes_flags_level && *earlier < present)
+            .unwrap_or(level);
 
         let mut detail = String::new();
         if level != AutonomyLevel::Unspecified
@@ -463,7 +473,7 @@ impl State {
                     && definition.rules.len() >= crate::flags::MAX_RULES
             });
             if needs_missing_room
-                && self.feature_level() >= featureops_proto::internal::levels::EVALUABLE_FLAGS
+                && self.feature_level() >= levels::EVALUABLE_FLAGS
             {
                 let message =
                     "needs a rule on the flag, which has as many rules as it may; remove one first";
@@ -486,7 +496,7 @@ impl State {
         let earlier_rules = shipped.rules.len();
         let highest_used = self.highest_rule_number(&flag.0, &flag.1);
         let ramp_needs_no_default = self.feature_level()
-            >= featureops_proto::internal::levels::EVALUABLE_FLAGS
+            >= levels::EVALUABLE_FLAGS
             && shipped.default_variant() != variant
             && !featureops_proto::internal::targeting::pin_ramps(&mut shipped);
         if ramp_needs_no_default {

@@ -149,6 +149,22 @@ impl State {
             .as_ref()
     }
 
+    /// Whether the flag is held by an experiment that is not one of the campaign's rounds. Its level is then that experiment's.
+    pub(crate) fn is_lent(&self, record: &FlagRecord, campaign: &Campaign) -> bool {
+        let round = campaign.rounds.last().map(|round| &round.experiment);
+        let holder = self.experiments.get(&record.experiment);
+        self.feature_level() >= levels::APPROVAL_BY_EFFECT
+            && holder.is_some_and(|holder| Some(&holder.experiment) != round)
+    }
+
+    /// The growth level that a flag had before its campaign raised it. `None` without a campaign.
+    pub(crate) fn growth_before_campaign(&self, flag: &Key) -> Option<AutonomyLevel> {
+        self.stored_in::<Campaign>(&flag.0, "")
+            .map(|stored| stored.value)
+            .find(|campaign| campaign.flag == flag.1 && campaign.state() != Status::Stopped)
+            .map(|campaign| campaign.previous_autonomy())
+    }
+
     /// The variant of the open round whose promotion a person rejected.
     pub(crate) fn rejected_winner(&self, environment: &str, campaign: &Campaign) -> Option<String> {
         let round = open_round(campaign)?;
@@ -241,6 +257,7 @@ impl State {
         } else if flag.default_variant() != campaign.champion {
             Some("the flag's default variant was changed".to_owned())
         } else if record.autonomy.unwrap_or_else(default_levels).growth() < AutonomyLevel::A4Bounded
+            && !self.is_lent(record, campaign)
         {
             Some("the flag's autonomy was lowered, or a decision was reverted".to_owned())
         } else {
@@ -282,7 +299,9 @@ impl State {
             ))
         } else if self.guard_hold_ms(&id) != 0 {
             Some("a guardrail holds the flag".to_owned())
-        } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded {
+        } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
+            && !self.is_lent(flag, campaign)
+        {
             Some("the environment limits autonomy to less than A4".to_owned())
         } else if self
             .oversight(environment)
@@ -317,8 +336,12 @@ impl State {
         let is_generated_text = |variant: &CampaignVariant| {
             variant.generated && variant.value.as_ref().is_some_and(contains_text)
         };
-        let level =
-            self.effective_level(&key(environment, &campaign.flag), ActionClass::Reallocate);
+        // Another experiment's level does not bind a round, which starts only after it.
+        let id = key(environment, &campaign.flag);
+        let level = match self.flags.get(&id) {
+            Some(record) if self.is_lent(record, campaign) => campaign.autonomy(),
+            _ => self.effective_level(&id, ActionClass::Reallocate),
+        };
         level.min(campaign.autonomy()) < AutonomyLevel::A5Autopilot
             || (!campaign.no_approval && proposal.variants.iter().any(is_generated_text))
     }

@@ -1,7 +1,7 @@
 //! A level ends with what it was given for, and a revert reaches only what is still in force.
 
 use featureops_server::config::NodeConfig;
-use featureops_simulation::story::{Person, Story};
+use featureops_simulation::story::{Person, SECOND, Story};
 
 const AUTOPILOT: &str = "experiment run f --name e --metric buy --autopilot";
 
@@ -42,4 +42,25 @@ fn no_change_of_levels_makes_an_experiments_autonomy_last_by_accident() {
             assert_growth(operator, "A2_RECOMMEND");
         });
     }
+}
+
+#[test]
+fn a_campaign_and_another_experiment_each_keep_their_own_level() {
+    play(|story, operator| {
+        // At this level, its first round waits for approval.
+        operator.run("campaign create f --metric buy --guardrail err --idea b --autonomy A4");
+        operator.run("experiment run f --name plain --metric buy");
+        story.wait(6 * SECOND);
+        assert_growth(operator, "A2_RECOMMEND");
+
+        operator.run("experiment stop plain");
+        assert_growth(operator, "A4_BOUNDED");
+        assert_eq!(operator.json("campaign status f")["state"], "ACTIVE");
+
+        operator.run(AUTOPILOT);
+        operator.run("campaign stop f");
+        assert_growth(operator, "A5_AUTOPILOT");
+        operator.run("experiment stop e");
+        assert_growth(operator, "A2_RECOMMEND");
+    });
 }

@@ -106,15 +106,15 @@ pub static ALL: &[Operation] = &[
     operation("default-guardrails", "guardrail defaults --on-harm undo").reach(UnderWay),
     operation("experiment", "experiment run cart --metric buy --guardrail fault --hypothesis {why}")
         .users(EveryoneElse)
-        .fields(&["flags/cart/disabled"])
+        .fields(&["flags/cart/disabled", "flags/cart/autonomy/growth"])
         .undo_if(is_untested, "experiment stop cart-test"),
     operation("experiment-in-germany", r#"experiment run cart --metric buy --for 'country = "DE"'"#)
         .users(GERMANS)
-        .fields(&["flags/cart/rules/*not in-segment", "segments/country-de", "flags/cart/disabled"])
+        .fields(&["flags/cart/rules/*not in-segment", "segments/country-de", "flags/cart/disabled", "flags/cart/autonomy/growth"])
         .undo_if(is_untested, "experiment stop cart-test"),
     operation("experiment-on-a-share", r#"experiment run cart --metric buy --for 'country = "DE"' --share 40%"#)
         .users(GERMANS)
-        .fields(&["flags/cart/rules/*not in-segment", "segments/country-de", "layers/cart-test", "flags/cart/disabled"])
+        .fields(&["flags/cart/rules/*not in-segment", "segments/country-de", "layers/cart-test", "flags/cart/disabled", "flags/cart/autonomy/growth"])
         .undo_if(is_untested, "experiment stop cart-test"),
     operation("draft", "experiment create later --flag cart --arm off --arm on --primary-metric buy").reach(Home),
     operation("edit-draft", "experiment edit {draft} --hypothesis Shorter").home("draft"),
@@ -124,6 +124,7 @@ pub static ALL: &[Operation] = &[
     operation("start-draft", "experiment start {draft}")
         .home("draft")
         .users(EveryoneElse)
+        .fields(&["flags/cart/autonomy/growth"])
         .undo("experiment stop {draft}")
         .say("start next")
         .form("experiments/{draft}", &[], &["start"]),
