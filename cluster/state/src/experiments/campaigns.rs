@@ -299,6 +299,8 @@ impl State {
             ))
         } else if self.guard_hold_ms(&id) != 0 {
             Some("a guardrail holds the flag".to_owned())
+        } else if self.awaits_protection(&id) {
+            Some("a proposal to reduce the flag's traffic needs an answer".to_owned())
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
             && !self.is_lent(flag, campaign)
         {

@@ -607,6 +607,15 @@ fn stored_for<R: Resource>(core: &Core, plan: &GuardPlan) -> Option<R> {
     Some(stored.value)
 }
 
+/// The rollback that an outside alarm has proposed, while it waits for a person.
+pub(super) fn proposed_alarm<'a>(state: &'a State, plan: &GuardPlan) -> Option<&'a Decision> {
+    state
+        .flag_decisions(&plan.environment, &plan.flag)
+        .find(|old| {
+            old.status() == Status::Proposed && old.policy == featureops_proto::ALARM_POLICY
+        })
+}
+
 /// Notes whether a proposal to reduce traffic is open, and what a person has rejected in the last hour.
 fn note_earlier_decisions(state: &State, plan: &GuardPlan, inputs: &mut GuardInputs) {
     // Harm that the flag's autonomy only lets it record stops growth too.
@@ -629,7 +638,7 @@ fn note_earlier_decisions(state: &State, plan: &GuardPlan, inputs: &mut GuardInp
         old.guard
             .as_ref()
             .is_some_and(|guard| guard.action() > GuardAction::Hold)
-    });
+    }) || proposed_alarm(state, plan).is_some();
 
     inputs.rejected = rejected_since(
         state,

@@ -15,7 +15,7 @@ use featureops_state::rollouts::next_stage;
 use featureops_state::standing::{Reason, Subject};
 use featureops_text::format::{key_of, share_text};
 
-use super::inputs::Assessed;
+use super::inputs::{Assessed, proposed_alarm};
 use super::names::Names;
 use super::read::Window;
 use super::{health, incidents, status};
@@ -389,6 +389,19 @@ fn for_proposal(state: &State, plan: &GuardPlan) -> Waiting {
     }
 }
 
+/// The wait for a person's answer to an alarm that may not roll back alone.
+fn for_alarm(state: &State, plan: &GuardPlan) -> Option<Waiting> {
+    let number: u64 = key_of(&proposed_alarm(state, plan)?.name).parse().ok()?;
+    let waiting = Waiting {
+        subject: number,
+        ..Waiting::new(Wait::Person, "An alarm proposes to roll it back".to_owned())
+    };
+    Some(waiting.advising(
+        Advice::ReviewDecision,
+        format!("A person must approve or reject decision {number}"),
+    ))
+}
+
 fn for_guardrails(state: &State, plan: &GuardPlan, assessed: &Assessed) -> Option<Waiting> {
     let Assessed {
         inputs, assessment, ..
@@ -571,6 +584,7 @@ pub fn measure(
         };
 
         for_person(state, rollout, &plan)
+            .or_else(|| for_alarm(state, &plan))
             .or_else(|| for_barrier(state, &plan))
             .or_else(guarded)
             .or_else(|| question(rollout))

@@ -1,7 +1,9 @@
 //! A level ends with what it was given for, and a revert reaches only what is still in force.
 
 use featureops_server::config::NodeConfig;
-use featureops_simulation::story::{Person, SECOND, Story};
+use featureops_simulation::story::{MINUTE, Person, SECOND, Story};
+
+use crate::stories::assert_says;
 
 const AUTOPILOT: &str = "experiment run f --name e --metric buy --autopilot";
 
@@ -62,5 +64,23 @@ fn a_campaign_and_another_experiment_each_keep_their_own_level() {
         assert_growth(operator, "A5_AUTOPILOT");
         operator.run("experiment stop e");
         assert_growth(operator, "A2_RECOMMEND");
+    });
+}
+
+#[test]
+fn a_rollout_waits_for_the_answer_to_an_alarm() {
+    play(|story, operator| {
+        operator.run("flag create r");
+        operator.run("autonomy set r --protection recommend");
+        operator.run("rollout start r --by-time --stages 10:1m,50:1h,100");
+        operator.run("alarm r --source monitor --reason Errors");
+        story.wait(3 * MINUTE);
+        let status = operator.run("rollout status r");
+        assert_says(&status, "for 10% of users");
+        assert_says(&status, "An alarm proposes to roll it back");
+
+        operator.run("decision reject 1");
+        story.wait(3 * MINUTE);
+        assert_says(&operator.run("rollout status r"), "for 50% of users");
     });
 }
