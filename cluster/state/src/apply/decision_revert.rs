@@ -162,6 +162,17 @@ impl State {
                         "the flag was tripped again since, by something else; resume that",
                     );
                 }
+
+                let undone = self
+                    .active_rollout(flag)
+                    .and_then(|(rollout, _)| rollout.undone.as_ref())
+                    .filter(|_| trip.is_none() && self.feature_level() >= levels::SINGLE_REVERTS);
+                if undone.is_some_and(|undone| undone.decision != decision.name) {
+                    return stale(
+                        decision,
+                        "the rollout was undone again since, by another decision; revert that",
+                    );
+                }
                 self.resume(ctx, flag, &decision.name, effects)
             }
             Action::Promote => self.revert_ship(ctx, flag, experiment, decision, effects),

@@ -84,3 +84,20 @@ fn a_rollout_waits_for_the_answer_to_an_alarm() {
         assert_says(&operator.run("rollout status r"), "for 50% of users");
     });
 }
+
+#[test]
+fn the_revert_of_an_old_rollback_leaves_a_newer_one() {
+    play(|_, operator| {
+        operator.run("flag create r");
+        operator.run("rollout start r --by-time --on-harm undo --stages 10:1h,100");
+        operator.run("alarm r --source monitor --reason Errors");
+        operator.run("resume r --reason Fixed");
+        operator.run("alarm r --source monitor --reason Latency");
+
+        let refused = operator.attempt("decision revert 1");
+        assert_says(&refused.stderr, "undone again since");
+        assert_says(&operator.run("rollout status r"), "was undone");
+        operator.run("decision revert 2");
+        assert_says(&operator.run("rollout status r"), "is running");
+    });
+}
