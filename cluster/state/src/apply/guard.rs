@@ -8,6 +8,7 @@ use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
+use featureops_proto::v1::rollout::State as RolloutState;
 use featureops_proto::v1::{
     AutonomyLevel, Decision, Flag, FlagVersionRecord, GuardAction, GuardDecision, GuardProgress,
     GuardTurn, Inverse, Rule,
@@ -15,7 +16,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name};
 use prost::Message as _;
 
-use super::{Context, Outcome, fenced, flag_changed, invalid, refuse, tripped};
+use super::{Context, Outcome, fenced, flag_changed, invalid, refuse, tripped, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::experiments::allocation::{BUCKETS, move_exactly};
@@ -613,6 +614,20 @@ impl State {
         let Some(record) = self.flags.get(flag).cloned() else {
             return Ok(());
         };
+
+        // The advance that completes a rollout changes no rule.
+        let has_completed = record
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.state() == RolloutState::Completed);
+        let is_of_completed_rollout = decision.guard.as_ref().is_some_and(|guard| {
+            guard.advance && (has_completed || guard.rules_before.is_empty())
+        });
+        if is_of_completed_rollout && self.feature_level() >= levels::SINGLE_REVERTS {
+            let message = "a completed rollout cannot run again; lower the flag's share by hand, or turn on its kill switch";
+            return wrong_state("decision", &decision.name, message);
+        }
+
         if !self.is_still_in_force(flag, decision) {
             return stale(
                 decision,

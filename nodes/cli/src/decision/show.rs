@@ -291,6 +291,12 @@ fn way_back(page: &mut Page, decision: &v1::Decision, number: &str) {
                 ),
             );
         }
+        // A rollout's completion changes no rule, and cannot be reverted.
+        S::Applied
+            if decision
+                .guard
+                .iter()
+                .any(|guard| guard.advance && guard.rules_before.is_empty()) => {}
         S::Applied => {
             let restores = match &decision.inverse {
                 Some(inverse) if inverse.resume => "resumes the flag".to_owned(),

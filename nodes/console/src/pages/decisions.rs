@@ -171,7 +171,7 @@ pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
                     (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
                     (cx.post(submit("approve", "Approve", "primary")))
                 },
-                State::Applied if decision.action() != v1::decision::Action::Stop => {
+                State::Applied if can_be_reverted(decision) => {
                     @if decision.resolved_by.is_none() && decision.action() != v1::decision::Action::Trip && decision.guard.is_none() {
                         small { "After a revert, this flag's automation asks for approval before it acts." }
                     }
@@ -399,4 +399,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         }
         _ => unknown_action(),
     }
+}
+
+/// Neither a stopped experiment nor a completed rollout can run again. A completion is the advance that changes no rule.
+fn can_be_reverted(decision: &v1::Decision) -> bool {
+    let mut guard = decision.guard.iter();
+    decision.action() != Action::Stop
+        && !guard.any(|guard| guard.advance && guard.rules_before.is_empty())
 }

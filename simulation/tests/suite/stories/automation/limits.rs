@@ -101,3 +101,19 @@ fn the_revert_of_an_old_rollback_leaves_a_newer_one() {
         assert_says(&operator.run("rollout status r"), "is running");
     });
 }
+
+#[test]
+fn no_step_of_a_completed_rollout_can_be_reverted() {
+    play(|story, operator| {
+        operator.run("flag create r");
+        operator.run("rollout start r --by-time --stages 10:1m,100:1m");
+        story.wait(7 * MINUTE);
+        assert_says(&operator.run("rollout status r"), "is completed");
+        assert!(!operator.run("decision show 2").contains("revert it"));
+
+        for number in [2, 1] {
+            let refused = operator.attempt(&format!("decision revert {number}"));
+            assert_says(&refused.stderr, "a completed rollout cannot run again");
+        }
+    });
+}
