@@ -179,6 +179,44 @@ fn add_ideas(
     Ok(())
 }
 
+/// Gives a person's variants another round, if the last one was cut short before it had judged them.
+fn return_ideas(campaign: &mut Campaign, flag: &Flag) {
+    let Some(round) = campaign
+        .rounds
+        .last()
+        .filter(|round| matches!(round.outcome(), RoundOutcome::Canceled | RoundOutcome::Harm))
+    else {
+        return;
+    };
+
+    // A generated variant is marked as such only in its first round.
+    let is_idea = |name: &String| {
+        let mut tested = campaign.rounds.iter().flat_map(|past| &past.variants);
+        let first = tested.find(|variant| variant.variant == *name);
+        first.is_some_and(|first| !first.generated)
+    };
+    let has_lost = |name: &String| {
+        round.results.as_ref().is_some_and(|results| {
+            let lift = results.lifts.get(name);
+            results.mixed.contains(name) || lift.is_some_and(|lift| lift.upper < 0.0)
+        })
+    };
+    let is_waiting = |variant: &CampaignVariant| {
+        let mut ideas = campaign.ideas.iter();
+        ideas.any(|idea| idea.variant == variant.variant || idea.value == variant.value)
+    };
+
+    let mut ideas: Vec<CampaignVariant> = round
+        .variants
+        .iter()
+        .filter(|variant| is_idea(&variant.variant) && !has_lost(&variant.variant))
+        .filter(|variant| !is_waiting(variant) && check_variant(campaign, flag, variant).is_ok())
+        .cloned()
+        .collect();
+    ideas.append(&mut campaign.ideas);
+    campaign.ideas = ideas;
+}
+
 pub(super) fn require_state(campaign: &Campaign, wanted: Status) -> Result<(), Refusal> {
     if campaign.state() == wanted {
         return Ok(());
@@ -494,6 +532,12 @@ impl State {
         }
         if default != campaign.champion {
             self.replace_champion(environment, campaign, default);
+        }
+
+        if self.feature_level() >= levels::ADDED_IDEAS
+            && let Some(flag) = self.campaign_flag(environment, campaign)
+        {
+            return_ideas(campaign, flag);
         }
 
         // The flag may have changed so that the proposal can never start.

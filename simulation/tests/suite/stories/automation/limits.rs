@@ -117,3 +117,21 @@ fn no_step_of_a_completed_rollout_can_be_reverted() {
         }
     });
 }
+
+#[test]
+fn an_idea_is_tested_again_after_an_outage_has_ended_its_round() {
+    play(|story, operator| {
+        operator.run("campaign create f --metric buy --guardrail err --idea b --no-generation");
+        let campaign = || operator.json("campaign status f");
+        story.wait_until(MINUTE, || campaign()["rounds"][0]["outcome"] == "RUNNING");
+
+        operator.run("trip f --reason Outage");
+        story.wait_until(MINUTE, || campaign()["state"] == "PAUSED");
+        operator.run("resume f --reason Over");
+        operator.run("campaign resume f");
+
+        story.jump(6 * MINUTE);
+        story.wait_until(MINUTE, || campaign()["rounds"][1]["outcome"] == "RUNNING");
+        assert_eq!(campaign()["rounds"][1]["variants"][0]["variant"], "b");
+    });
+}
