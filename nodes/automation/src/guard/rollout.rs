@@ -281,13 +281,22 @@ fn for_course(inputs: &GuardInputs) -> Option<Waiting> {
         .is_some_and(|stage| stage.next_basis_points == 0);
     let number = inputs.open_incident;
 
-    (is_last && number != 0).then(|| {
-        Waiting::new(
-            Wait::Person,
-            format!("It completes once incident {number} is resolved"),
-        )
-        .for_incident(number)
-    })
+    (is_last && number != 0).then(|| for_open_incident(number))
+}
+
+fn for_open_incident(number: u64) -> Waiting {
+    Waiting::new(
+        Wait::Person,
+        format!("It completes once incident {number} is resolved"),
+    )
+    .for_incident(number)
+}
+
+/// An open incident also keeps a rollout without guardrails from completing.
+fn for_completion(state: &State, plan: &GuardPlan, stage: &GuardStage) -> Option<Waiting> {
+    let is_due = stage.next_basis_points == 0 && stage.due_ms <= state.log_time_ms();
+    let course = stage.course.as_ref().filter(|_| is_due)?;
+    incidents::open_about(state, plan, course.overruled_ms).map(for_open_incident)
 }
 
 /// The wait for a check of the gate that has not passed yet.
@@ -588,6 +597,7 @@ pub fn measure(
             .or_else(|| for_barrier(state, &plan))
             .or_else(guarded)
             .or_else(|| question(rollout))
+            .or_else(|| for_completion(state, &plan, &stage))
             .unwrap_or_else(|| for_time(state, environment, &stage))
     });
 

@@ -72,7 +72,8 @@ fn a_rollout_waits_for_the_answer_to_an_alarm() {
     play(|story, operator| {
         operator.run("flag create r");
         operator.run("autonomy set r --protection recommend");
-        operator.run("rollout start r --by-time --stages 10:1m,50:1h,100");
+        operator.run("rollout start r --by-time --stages 10:1m,100:1m");
+        story.wait(SECOND);
         operator.run("alarm r --source monitor --reason Errors");
         story.wait(3 * MINUTE);
         let status = operator.run("rollout status r");
@@ -80,8 +81,10 @@ fn a_rollout_waits_for_the_answer_to_an_alarm() {
         assert_says(&status, "An alarm proposes to roll it back");
 
         operator.run("decision reject 1");
-        story.wait(3 * MINUTE);
-        assert_says(&operator.run("rollout status r"), "for 50% of users");
+        story.wait(5 * MINUTE);
+        let status = operator.run("rollout status r");
+        assert_says(&status, "for 100% of users");
+        assert_says(&status, "It completes once incident 1 is resolved");
     });
 }
 
