@@ -4,6 +4,7 @@
 use clap::Args;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
+use featureops_proto::v1::decision::Status;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::Tone;
 use featureops_terminal::session::{Session, WriteArgs};
@@ -33,6 +34,16 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
     };
 
     let answer = writer.write(request).await?;
+
+    // An alarm that undoes a rollout is applied without tripping the flag.
+    let status = if answer.tripped || args.write.dry_run {
+        None
+    } else {
+        let name = answer.decision.clone();
+        let decision = session.read(v1::GetDecisionRequest { name }).await;
+        decision.ok().map(|decision| decision.status())
+    };
+
     session.show(&answer, |page| {
         let number = key_of(&answer.decision);
         if args.write.dry_run {
@@ -43,6 +54,10 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
 
         if answer.tripped {
             page.line(Tone::Bad, format!("tripped flag {} by decision {number}", args.key));
+        } else if status == Some(Status::Applied) {
+            page.line(Tone::Bad, format!("undid the rollout of {} by decision {number}", args.key));
+        } else if status == Some(Status::Shadow) {
+            page.line(Tone::Warn, format!("decision {number} is only recorded, because the protection level is observe"));
         } else {
             page.line(
                 Tone::Warn,

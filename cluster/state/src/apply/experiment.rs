@@ -472,9 +472,7 @@ impl State {
                 !definition.prerequisites.is_empty()
                     && definition.rules.len() >= crate::flags::MAX_RULES
             });
-            if needs_missing_room
-                && self.feature_level() >= levels::EVALUABLE_FLAGS
-            {
+            if needs_missing_room && self.feature_level() >= levels::EVALUABLE_FLAGS {
                 let message =
                     "needs a rule on the flag, which has as many rules as it may; remove one first";
                 return wrong_state("serve", serve, message);
@@ -495,8 +493,7 @@ impl State {
         let mut shipped = self.flags.get(flag)?.definition.clone()?;
         let earlier_rules = shipped.rules.len();
         let highest_used = self.highest_rule_number(&flag.0, &flag.1);
-        let ramp_needs_no_default = self.feature_level()
-            >= levels::EVALUABLE_FLAGS
+        let ramp_needs_no_default = self.feature_level() >= levels::EVALUABLE_FLAGS
             && shipped.default_variant() != variant
             && !featureops_proto::internal::targeting::pin_ramps(&mut shipped);
         if ramp_needs_no_default {

@@ -620,9 +620,10 @@ impl State {
             .rollout
             .as_ref()
             .is_some_and(|rollout| rollout.state() == RolloutState::Completed);
-        let is_of_completed_rollout = decision.guard.as_ref().is_some_and(|guard| {
-            guard.advance && (has_completed || guard.rules_before.is_empty())
-        });
+        let is_of_completed_rollout = decision
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.advance && (has_completed || guard.rules_before.is_empty()));
         if is_of_completed_rollout && self.feature_level() >= levels::SINGLE_REVERTS {
             let message = "a completed rollout cannot run again; lower the flag's share by hand, or turn on its kill switch";
             return wrong_state("decision", &decision.name, message);

@@ -365,17 +365,25 @@ fn the_autopilot_only_proposes_its_winner_while_a_rollback_waits_or_the_flag_is_
         Step::Command("autonomy set f --protection recommend"),
         Step::Command("alarm f --source monitor --reason Errors"),
     ];
-    for doubt in [&alarm[..], &[Step::Command("flag set f --update --disabled")]] {
-        play(design(Policy::Autopilot, "15m"), &[HEALTHY, HEALTHY], |shop| {
-            take(shop, doubt);
-            take(shop, &[Step::Wait; 4]);
-            let waits = |action| {
-                let mut decisions = shop.decisions.iter();
-                decisions.any(|made| made.action() == action && made.status() == Status::Proposed)
-            };
-            assert_eq!(shop.flag.default_variant(), "a", "{}", shop.transcript);
-            assert!(waits(Action::Promote), "{}", shop.transcript);
-            assert_eq!(waits(Action::Trip), !shop.flag.disabled);
-        });
+    for doubt in [
+        &alarm[..],
+        &[Step::Command("flag set f --update --disabled")],
+    ] {
+        play(
+            design(Policy::Autopilot, "15m"),
+            &[HEALTHY, HEALTHY],
+            |shop| {
+                take(shop, doubt);
+                take(shop, &[Step::Wait; 4]);
+                let waits = |action| {
+                    let mut decisions = shop.decisions.iter();
+                    decisions
+                        .any(|made| made.action() == action && made.status() == Status::Proposed)
+                };
+                assert_eq!(shop.flag.default_variant(), "a", "{}", shop.transcript);
+                assert!(waits(Action::Promote), "{}", shop.transcript);
+                assert_eq!(waits(Action::Trip), !shop.flag.disabled);
+            },
+        );
     }
 }

@@ -95,7 +95,8 @@ fn the_revert_of_an_old_rollback_leaves_a_newer_one() {
         operator.run("rollout start r --by-time --on-harm undo --stages 10:1h,100");
         operator.run("alarm r --source monitor --reason Errors");
         operator.run("resume r --reason Fixed");
-        operator.run("alarm r --source monitor --reason Latency");
+        let alarm = operator.run("alarm r --source monitor --reason Latency");
+        assert_says(&alarm, "undid the rollout of r by decision 2");
 
         let refused = operator.attempt("decision revert 1");
         assert_says(&refused.stderr, "undone again since");
