@@ -308,6 +308,7 @@ impl State {
             reasons.push(Reason::Interrupted { cause });
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
             && !is_ending_round
+            && !self.is_lent(record, campaign)
         {
             reasons.push(Reason::AutonomyLimited);
         }
