@@ -155,11 +155,15 @@ pub async fn run(session: &Session, command: AutonomyCommand) -> Result<(), Fail
                 ));
             }
 
-            // The request carries both levels: the one not given stays as it is.
+            // A growth level that is sent outlasts the flag's experiment, so it is sent only if it was given.
             let now = if levels.growth.is_some() && levels.protection.is_some() {
                 None
             } else {
-                calls::flag(session, &flag).await?.autonomy
+                let present = calls::flag(session, &flag).await?.autonomy;
+                present.map(|present| v1::AutonomyLevels {
+                    growth: 0,
+                    ..present
+                })
             };
 
             let writer = session.writer(&write)?;

@@ -21,7 +21,6 @@ use prost::Message as _;
 
 use crate::State;
 use crate::access::changes::{STRICT_LEVEL, change_of, is_end, part};
-use crate::access::oversight::default_levels;
 use crate::access::widening::starts_safe;
 use crate::apply::described;
 use crate::experiments::allocation::weights_of;
@@ -123,15 +122,8 @@ impl State {
                 is_strict && self.undoes_protection(resolve, environment, id)
             }
             C::SetFlagAutonomy(set) => {
-                let before = self
-                    .flag_record(environment, id)
-                    .and_then(|record| record.autonomy)
-                    .unwrap_or_else(default_levels);
-
-                is_strict
-                    && set
-                        .autonomy
-                        .is_some_and(|levels| levels.growth > before.growth)
+                let granted = self.granted_growth(&key(environment, id));
+                is_strict && set.autonomy.is_some_and(|levels| levels.growth > granted)
             }
             C::PutRecord(put) => {
                 is_strict && self.redirects_rollback(put, environment, id)

@@ -1,7 +1,7 @@
 //! Autonomy levels and freeze windows. The effective level is the minimum over environment, action class and
 //! flag.
 
-use featureops_proto::internal::names;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Oversight};
 
@@ -77,6 +77,25 @@ impl State {
         }
 
         AutonomyLevel::try_from(level).unwrap_or(AutonomyLevel::A0Off)
+    }
+
+    /// The highest growth level that a flag can be set to without raising its autonomy. A level that came with an
+    /// experiment's start does not count, because setting it would make it outlast the experiment.
+    pub(crate) fn granted_growth(&self, flag: &Key) -> i32 {
+        let record = self.flags.get(flag);
+        let present = record
+            .and_then(|record| record.autonomy)
+            .unwrap_or_else(default_levels)
+            .growth;
+        if self.feature_level() < levels::APPROVAL_BY_EFFECT {
+            return present;
+        }
+
+        record
+            .and_then(|record| self.experiments.get(&record.experiment))
+            .map(|experiment| experiment.growth_before)
+            .filter(|own| *own != 0)
+            .map_or(present, |own| own.min(present))
     }
 
     /// End of the freeze window that log time lies in.

@@ -175,7 +175,7 @@ impl State {
             protection: pick(given.protection, before.protection),
         };
 
-        if after.growth > before.growth || after.protection < before.protection {
+        if given.growth > self.granted_growth(&key) || after.protection < before.protection {
             ctx.require_human("raising growth or lowering protection")?;
         }
         if let Some(record) = self.flag_mut(&key) {

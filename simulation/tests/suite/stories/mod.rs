@@ -23,6 +23,7 @@ mod own_variants;
 mod rollouts;
 mod serving;
 mod tables;
+mod team_rules;
 mod test_shares;
 mod timed_changes;
 mod timed_edits;

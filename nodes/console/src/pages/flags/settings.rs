@@ -184,7 +184,8 @@ pub async fn edited_autonomy(cx: &Context) -> Result<v1::AutonomyLevels> {
     let flag = cx.read(v1::GetFlagRequest { name }).await?;
     let levels = flag.autonomy.unwrap_or_default();
     Ok(v1::AutonomyLevels {
-        growth: cx.form.merged_choice("growth", levels.growth),
+        // A level that is sent outlasts the flag's experiment, so an unchanged one is left out.
+        growth: cx.form.merged_choice("growth", 0),
         protection: cx.form.merged_choice("protection", levels.protection),
     })
 }
