@@ -294,7 +294,10 @@ impl State {
 
     /// Refuses an approval that the flag's team reserves for its reviewers.
     pub(crate) fn check_team_reviewer(&self, who: &Principal, flag: &str) -> Result<(), Refusal> {
-        let team = self.team_of(flag).unwrap_or_default();
+        self.check_reviewer_of(who, self.team_of(flag).unwrap_or_default(), flag)
+    }
+
+    fn check_reviewer_of(&self, who: &Principal, team: &str, flag: &str) -> Result<(), Refusal> {
         if self
             .stored::<Team>(CLUSTER, team)
             .is_some_and(|stored_team| stored_team.value.require_reviewer)
@@ -307,6 +310,39 @@ impl State {
         Ok(())
     }
 
+    /// The team that owns a flag once this author's request has applied. Empty if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn team_after_request(&self, author: &Principal, flag: &str) -> String {
+        match self.team_of(flag) {
+            Some(team) => team.to_owned(),
+            None if self.feature_level() < levels::APPROVAL_BY_EFFECT => String::new(),
+            None => self.team_of_new_key(author),
+        }
+    }
+
+    /// As [`Self::check_team_reviewer`], for a request. A flag that it creates already counts as its future team's.
+    pub(crate) fn check_request_approver(
+        &self,
+        who: &Principal,
+        author: &Principal,
+        environment: &str,
+        flag: &str,
+    ) -> Result<(), Refusal> {
+        let team = self.team_after_request(author, flag);
+        if self.team_of(flag).is_none()
+            && !team.is_empty()
+            && self.is_limited_as(who, &[Role::Approve], environment)
+            && !self.teams_of(who).contains(&team)
+        {
+            let message = format!(
+                "this creates the flag {flag} for the team {team}, and you approve only your own teams' flags; ask that team"
+            );
+            return not_permitted("", "", message);
+        }
+        self.check_reviewer_of(who, &team, flag)
+    }
+
     /// Whether someone besides the author has a token that may approve a change to all of these flags.
     #[doc(hidden)]
     #[must_use]
@@ -314,7 +350,9 @@ impl State {
         let may_approve = |who: Principal| {
             flags.iter().all(|flag| {
                 self.may(&who, Role::Approve, &key(environment, flag))
-                    && self.check_team_reviewer(&who, flag).is_ok()
+                    && self
+                        .check_request_approver(&who, author, environment, flag)
+                        .is_ok()
             })
         };
         let others = self.tokens.keys().filter(|id| **id != author.id);
@@ -454,21 +492,25 @@ impl State {
         not_permitted("", "", message)
     }
 
+    /// The team that gets a key which this person creates. Empty if there is none.
+    fn team_of_new_key(&self, creator: &Principal) -> String {
+        let mut teams = self.teams_of(creator);
+
+        // Without a team, a limited member could not change their own flag.
+        teams.truncate(usize::from(teams.len() == 1 || self.is_limited(creator)));
+        teams.concat()
+    }
+
     /// The record of a flag that is new in its environment. A new key goes to its creator's team.
     pub(crate) fn new_flag_record(&self, ctx: &Context, (environment, flag): Key) -> FlagRecord {
         let has_teams = self.stored_count::<Team>() > 0;
         let (team, creator) = match has_teams.then(|| self.records_of_key(&flag).next()) {
             None => Default::default(),
             Some(Some(other)) => (other.team.clone(), other.creator.clone()),
-            Some(None) => {
-                let mut teams = self.teams_of(&ctx.principal);
-
-                // Without a team, a limited member could not change their own flag.
-                teams.truncate(usize::from(
-                    teams.len() == 1 || self.is_limited(&ctx.principal),
-                ));
-                (teams.concat(), ctx.principal.id.clone())
-            }
+            Some(None) => (
+                self.team_of_new_key(&ctx.principal),
+                ctx.principal.id.clone(),
+            ),
         };
 
         FlagRecord {

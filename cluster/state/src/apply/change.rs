@@ -189,7 +189,11 @@ impl State {
             needs_approval,
             request_approval: given.request_approval || rejected.is_some(),
             awaited_teams: if rests_on_approval(&record) {
-                self.awaited_teams(&record, &given)
+                let authored = ChangeRequest {
+                    author: Some(ctx.principal.clone()),
+                    ..given.clone()
+                };
+                self.awaited_teams(&record, &authored)
             } else {
                 Vec::new()
             },

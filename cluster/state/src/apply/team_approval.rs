@@ -68,9 +68,9 @@ impl State {
         if verdict != Verdict::Approve {
             return Ok(());
         }
-        flags
-            .iter()
-            .try_for_each(|flag| self.check_team_reviewer(&ctx.principal, flag))
+        flags.iter().try_for_each(|flag| {
+            self.check_request_approver(&ctx.principal, &author.principal, environment, flag)
+        })
     }
 
     /// Whether someone lacks the right to a command, but may ask the affected teams for it.
@@ -113,12 +113,15 @@ impl State {
         let resumes = commands
             .iter()
             .any(|command| matches!(command, Command::ResumeFlag(_)));
+        let author = request.author.clone().unwrap_or_default();
         let speaks_for = |who: &Principal, flag: &str| {
             let id = key(part(&request.name, 1), flag);
             let may_resume =
                 || self.may(who, Role::Operate, &id) || self.is_owned_by(&self.teams_of(who), flag);
             self.may(who, Role::Approve, &id)
-                && self.check_team_reviewer(who, flag).is_ok()
+                && self
+                    .check_request_approver(who, &author, &id.0, flag)
+                    .is_ok()
                 && (!resumes || may_resume())
         };
 
@@ -128,10 +131,10 @@ impl State {
             .chain(request.flags.clone());
 
         let open = flags.filter(|flag| !request.approvals.iter().any(|who| speaks_for(who, flag)));
-        let teams: BTreeSet<&str> = open
-            .map(|flag| self.team_of(&flag).unwrap_or_default())
+        let teams: BTreeSet<String> = open
+            .map(|flag| self.team_after_request(&author, &flag))
             .collect();
-        teams.into_iter().map(str::to_owned).collect()
+        teams.into_iter().collect()
     }
 
     /// Refuses a reviewer who speaks for none of the affected teams.

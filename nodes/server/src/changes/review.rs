@@ -343,15 +343,15 @@ pub fn lacking_approver(
     state: &State,
     flags: &[String],
 ) -> Option<(String, String)> {
-    let by_team: BTreeMap<&str, &String> = flags
+    let by_team: BTreeMap<String, &String> = flags
         .iter()
-        .map(|flag| (state.team_of(flag).unwrap_or_default(), flag))
+        .map(|flag| (state.team_after_request(&caller.principal, flag), flag))
         .collect();
 
-    let teams: Vec<&str> = by_team
+    let teams: Vec<String> = by_team
         .keys()
-        .copied()
         .filter(|team| !team.is_empty())
+        .cloned()
         .collect();
 
     let remedy = if by_team.len() > 1 {

@@ -24,3 +24,26 @@ fn one_person_cannot_keep_an_experiments_autopilot() {
         assert_says(&author.run("autonomy get cart"), "growth A2");
     });
 }
+
+#[test]
+fn only_a_teams_reviewer_approves_its_new_flag() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let author = admin.invite("author", "--role member --role edit");
+        let reviewer = admin.invite("reviewer", "--role member --role approve");
+        let outsider = admin.invite("outsider", "--role member --role approve");
+        let lead = admin.invite("lead", "--role approve");
+        admin.run("team set pay --member author --reviewer reviewer --require-reviewer");
+        admin.run("team set search --member outsider");
+        admin.run("change policy --require-approval");
+        author.run("change submit --id new --reason test -- flag create wallet + flag on wallet");
+
+        let refusal = outsider.attempt("change approve new").stderr;
+        assert_says(&refusal, "for the team pay");
+        let refusal = lead.attempt("change approve new").stderr;
+        assert_says(&refusal, "only a reviewer of the team pay");
+
+        reviewer.run("change approve new");
+        assert_eq!(admin.json("flag get wallet")["team"], "pay");
+    });
+}
