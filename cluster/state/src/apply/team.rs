@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::levels;
+use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::{AssignTeam, Refusal};
 use featureops_proto::v1::Team;
 use featureops_proto::v1::token::Role;
@@ -12,6 +14,8 @@ use crate::state::{Key, key};
 use crate::store::{CLUSTER, record_name};
 
 const MAX_KEYS: usize = 10_000;
+/// How long a creator can move a new flag to another of their teams.
+const CHOICE_MS: i64 = HOUR_MS;
 
 pub(super) fn resource_of(c: &AssignTeam) -> String {
     if c.team.is_empty() {
@@ -32,6 +36,19 @@ impl State {
             .map(|record| record.flag.clone())
             .chain(c.flags.iter().take(MAX_KEYS).cloned())
             .collect()
+    }
+
+    /// Whether a flag's creator may still choose its team: it has none, or has just gone to one of theirs by default.
+    fn is_choice_open(&self, ctx: &Context, flag: &str) -> bool {
+        if self.feature_level() < levels::APPROVAL_BY_EFFECT {
+            return true;
+        }
+        let teams = self.teams_of(&ctx.principal);
+
+        self.records_of_key(flag).all(|record| {
+            let is_new = ctx.now_ms.saturating_sub(record.create_ms) <= CHOICE_MS;
+            record.team.is_empty() || (is_new && teams.contains(&record.team))
+        })
     }
 
     pub(super) fn assign_team(
@@ -58,7 +75,7 @@ impl State {
             let Some(first) = self.records_of_key(flag).next() else {
                 return not_found("flags", flag, "no environment has this flag");
             };
-            let is_first_choice = is_own_team && first.creator == who.id;
+            let is_first_choice = is_own_team && first.creator == who.id && self.is_choice_open(ctx, flag);
             if !(is_admin
                 || is_first_choice
                 || first.team == c.team

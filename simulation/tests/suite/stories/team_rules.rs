@@ -1,6 +1,6 @@
 //! Approval, teams and freezes also bind a write's later effects.
 
-use featureops_simulation::story::Story;
+use featureops_simulation::story::{HOUR, Story};
 
 use super::assert_says;
 
@@ -45,5 +45,27 @@ fn only_a_teams_reviewer_approves_its_new_flag() {
 
         reviewer.run("change approve new");
         assert_eq!(admin.json("flag get wallet")["team"], "pay");
+    });
+}
+
+#[test]
+fn a_creator_cannot_take_a_flag_from_its_team_later() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let stayer = admin.invite("stayer", "--role member --role edit");
+        let leaver = admin.invite("leaver", "--role member --role edit");
+        admin.run("team set pay --member stayer --member leaver");
+        stayer.run("flag create wallet");
+        leaver.run("flag create refunds");
+        admin.run("team set search --member stayer --member leaver");
+        admin.run("team set pay --remove leaver");
+
+        let refusal = leaver.attempt("team assign search --flag refunds").stderr;
+        assert_says(&refusal, "only an admin or a reviewer");
+        stayer.run("flag create ranking --team search");
+
+        story.skip(2 * HOUR);
+        let refusal = stayer.attempt("team assign search --flag wallet").stderr;
+        assert_says(&refusal, "only an admin or a reviewer");
     });
 }
