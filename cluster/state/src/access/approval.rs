@@ -268,7 +268,7 @@ impl State {
     }
 
     /// Whether the users whom a started experiment lets go get another variant than the safe one.
-    fn leaves_unsafe_default(&self, environment: &str, id: &str) -> bool {
+    pub(crate) fn leaves_unsafe_default(&self, environment: &str, id: &str) -> bool {
         let started = self
             .experiment(environment, id)
             .filter(|experiment| experiment.start_time.is_some());

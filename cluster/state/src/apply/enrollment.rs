@@ -1,6 +1,7 @@
 //! Closing an experiment's enrollment while its users' windows finish.
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{CloseEnrollment, ExperimentRecord, ExposureFact, Refusal};
 use featureops_proto::timestamp;
@@ -10,6 +11,7 @@ use featureops_proto::v1::experiment::State as Phase;
 use super::{Context, Outcome, flag_changed, wrong_state};
 use crate::State;
 use crate::effect::Effect;
+use crate::experiments::allocation::weights_of;
 use crate::experiments::duration::{is_under_way, planned_close_ms};
 use crate::experiments::enrollment_close_ms;
 use crate::experiments::optimizer::has_phases;
@@ -85,6 +87,32 @@ impl State {
         effects.push(flag_changed(flag));
     }
 
+    /// Whether a freeze or a guardrail's pause keeps an experiment open, because new users who now get the safe variant
+    /// would get another as the flag's default.
+    fn is_close_held(&self, record: &ExperimentRecord) -> bool {
+        if self.feature_level() < levels::APPROVAL_BY_EFFECT
+            || enrollment_close_ms(record).is_some()
+        {
+            return false;
+        }
+        let Some(design) = &record.definition else {
+            return false;
+        };
+        let id = key(&record.environment, &design.flag);
+        if self.frozen_until(&id.0).is_none() && self.guard_hold_ms(&id) == 0 {
+            return false;
+        }
+
+        let flag = self.flag(&id.0, &id.1).unwrap_or_default();
+        let weights = weights_of(&record.runs, design.arms.len());
+        let serves_safe = design
+            .arms
+            .iter()
+            .zip(weights)
+            .any(|(arm, weight)| weight > 0 && arm.variant == flag.safe_variant());
+        serves_safe && self.leaves_unsafe_default(&record.environment, &record.experiment)
+    }
+
     /// Closes the experiments whose duration has passed, and takes the last looks that are due.
     pub(super) fn end_durations(
         &mut self,
@@ -93,7 +121,9 @@ impl State {
         effects: &mut Vec<Effect>,
     ) {
         let is_due = |record: &ExperimentRecord| {
-            is_under_way(record) && planned_close_ms(record).is_some_and(|ms| ms <= ctx.now_ms)
+            is_under_way(record)
+                && planned_close_ms(record).is_some_and(|ms| ms <= ctx.now_ms)
+                && !self.is_close_held(record)
         };
         let due: Vec<u32> = self
             .unarchived_experiments()

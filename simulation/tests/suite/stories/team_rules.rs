@@ -1,6 +1,6 @@
 //! Approval, teams and freezes also bind a write's later effects.
 
-use featureops_simulation::story::{HOUR, Story};
+use featureops_simulation::story::{HOUR, MINUTE, Story};
 
 use super::assert_says;
 
@@ -67,5 +67,34 @@ fn a_creator_cannot_take_a_flag_from_its_team_later() {
         story.skip(2 * HOUR);
         let refusal = stayer.attempt("team assign search --flag wallet").stderr;
         assert_says(&refusal, "only an admin or a reviewer");
+    });
+}
+
+#[test]
+fn a_duration_that_ends_in_a_freeze_turns_on_no_flag() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create launched");
+        operator.run("flag on launched");
+        operator.run("flag create planned");
+        for flag in ["launched", "planned"] {
+            operator.run(&format!(
+                "experiment run {flag} --metric purchase --duration 1h"
+            ));
+        }
+        operator.run("freeze add --for 3h --reason Holidays");
+        let is_closed = |flag: &str| {
+            let experiment = operator.json(&format!("experiment get {flag}-test"));
+            experiment["enrollmentCloseTime"].is_string()
+        };
+
+        story.skip(2 * HOUR);
+        story.wait(MINUTE);
+        assert!(!is_closed("launched"));
+        assert!(is_closed("planned"));
+
+        story.skip(HOUR);
+        story.wait(MINUTE);
+        assert!(is_closed("launched"));
     });
 }
