@@ -42,19 +42,6 @@ impl Edit<'_> {
         }
     }
 
-    /// Whether it adds an override to another variant than the safe one, or lifts one to the safe variant.
-    fn widens_overrides(&self) -> bool {
-        let is_added = |(user, variant): (&String, &String)| {
-            variant != self.safe
-                && (self.old.disabled || self.old.forced.get(user) != Some(variant))
-        };
-        let is_lifted = |(user, variant): (&String, &String)| {
-            variant == self.safe && !self.new.forced.contains_key(user)
-        };
-
-        self.new.forced.iter().any(is_added) || self.old.forced.iter().any(is_lifted)
-    }
-
     /// Whether a rule gives one of its variants a larger share than before, or splits by something else.
     fn widens_rule(&self, rule: &Rule) -> bool {
         let before = self.old.rules.iter().find(|old| old.id == rule.id);
@@ -109,7 +96,7 @@ impl Edit<'_> {
         }
 
         (self.new.for_clients && !self.old.for_clients)
-            || self.widens_overrides()
+            || stages::widens_overrides(self.old, self.new, self.safe)
             || self.new.rules.iter().any(|rule| self.widens_rule(rule))
             || self.widens_targeting()
     }

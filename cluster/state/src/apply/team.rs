@@ -75,7 +75,8 @@ impl State {
             let Some(first) = self.records_of_key(flag).next() else {
                 return not_found("flags", flag, "no environment has this flag");
             };
-            let is_first_choice = is_own_team && first.creator == who.id && self.is_choice_open(ctx, flag);
+            let is_first_choice =
+                is_own_team && first.creator == who.id && self.is_choice_open(ctx, flag);
             if !(is_admin
                 || is_first_choice
                 || first.team == c.team

@@ -232,6 +232,39 @@ fn an_agent_cannot_widen_a_paused_flag_through_what_it_uses() {
 }
 
 #[test]
+fn a_pause_holds_a_scheduled_override_unless_it_serves_the_safe_variant() {
+    for (variant, is_paused, due) in [("on", false, 1), ("on", true, 0), ("off", true, 1)] {
+        let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
+        let change = v1::ScheduledChange {
+            flag: Some(v1::Flag {
+                forced: [("tester".to_owned(), variant.to_owned())].into(),
+                ..Default::default()
+            }),
+            update_mask: Some(prost_types::FieldMask {
+                paths: vec!["forced".into()],
+            }),
+            base: None,
+        };
+        let schedule = v1::Schedule {
+            name: "environments/production/schedules/tester".into(),
+            flag: "checkout".into(),
+            time: Some(featureops_proto::timestamp(driver.now_ms + 1_000)),
+            action: Some(v1::schedule::Action::Change(change)),
+            ..Default::default()
+        };
+        driver.done(Command::CreateSchedule(log::CreateSchedule {
+            schedule: Some(schedule),
+        }));
+        if is_paused {
+            pause(&mut driver);
+        }
+
+        driver.tick(2_000);
+        assert_eq!(driver.state.due_schedules(10).len(), due, "{variant}");
+    }
+}
+
+#[test]
 fn resuming_a_rollout_needs_approval_only_after_a_step_back() {
     let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
     require_approval(&mut driver);
