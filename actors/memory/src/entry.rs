@@ -97,7 +97,8 @@ pub(crate) fn of_experiment(summary: &ExperimentSummary, experiment: &Experiment
         .filter(|effect| effect.lift.is_finite())
         .collect();
 
-    if effects.is_empty() {
+    // While it runs, its result is that of the current phase, however early.
+    if effects.is_empty() && experiment.end_time.is_some() {
         effects.extend(
             summary
                 .analysis

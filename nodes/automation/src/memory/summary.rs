@@ -8,6 +8,7 @@ use featureops_proto::v1::{
 };
 use featureops_state::{DueSummary, State};
 use featureops_text::format::key_of;
+use featureops_text::internal::outcome::{deciding_phase, phase_users};
 use featureops_text::results::fallback;
 use prost::Message as _;
 
@@ -137,5 +138,13 @@ pub fn up_to_date(
 
 pub(super) fn describe(summary: &ExperimentSummary) -> ExperimentOutcome {
     let result = summary.analysis.as_ref().map(fallback::of_analysis);
-    outcome::of_summary(summary, &result.unwrap_or_default())
+    let result = result.unwrap_or_default();
+    let mut described = outcome::of_summary(summary, &result);
+
+    if let (Some(experiment), Some(analysis)) = (&summary.experiment, &summary.analysis)
+        && let Some(phase) = deciding_phase(experiment, &result, &analysis.earlier_phases)
+    {
+        described.users = phase_users(phase);
+    }
+    described
 }

@@ -7,6 +7,7 @@ pub use featureops_terminal::calls::experiment_status as fetch;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;
+use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
 use featureops_text::format::{count_text, digits, key_of, part_text, plural, share_text};
 use featureops_text::internal::result::says;
 use featureops_text::results::fallback;
@@ -67,6 +68,9 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     super::conclusion::describe(page, status.conclusion.as_ref());
 
     let mut result = fallback::of_status(status).into_owned();
+    if let Some(phase) = deciding_phase(experiment, &result, &status.earlier_phases) {
+        page.line(Tone::Plain, deciding_phase_text(phase));
+    }
     results::add_commands(&mut result, &status.hygiene);
     result.variants.truncate(arms_in_use(status) - 1);
     result

@@ -6,6 +6,8 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;
 use featureops_text::format::{count_text, key_of, word_of};
+use featureops_text::internal::outcome::{deciding_phase, phase_users};
+use featureops_text::results::fallback;
 use featureops_text::span::moment_text;
 
 use super::find;
@@ -113,7 +115,12 @@ fn row(summary: &v1::ExperimentSummary, outcome: Option<&v1::ExperimentOutcome>)
     let experiment = summary.experiment.clone().unwrap_or_default();
     let analysis = summary.analysis.clone().unwrap_or_default();
     let mut readings = outcome.map(find::readings_text).unwrap_or_default();
-    if let Some(earlier) = analysis.earlier_phases.last() {
+    let mut users: u64 = analysis.arms.iter().map(|arm| arm.units).sum();
+    let last = fallback::of_analysis(&analysis);
+    if let Some(phase) = deciding_phase(&experiment, &last, &analysis.earlier_phases) {
+        readings += &format!(" (phase {})", phase.number);
+        users = phase_users(phase);
+    } else if let Some(earlier) = analysis.earlier_phases.last() {
         readings += &format!(" (phase {})", earlier.number + 1);
     }
 
@@ -121,7 +128,7 @@ fn row(summary: &v1::ExperimentSummary, outcome: Option<&v1::ExperimentOutcome>)
         Cell::new(key_of(&summary.name)),
         Cell::new(&experiment.flag),
         Cell::new(moment_text(experiment.end_time.as_ref())),
-        Cell::number(count_text(analysis.arms.iter().map(|arm| arm.units).sum())),
+        Cell::number(count_text(users)),
         Cell::new(readings),
         Cell::new(&experiment.shipped_variant),
         Cell::new(if summary.archived {

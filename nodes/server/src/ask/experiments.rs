@@ -11,6 +11,7 @@ use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits};
 use featureops_text::internal::cut::Cut;
 use featureops_text::internal::hints::note as hinted_note;
+use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
 use featureops_text::internal::result;
 use featureops_text::results::fallback;
 use featureops_text::words;
@@ -118,7 +119,11 @@ fn result_hints(result: &v1::ExperimentResult, findings: &[v1::HygieneFinding]) 
     hints
 }
 
-fn findings(analysis: &v1::ExperimentAnalysis, hints: &mut Vec<String>) -> Vec<String> {
+fn findings(
+    experiment: &Experiment,
+    analysis: &v1::ExperimentAnalysis,
+    hints: &mut Vec<String>,
+) -> Vec<String> {
     let found = fallback::of_analysis(analysis);
     hints.extend(result_hints(&found, &analysis.hygiene));
 
@@ -128,8 +133,9 @@ fn findings(analysis: &v1::ExperimentAnalysis, hints: &mut Vec<String>) -> Vec<S
         .map(|arm| format!("{} {}", arm.variant, count_text(arm.units)))
         .collect();
 
-    let mut lines =
-        Vec::from_iter((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
+    let phase = deciding_phase(experiment, &found, &analysis.earlier_phases);
+    let mut lines = Vec::from_iter(phase.map(deciding_phase_text));
+    lines.extend((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
     lines.extend(result::lines(&found, analysis.log_time));
 
     lines.extend(
@@ -316,7 +322,7 @@ pub async fn report(
     let mut lines = vec![format!("{key} is {}.", heading(&experiment))];
     let mut items = match experiment.start_time {
         None => vec!["It has not started, so it has no results.".to_owned()],
-        Some(_) => findings(&analysis(caller, key).await?, hints),
+        Some(_) => findings(&experiment, &analysis(caller, key).await?, hints),
     };
 
     match experiment.start_time {

@@ -5,12 +5,57 @@ use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::find_experiments_request::Order;
 use featureops_proto::v1::metric_condition::Direction;
 use featureops_proto::v1::{
-    ExperimentFilter, ExperimentOutcome, FindExperimentsResponse, MemoryEffect, MetricCondition,
+    Experiment, ExperimentFilter, ExperimentOutcome, ExperimentResult, FindExperimentsResponse,
+    MemoryEffect, MetricCondition, MetricResult, PhaseResult,
 };
 
 use super::result::{lift_text, reading_text};
 use crate::format::plural;
+use crate::results::fallback;
 use crate::span::moment_text;
+
+/// Whether the result has a lift that can be trusted in one of these metrics.
+fn compares(result: &ExperimentResult, metrics: &[MetricResult]) -> bool {
+    let is_trusted = |variant: &str| {
+        let mut all = result.variants.iter();
+        all.any(|one| one.variant == variant && one.reading() != Reading::Blocked)
+    };
+    let mut cells = metrics.iter().flat_map(|metric| &metric.cells);
+    cells.any(|cell| cell.lift.is_some() && is_trusted(&cell.variant))
+}
+
+/// The phase that stands for an ended experiment whose `last` one compared nothing, as when one variant had all traffic.
+/// The memory takes its effects from the same phase.
+#[must_use]
+pub fn deciding_phase<'p>(
+    experiment: &Experiment,
+    last: &ExperimentResult,
+    earlier: &'p [PhaseResult],
+) -> Option<&'p PhaseResult> {
+    if experiment.end_time.is_none() || compares(last, &last.metrics) {
+        return None;
+    }
+    earlier.iter().rev().find(|phase| {
+        let result = fallback::of_phase(phase);
+        compares(&result, result.metrics.get(..1).unwrap_or_default())
+    })
+}
+
+#[must_use]
+pub fn phase_users(phase: &PhaseResult) -> u64 {
+    phase.arms.iter().map(|arm| arm.units).sum()
+}
+
+/// For a page about the last phase: what the [`deciding_phase`] found.
+#[must_use]
+pub fn deciding_phase_text(phase: &PhaseResult) -> String {
+    format!(
+        "The last phase has no comparison, so the experiment's result is that of phase {}, with {}: {}.",
+        phase.number,
+        plural(phase_users(phase), "user"),
+        reading_text(fallback::of_phase(phase).reading())
+    )
+}
 
 /// `purchase +4.2%`.
 #[must_use]

@@ -1,10 +1,10 @@
 //! The list of experiments, each with its result.
 
-use featureops_text::internal::outcome::listed_effect_text;
+use featureops_text::internal::outcome::{deciding_phase, listed_effect_text};
 use featureops_text::results::fallback;
 use v1::experiment::State;
 
-use super::{headline, query, shipping};
+use super::{headline, query};
 use crate::pages::create_button;
 use crate::pages::prelude::*;
 
@@ -19,13 +19,26 @@ const FILTERS: [(State, &str); 6] = [
     (State::Stopped, "Ended"),
 ];
 
-/// The final result of an ended experiment, or else the current one.
+/// The result that stands for an experiment: the final one once it has ended, or else the current one.
 pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::ExperimentResult> {
-    match super::final_analysis(cx, experiment).await? {
-        Some(analysis) => Ok(fallback::of_analysis(&analysis).into_owned()),
-        None if experiment.state() == State::Draft => Ok(v1::ExperimentResult::default()),
-        None => shipping::result(cx, &experiment.name).await,
-    }
+    let (last, earlier) = match super::final_analysis(cx, experiment).await? {
+        Some(analysis) => {
+            let last = fallback::of_analysis(&analysis).into_owned();
+            (last, analysis.earlier_phases)
+        }
+        None if experiment.state() == State::Draft => return Ok(v1::ExperimentResult::default()),
+        None => {
+            let name = experiment.name.clone();
+            let status: v1::ExperimentStatus = cx
+                .read_or_empty(v1::GetExperimentStatusRequest { name })
+                .await?;
+            let last = fallback::of_status(&status).into_owned();
+            (last, status.earlier_phases)
+        }
+    };
+
+    let phase = deciding_phase(experiment, &last, &earlier);
+    Ok(phase.map_or(last, |phase| fallback::of_phase(phase).into_owned()))
 }
 
 pub async fn show(cx: &Context) -> Result<Page> {

@@ -1,6 +1,7 @@
 //! An experiment's results: the result message, then the lift over time, segments, and a bandit's traffic.
 
 use featureops_text::internal::automation;
+use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
 use featureops_text::internal::result::says;
 use featureops_text::results::fallback;
 use v1::experiment::State;
@@ -44,7 +45,11 @@ pub async fn show(
         .chain([&current.promotion]);
 
     let breakdown = cx.url(&format!("experiments/{}/explore", cx.key()));
+    let deciding = deciding_phase(experiment, &result, &analysis.earlier_phases);
     Ok(html! {
+        @if let Some(phase) = deciding {
+            p.banner.info { (deciding_phase_text(phase)) }
+        }
         (effects::summary(&cx.names, &result, outcome(cx, experiment, &result, ship_limit)))
         @if analysis.stale {
             p.banner.warning { "This node cannot reach the leader, so these results may be out of date." }

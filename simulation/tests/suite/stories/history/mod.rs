@@ -217,6 +217,46 @@ fn a_runner_up_is_a_win_and_a_reverted_ship_is_no_ship() {
 }
 
 #[test]
+fn a_winner_that_got_all_traffic_before_its_ship_has_one_result() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "on") => 9,
+                _ => 2,
+            }
+        });
+        story.skip(9 * DAY);
+        let users = |admin: &Person<'_>| {
+            admin.json("experiment find banner")["experiments"][0]["users"].clone()
+        };
+        let compared = users(&admin);
+
+        admin.run("experiment set-allocation banner-test off=0% on=100%");
+        story.wait(10 * SECOND);
+        assert_says(&admin.run("experiment list"), "on: early result");
+        admin.run("experiment stop banner-test --ship on");
+        story.wait(10 * SECOND);
+
+        assert_eq!(users(&admin), compared);
+        assert_says(&admin.run("experiment list"), "on: better");
+        let mut browser = Browser::sign_in(story, &admin);
+        assert_says(&browser.read("experiments?outcome=1"), "Better");
+        assert!(!browser.read("").contains("did not show"));
+        for said in [
+            admin.run("experiment status banner-test"),
+            admin.run("ask 'How is banner-test doing?'"),
+            browser.read("experiments/banner-test"),
+        ] {
+            assert_says(&said, "result is that of phase 1");
+        }
+    });
+}
+
+#[test]
 fn a_token_for_one_flag_counts_only_its_experiments() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
