@@ -3,6 +3,7 @@
 use featureops_text::internal::outcome::{deciding_phase, listed_effect_text};
 use featureops_text::results::fallback;
 use v1::experiment::State;
+use v1::experiment_result::Reading;
 
 use super::{headline, query};
 use crate::pages::create_button;
@@ -41,6 +42,37 @@ pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::Exp
     Ok(phase.map_or(last, |phase| fallback::of_phase(phase).into_owned()))
 }
 
+/// The leading variant's result, and every other reading by which a filter can select the experiment.
+fn readings(result: &v1::ExperimentResult) -> Markup {
+    let mut changes = headline::changes(result);
+    if result.variants.len() > 1 && !changes.is_empty() {
+        changes = format!("{}: {changes}", result.variant);
+    }
+
+    let others = [
+        Reading::Better,
+        Reading::Mixed,
+        Reading::Worse,
+        Reading::Blocked,
+        Reading::Early,
+    ];
+    let with_names = |reading: Reading| {
+        let variants = result.variants.iter();
+        let names: Vec<&str> = variants
+            .filter(|one| one.reading() == reading)
+            .map(|one| one.variant.as_str())
+            .collect();
+        (reading != result.reading() && !names.is_empty()).then(|| (reading, names.join(", ")))
+    };
+
+    html! {
+        (ui::titled(ui::reading(result.reading()), changes))
+        @for (reading, variants) in others.into_iter().filter_map(with_names) {
+            (ui::titled(ui::reading(reading), variants))
+        }
+    }
+}
+
 pub async fn show(cx: &Context) -> Result<Page> {
     let state = cx.form.choice("filter");
     let scope = v1::ExperimentFilter {
@@ -65,7 +97,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 ui::reading(effect.reading()),
                 listed_effect_text(outcome).unwrap_or_default(),
             ),
-            None => ui::titled(ui::reading(result.reading()), headline::changes(&result)),
+            None => readings(&result),
         };
         rows.push(row![
             ui::titled(

@@ -257,6 +257,29 @@ fn a_winner_that_got_all_traffic_before_its_ship_has_one_result() {
 }
 
 #[test]
+fn a_row_shows_the_loser_that_a_filter_found() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner --variant plain=a --variant bold=b --variant video=c");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "video") => 9,
+                ("purchase", "plain") => 5,
+                _ => 1,
+            }
+        });
+        story.skip(9 * DAY);
+
+        let lost = Browser::sign_in(story, &admin).read("experiments?outcome=2");
+        for expected in ["banner-test", "Better", "Worse"] {
+            assert_says(&lost, expected);
+        }
+    });
+}
+
+#[test]
 fn a_token_for_one_flag_counts_only_its_experiments() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
