@@ -305,9 +305,18 @@ impl Candidate<'_> {
         )
     }
 
+    /// An experiment can end with control as the flag's default, which ships nothing.
+    fn has_kept_control(&self) -> bool {
+        let treatments = &self.outcome.variants;
+        let mut keys = treatments.iter().map(|treatment| &treatment.variant);
+        !self.is_imported()
+            && !treatments.is_empty()
+            && keys.all(|key| *key != self.entry.shipped_variant)
+    }
+
     /// `None`: an import does not say.
     fn is_shipped_as_asked(&self, filter: &ExperimentFilter) -> Option<bool> {
-        let has_shipped = !self.entry.shipped_variant.is_empty();
+        let has_shipped = !self.entry.shipped_variant.is_empty() && !self.has_kept_control();
         match filter.shipped {
             None => Some(true),
             Some(_) if self.is_imported() && !has_shipped => None,

@@ -73,6 +73,17 @@ fn readings(result: &v1::ExperimentResult) -> Markup {
     }
 }
 
+/// As in the filters, choosing control is no ship.
+async fn status(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+    let shipped = cx.variant_name(&experiment.shipped_variant);
+    Ok(match experiment.arms.first() {
+        Some(control) if control.variant == experiment.shipped_variant => {
+            ui::titled(ui::state("ended"), format!("Kept {shipped}"))
+        }
+        _ => ui::titled(super::exact_status(cx, experiment).await?, shipped),
+    })
+}
+
 pub async fn show(cx: &Context) -> Result<Page> {
     let state = cx.form.choice("filter");
     let scope = v1::ExperimentFilter {
@@ -106,10 +117,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                     (ui::chip(key_of(&experiment.name))) " " (super::hypothesis(cx, experiment, &rounds))
                 }
             ),
-            ui::titled(
-                super::exact_status(cx, experiment).await?,
-                cx.variant_name(&experiment.shipped_variant)
-            ),
+            status(cx, experiment).await?,
             finding,
             html! {
                 @if experiment.start_time.is_some() {

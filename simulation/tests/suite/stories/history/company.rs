@@ -164,6 +164,9 @@ pub fn play(story: &Story, admin: &Person<'_>, rng: &mut StdRng) -> Vec<Past> {
         for mut test in tests {
             let ship = if test.shipped == Some(true) {
                 "--ship on"
+            } else if test.id.len() % 2 == 0 {
+                // Keeping control is no ship.
+                "--ship off"
             } else {
                 ""
             };
