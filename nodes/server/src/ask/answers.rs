@@ -150,7 +150,7 @@ fn status(caller: &Caller, setup: &Setup, intent: &Intent, values: &Values) -> A
     let flag = &setup.flag;
     let now = caller.now();
     let key = key_of(&flag.name);
-    let mut lines = audiences::of_flag(flag, intent, values, now);
+    let mut lines = audiences::of_flag(caller, flag, intent, values);
     lines.push(format!("{key} is {}.", search::state_text(flag, now)));
     let mut facts = vec![format!("users get: {}", describe::serving(flag, now))];
     facts.extend(setup.lines().into_iter().skip(1));

@@ -7,6 +7,7 @@ use featureops_evaluation::lint::{self, Qualifier, Serving};
 use featureops_language::request::Step;
 use featureops_language::{Intent, USER};
 use featureops_proto::internal::flag::off_variant;
+use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self, Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use featureops_text::internal::cut::Cut;
@@ -22,8 +23,71 @@ use crate::services::segment::Segments;
 
 const MAX_EVENTS: usize = 10;
 
+/// Some users whom a question is about.
+pub struct Group {
+    named: Vec<Condition>,
+    /// The named conditions, and what follows from them by the definitions of segments.
+    known: Vec<Condition>,
+}
+
+impl Group {
+    fn new(named: Vec<Condition>, segments: &[v1::Segment]) -> Self {
+        let membership = |operator: Operator, keys: &[&str]| Condition {
+            operator: operator.into(),
+            values: keys.iter().map(|key| (*key).into()).collect(),
+            ..Condition::default()
+        };
+        let inside = |segment: &v1::Segment| {
+            membership(Operator::InSegment, &[key_of(&segment.name)])
+        };
+
+        // A listed user is in a segment whatever its clauses say.
+        let mut known = named.clone();
+        for segment in segments {
+            if let ([only], 0) = (segment.clauses.as_slice(), segment.unit_count)
+                && named.contains(&inside(segment))
+            {
+                known.extend_from_slice(&only.conditions);
+            }
+        }
+
+        let mut memberships = Vec::new();
+        let mut outside = Vec::new();
+        for segment in segments {
+            let holds = |clause: &v1::SegmentClause| lint::covers(&clause.conditions, &known);
+            let fails = |clause: &v1::SegmentClause| {
+                let both = [known.as_slice(), clause.conditions.as_slice()].concat();
+                lint::contradiction(&both).is_some()
+            };
+            let membership = inside(segment);
+            if named.contains(&membership) {
+                continue;
+            }
+            if segment.clauses.iter().any(holds) {
+                memberships.push(membership);
+            } else if segment.unit_count == 0 && segment.clauses.iter().all(fails) {
+                outside.push(key_of(&segment.name));
+            }
+        }
+
+        known.extend(memberships);
+        if !outside.is_empty() {
+            known.push(membership(Operator::NotInSegment, &outside));
+        }
+        Self { named, known }
+    }
+}
+
 /// The groups of users that a question names. Two values of one attribute, or two segments, are two groups.
-fn groups(intent: &Intent, values: &Values) -> Vec<Vec<Condition>> {
+pub fn groups(caller: &Caller, intent: &Intent, values: &Values) -> Vec<Group> {
+    if intent.audience.is_empty() {
+        return vec![Group::new(Vec::new(), &[])];
+    }
+    let segments = caller
+        .host
+        .replica
+        .read(|state| state.segments(&caller.environment, "", usize::MAX));
+
     let all: Vec<Condition> = intent
         .audience
         .iter()
@@ -32,9 +96,10 @@ fn groups(intent: &Intent, values: &Values) -> Vec<Vec<Condition>> {
     let attributes: std::collections::BTreeSet<_> =
         all.iter().map(|condition| &condition.attribute).collect();
     if attributes.len() == all.len() {
-        vec![all]
+        vec![Group::new(all, &segments)]
     } else {
-        all.into_iter().map(|condition| vec![condition]).collect()
+        let alone = |condition| Group::new(vec![condition], &segments);
+        all.into_iter().map(alone).collect()
     }
 }
 
@@ -114,50 +179,52 @@ fn served(flag: &Flag, group: &[Condition], now: i64) -> (String, [bool; 2]) {
     }
 }
 
-pub fn of_flag(flag: &Flag, intent: &Intent, values: &Values, now: i64) -> Vec<String> {
-    let line = |group: &Vec<Condition>| {
+/// As [`served`], but a flag reaches none of a group that fails its prerequisite. `flags` are the environment's.
+pub fn served_among(flag: &Flag, flags: &[Flag], group: &Group, now: i64) -> (String, [bool; 2]) {
+    let (text, reach) = served(flag, &group.known, now);
+    let is_unmet = |prerequisite: &v1::Prerequisite| {
+        let other = flags
+            .iter()
+            .find(|other| key_of(&other.name) == prerequisite.flag);
+        other.is_some_and(|other| {
+            !served(other, &group.known, now).1[0]
+                && off_variant(other).is_some_and(|off| !prerequisite.variants.contains(off))
+        })
+    };
+
+    let is_blocked = flag.default_variant.as_ref() == off_variant(flag)
+        && flag.prerequisites.iter().any(is_unmet);
+    (text, if is_blocked { [false, false] } else { reach })
+}
+
+pub fn of_flag(caller: &Caller, flag: &Flag, intent: &Intent, values: &Values) -> Vec<String> {
+    let line = |group: &Group| {
         format!(
             "If {}, {} serves: {}",
-            words::conditions(group),
+            words::conditions(&group.named),
             key_of(&flag.name),
-            served(flag, group, now).0
+            served(flag, &group.known, caller.now()).0
         )
     };
-    groups(intent, values)
+    groups(caller, intent, values)
         .iter()
-        .filter(|group| !group.is_empty())
+        .filter(|group| !group.named.is_empty())
         .map(line)
         .collect()
 }
 
 pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<String> {
     let flags = caller.flags(false);
-    let lines = |group: &Vec<Condition>| {
+    let lines = |group: &Group| {
         let mut whole = Vec::new();
         let mut part = Vec::new();
         let mut settings = Vec::new();
         let mut off = Vec::new();
         for flag in &flags {
-            let (text, reach) = served(flag, group, caller.now());
-            let is_unmet = |prerequisite: &v1::Prerequisite| {
-                let other = flags
-                    .iter()
-                    .find(|other| key_of(&other.name) == prerequisite.flag);
-                other.is_some_and(|other| {
-                    !served(other, group, caller.now()).1[0]
-                        && off_variant(other)
-                            .is_some_and(|off| !prerequisite.variants.contains(off))
-                })
-            };
-
+            let (text, reach) = served_among(flag, &flags, group, caller.now());
             let section = match reach {
                 _ if is_setting(flag) => &mut settings,
                 [false, _] => &mut off,
-                _ if flag.default_variant.as_ref() == off_variant(flag)
-                    && flag.prerequisites.iter().any(is_unmet) =>
-                {
-                    &mut off
-                }
                 [true, true] => &mut whole,
                 [true, false] => &mut part,
             };
@@ -173,7 +240,7 @@ pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<St
         ];
 
         let sections = sections.into_iter().filter(|(_, items)| !items.is_empty());
-        [format!("If {}:", words::conditions(group))]
+        [format!("If {}:", words::conditions(&group.named))]
             .into_iter()
             .chain(
                 sections.flat_map(|(name, items)| list(format!("{name} ({})", items.len()), items)),
@@ -181,7 +248,8 @@ pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<St
             .collect::<Vec<_>>()
     };
 
-    groups(intent, values).iter().flat_map(lines).collect()
+    let all = groups(caller, intent, values);
+    all.iter().flat_map(lines).collect()
 }
 
 fn named_users(intent: &Intent) -> Vec<&String> {

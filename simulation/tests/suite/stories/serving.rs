@@ -1,10 +1,10 @@
 //! Every place states the share that a flag serves now, whatever decides it.
 
-use featureops_simulation::story::{HOUR, Story};
+use featureops_simulation::story::{HOUR, Person, Story};
 use featureops_text::span::moment_text;
 
 use super::matrix::undo_a_rollout;
-use super::{assert_says, users_with};
+use super::{assert_says, users_in_country_with, users_with};
 
 const USERS: usize = 1_000;
 
@@ -124,5 +124,43 @@ fn an_undone_rollout_is_listed_as_rolled_back() {
             &person.run("ask 'Which flags are killed?'"),
             "cart: rolled back",
         );
+    });
+}
+
+const AUDIENCE_FLAGS: [&str; 5] = ["ballot", "cookies", "diners", "expenses", "quarter"];
+
+/// Flags that reach a country by a rule, a negation, a segment, an experiment's audience and a share.
+fn with_audiences(story: &Story) -> Person<'_> {
+    let person = story.operator();
+    for flag in AUDIENCE_FLAGS {
+        person.run(&format!("flag create {flag}"));
+    }
+    for line in [
+        r#"flag on ballot --for 'country = "US"'"#,
+        r#"flag on cookies --for 'country != "DE"'"#,
+        r#"segment set stateside --clause 'country = "US"'"#,
+        r#"flag on diners --for 'in-segment("stateside")'"#,
+        r#"experiment run expenses --metric purchase --for 'country = "US"'"#,
+        "flag on quarter --share 25%",
+    ] {
+        person.run(line);
+    }
+    person
+}
+
+#[test]
+fn an_answer_about_an_audience_knows_its_segments() {
+    Story::play(1, |story| {
+        let person = with_audiences(story);
+        let germans = person.run("ask 'Which flags are on in Germany?'");
+        assert_says(&germans, "On for some of them (1) quarter");
+        assert_says(&germans, "Off (4)");
+        assert_eq!(users_in_country_with(&person, "DE", "diners", 40), 0);
+
+        let americans = person.run("ask 'Which flags are on for US users?'");
+        assert_says(&americans, "diners: 100% on");
+        assert_says(&americans, "expenses: 50% on, 50% off");
+        let members = person.run("ask 'What does segment stateside get?'");
+        assert_says(&members, "ballot: 100% on");
     });
 }
