@@ -75,7 +75,7 @@ pub async fn give(
         .collect();
 
     match intent.action {
-        Action::Search => search::find(caller, intent).await,
+        Action::Search => search::find(caller, intent, values).await,
         Action::Explain if users.len() > 1 && !intent.flag.is_empty() => {
             let mut response = answer(&[]);
             let (users, left_out) = Cut::new(users, MAX_USERS).into_parts();

@@ -21,7 +21,8 @@ use featureops_text::span::moment_text;
 use prost_types::Timestamp;
 use tonic::Status;
 
-use super::catalog::plain_text;
+use super::audiences::{self, Group};
+use super::catalog::{Values, plain_text};
 use super::describe::time_text;
 use super::{Caller, answer};
 use crate::services::stale::StaleFlags;
@@ -131,7 +132,7 @@ async fn stale_flags(caller: &Caller) -> Result<BTreeSet<String>, Status> {
     }
 }
 
-pub async fn find(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
+pub async fn find(caller: &Caller, intent: &Intent, values: &Values) -> Result<AskResponse, Status> {
     let listed = match intent.state {
         Some(FlagState::Stale) => stale_flags(caller).await?,
         Some(FlagState::Scheduled) => caller
@@ -142,6 +143,7 @@ pub async fn find(caller: &Caller, intent: &Intent) -> Result<AskResponse, Statu
         _ => BTreeSet::new(),
     };
 
+    let groups = audiences::groups(caller, intent, values);
     let owned = caller.clone();
     let mut intent = intent.clone();
     let (mut response, query, candidates) = offload(&caller.host, move |_| {
@@ -157,9 +159,14 @@ pub async fn find(caller: &Caller, intent: &Intent) -> Result<AskResponse, Statu
         let (known, unknown): (Vec<&str>, Vec<&str>) = query.split_whitespace().partition(|word| {
             !is_filtered || flags.iter().any(|flag| mentions(&searched(flag), word))
         });
-        flags.retain(|flag| {
-            is_in_state(flag, &intent, &listed, owned.now()) && matches(&owned, flag, &intent)
-        });
+        let is_selected = |flag: &Flag| {
+            let now = owned.now();
+            is_served_as_asked(flag, &flags, &intent, &groups, now)
+                .unwrap_or_else(|| is_in_state(flag, &intent, &listed, now))
+                && matches(&owned, flag, &intent)
+        };
+        let mut selected = Vec::from_iter(flags.iter().map(is_selected)).into_iter();
+        flags.retain(|_| selected.next() == Some(true));
         flags.sort_by_key(|flag| std::cmp::Reverse(flag.update_time.unwrap_or_default().seconds));
         intent.query = known.join(" ");
         let (found, others): (Vec<_>, Vec<_>) = flags
@@ -246,6 +253,30 @@ fn searched(flag: &Flag) -> String {
         flag.tags.join(" "),
         owners(flag).join(" ")
     )
+}
+
+/// Whether the question's audience gets the flag as the question says. `None` if it asks something else.
+fn is_served_as_asked(
+    flag: &Flag,
+    flags: &[Flag],
+    intent: &Intent,
+    groups: &[Group],
+    now: i64,
+) -> Option<bool> {
+    if intent.audience.is_empty() || is_setting(flag) {
+        return None;
+    }
+    // Whether any of the users get the flag, and whether all do.
+    let wanted: &[[bool; 2]] = match intent.state? {
+        FlagState::On => &[[true, false], [true, true]],
+        FlagState::Off => &[[false, false], [false, true]],
+        FlagState::Full => &[[true, true]],
+        FlagState::Partial => &[[true, false]],
+        _ => return None,
+    };
+
+    let reach = |group: &Group| audiences::served_among(flag, flags, group, now).1;
+    Some(groups.iter().all(|group| wanted.contains(&reach(group))))
 }
 
 fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64) -> bool {

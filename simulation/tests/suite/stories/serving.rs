@@ -164,3 +164,18 @@ fn an_answer_about_an_audience_knows_its_segments() {
         assert_says(&members, "ballot: 100% on");
     });
 }
+
+#[test]
+fn a_search_by_state_and_audience_equals_evaluations() {
+    Story::play(1, |story| {
+        let person = with_audiences(story);
+        let on = person.run("ask 'Active flags in Germany'");
+        let off = person.run("ask 'List flags that are disabled for users in Germany'");
+        for flag in AUDIENCE_FLAGS {
+            let is_on = users_in_country_with(&person, "DE", flag, 40) > 0;
+            let row = format!("  {flag}: ");
+            assert_eq!(on.contains(&row), is_on, "{flag}: {on}");
+            assert_eq!(off.contains(&row), !is_on, "{flag}: {off}");
+        }
+    });
+}
