@@ -236,6 +236,9 @@ impl Parser {
             .into_iter()
             .find(|(rule, _)| remove(tokens, rule))
             .map(|(_, state)| state);
+        if intent.state.is_none() && intent.audience.is_empty() && tokens.has("state_targeted") {
+            intent.state = Some(FlagState::Partial);
+        }
 
         match tokens
             .iter()

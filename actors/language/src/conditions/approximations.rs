@@ -88,6 +88,8 @@ pub fn beyond(tokens: &[Token], step: &Step) -> Vec<Range<usize>> {
     let mut found = matches(tokens, rule);
     if let Some(state) = step.intent.state {
         found.extend(other_states(tokens, state));
+    } else if step.is(Action::Search) && step.intent.audience.is_empty() {
+        found.extend(matches(tokens, "ask_beyond_any_rule"));
     }
     found
 }
@@ -100,6 +102,9 @@ pub fn state_note(tokens: &[Token], state: Option<FlagState>) -> Option<&'static
         ),
         Some(FlagState::Partial) if tokens.has("ask_not_complete") => {
             Some("Flags that are off or in an experiment are not listed.")
+        }
+        Some(FlagState::Partial) if tokens.has("state_targeted") => {
+            Some("These flags are on for some users, whether by a rule or by a share.")
         }
         Some(FlagState::Archived) => None,
         None if tokens.has("ask_was_in_state") => {

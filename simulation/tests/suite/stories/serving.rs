@@ -179,3 +179,20 @@ fn a_search_by_state_and_audience_equals_evaluations() {
         }
     });
 }
+
+#[test]
+fn a_question_about_targeted_flags_does_not_list_all() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        person.run("flag create ballot");
+        person.run("flag create cookies");
+        person.run(r#"flag on ballot --for 'country = "US"'"#);
+        for question in ["Which flags are targeted?", "Show targeted flags"] {
+            let said = person.run(&format!("ask '{question}'"));
+            assert!(said.contains("ballot") && !said.contains("cookies"), "{said}");
+        }
+
+        let said = person.attempt("ask 'Which flags have targeting rules?'").stdout;
+        assert!(said.contains("Words not used") || said.contains("I can"), "{said}");
+    });
+}
