@@ -37,9 +37,8 @@ impl Group {
             values: keys.iter().map(|key| (*key).into()).collect(),
             ..Condition::default()
         };
-        let inside = |segment: &v1::Segment| {
-            membership(Operator::InSegment, &[key_of(&segment.name)])
-        };
+        let inside =
+            |segment: &v1::Segment| membership(Operator::InSegment, &[key_of(&segment.name)]);
 
         // A listed user is in a segment whatever its clauses say.
         let mut known = named.clone();

@@ -132,7 +132,11 @@ async fn stale_flags(caller: &Caller) -> Result<BTreeSet<String>, Status> {
     }
 }
 
-pub async fn find(caller: &Caller, intent: &Intent, values: &Values) -> Result<AskResponse, Status> {
+pub async fn find(
+    caller: &Caller,
+    intent: &Intent,
+    values: &Values,
+) -> Result<AskResponse, Status> {
     let listed = match intent.state {
         Some(FlagState::Stale) => stale_flags(caller).await?,
         Some(FlagState::Scheduled) => caller

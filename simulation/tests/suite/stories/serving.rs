@@ -189,10 +189,18 @@ fn a_question_about_targeted_flags_does_not_list_all() {
         person.run(r#"flag on ballot --for 'country = "US"'"#);
         for question in ["Which flags are targeted?", "Show targeted flags"] {
             let said = person.run(&format!("ask '{question}'"));
-            assert!(said.contains("ballot") && !said.contains("cookies"), "{said}");
+            assert!(
+                said.contains("ballot") && !said.contains("cookies"),
+                "{said}"
+            );
         }
 
-        let said = person.attempt("ask 'Which flags have targeting rules?'").stdout;
-        assert!(said.contains("Words not used") || said.contains("I can"), "{said}");
+        let said = person
+            .attempt("ask 'Which flags have targeting rules?'")
+            .stdout;
+        assert!(
+            said.contains("Words not used") || said.contains("I can"),
+            "{said}"
+        );
     });
 }

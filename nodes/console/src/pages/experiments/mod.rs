@@ -95,7 +95,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
             "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (cx.flag_name(&experiment.flag)) }
         }
         @if has_started {
-            " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time))
+            " · " (text::plural(counted_users(&experiment, &current), "user")) " · Started "
+            (cx.time(experiment.start_time))
         }
     };
 
@@ -234,6 +235,14 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         "train" => uplift::train(cx).await,
         "target" => uplift::target(cx).await,
         _ => unknown_action(),
+    }
+}
+
+/// The users of the result, which leaves out those of excluded segments.
+fn counted_users(experiment: &v1::Experiment, current: &v1::ExperimentStatus) -> u64 {
+    match &current.result {
+        Some(result) if !experiment.excluded_segments.is_empty() => result.enrolled_users,
+        _ => current.exposed_units,
     }
 }
 
