@@ -52,6 +52,35 @@ pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, St
     Ok(held)
 }
 
+/// Completes a write of some fields, so that the parts of `held` that it does not name keep their meaning.
+/// It needs feature level 10.
+#[doc(hidden)]
+pub fn keep_meaning(flag: &mut Flag, held: &Flag, paths: &[String]) {
+    if paths.iter().all(|path| path != "disabled_serves_safe") {
+        keep_off(flag, held);
+    }
+}
+
+/// A flag that is off keeps serving the variant that means off when it gets another safe variant.
+fn keep_off(flag: &mut Flag, held: &Flag) {
+    let is_off = |definition: &Flag| definition.disabled && definition.disabled_serves_safe;
+    let served = if held.disabled_serves_off {
+        fields::off_variant(held)
+    } else {
+        held.safe_variant.as_ref()
+    };
+    let stays_off = is_off(held)
+        && is_off(flag)
+        && flag.disabled_serves_off == held.disabled_serves_off
+        && flag.safe_variant.is_some()
+        && served.is_some()
+        && served == fields::off_variant(flag);
+
+    if stays_off && flag.safe_variant != held.safe_variant {
+        flag.disabled_serves_off = flag.safe_variant.as_ref() != served;
+    }
+}
+
 /// The flag as the change leaves it: its edit of the flag as it stands, or its whole definition. The change wins a conflict over
 /// one item.
 ///

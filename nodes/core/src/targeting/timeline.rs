@@ -394,6 +394,12 @@ impl Timeline {
         let is_expected = |conflict: &&Conflict| self.is_meant_to_replace(change, conflict);
         let unexpected = merged.conflicts.iter().skip_while(is_expected).take(1);
         three_way::refusal(&Vec::from_iter(unexpected.cloned()))?;
+
+        if self.feature_level >= levels::EXACT_UNDO
+            && let Some(paths) = crate::rebase::named_paths(change.update_mask.as_ref())
+        {
+            definition::keep_meaning(&mut merged.value, &self.flag, paths);
+        }
         Ok(merged.value)
     }
 

@@ -10,6 +10,7 @@ use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, refusal};
+use featureops_proto::internal::levels;
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::{
     ArchiveFlagRequest, Environment, Flag, GetFlagRequest, ListFlagVersionsRequest,
@@ -204,7 +205,10 @@ impl Flags {
             if etag.is_empty() {
                 etag.clone_from(&held.etag);
             }
-            flag = merge(held, flag, &mask.paths)?;
+            flag = merge(held.clone(), flag, &mask.paths)?;
+            if self.0.replica.read(State::feature_level) >= levels::EXACT_UNDO {
+                featureops_core::definition::keep_meaning(&mut flag, &held, &mask.paths);
+            }
         }
 
         let mut flag = definition(flag);

@@ -429,3 +429,25 @@ fn a_revert_keeps_the_audience_of_a_running_experiment() {
         assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 0);
     });
 }
+
+#[test]
+fn another_safe_variant_leaves_a_flag_off() {
+    with_flag(|story, operator| {
+        operator.run("flag on f --share 30%");
+        let before = crowd(operator);
+        operator.run("flag off f");
+        let served = || count_on(&crowd(operator), |_| true);
+
+        operator.run("flag set f --update --safe on");
+        assert_eq!(served(), 0);
+        operator.run("flag set f --update --safe off");
+        assert_eq!(served(), 0);
+
+        operator.run("schedule create f --at +5s --safe on");
+        story.wait_until(HOUR, || operator.json("flag get f")["safeVariant"] == "on");
+        assert_eq!(served(), 0);
+
+        operator.run("flag on f --restore");
+        assert_eq!(crowd(operator), before);
+    });
+}

@@ -133,6 +133,14 @@ pub async fn rename(cx: &Context) -> Result<Outcome> {
         .await?;
 
     let obstacles = [
+        // Under another name, it would no longer be the variant that means off.
+        (
+            current.disabled
+                && current.disabled_serves_off
+                && current.r#type() != v1::ValueType::Boolean
+                && old == "off",
+            "the off switch",
+        ),
         (
             current.allocation.is_some() || !current.held_variants.is_empty(),
             "an experiment",
