@@ -59,6 +59,25 @@ pub fn keep_meaning(flag: &mut Flag, held: &Flag, paths: &[String]) {
     if paths.iter().all(|path| path != "disabled_serves_safe") {
         keep_off(flag, held);
     }
+    follow_default(flag, held);
+}
+
+/// The rule for the users outside an experiment's audience stands in for the default, so it follows a new one.
+fn follow_default(flag: &mut Flag, held: &Flag) {
+    let (Some(allocation), Some(old), Some(new)) = (
+        &held.allocation,
+        &held.default_variant,
+        &flag.default_variant,
+    ) else {
+        return;
+    };
+    let id = format!("outside-{}", allocation.experiment_number);
+    let old_serve = Some(rule::Serve::Variant(old.clone()));
+    for outside in &mut flag.rules {
+        if outside.id == id && outside.serve == old_serve {
+            outside.serve = Some(rule::Serve::Variant(new.clone()));
+        }
+    }
 }
 
 /// A flag that is off keeps serving the variant that means off when it gets another safe variant.

@@ -451,3 +451,19 @@ fn another_safe_variant_leaves_a_flag_off() {
         assert_eq!(crowd(operator), before);
     });
 }
+
+#[test]
+fn a_new_default_reaches_the_users_outside_an_experiments_audience() {
+    with_flag(|_, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        let in_spain = || count_on(&crowd(operator), |user| user.country == "ES");
+        let enrolled = in_spain();
+
+        operator.run("flag set f --update --default on");
+        assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 60);
+        assert_eq!(in_spain(), enrolled);
+
+        operator.run("experiment stop f-test");
+        assert!(operator.json("flag get f")["rules"].is_null());
+    });
+}

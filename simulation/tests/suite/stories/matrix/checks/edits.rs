@@ -11,7 +11,7 @@ use super::{Finding, finding};
 use crate::stories::matrix::crowd::{self, CROWD, Group, User, Users};
 use crate::stories::matrix::doors::Door;
 use crate::stories::matrix::step::{Record, Then};
-use crate::stories::matrix::view::{CART, Served, View};
+use crate::stories::matrix::view::{CART, Served, View, audience_of};
 
 /// A group's share may miss a stated share by this many standard deviations.
 const TOLERANCE: f64 = 4.0;
@@ -99,6 +99,13 @@ fn has_advanced_by_itself(record: &Record) -> bool {
         && rollouts.is_some_and(|(old, new)| old.by_time && new.basis_points > old.basis_points)
 }
 
+/// The audience of the rule that stands in for the default outside an experiment's audience, if the operation sets the default.
+fn default_stand_in(record: &Record) -> Option<String> {
+    let mut rules = record.before.cart().rules.iter();
+    let outside = rules.find(|rule| rule.id.starts_with("outside-"))?;
+    (record.step.operation.name == "default").then(|| audience_of(outside))
+}
+
 pub fn other_users(record: &Record) -> Vec<Finding> {
     if has_released_schedules(record) || has_advanced_by_itself(record) {
         return Vec::new();
@@ -121,8 +128,13 @@ pub fn other_users(record: &Record) -> Vec<Finding> {
                         && variant == record.after.users()[user.number].variant
                 });
         let is_named = operation.flags.contains(&flag) && operation.users.include(user);
+        let follows_default = flag == CART
+            && default_stand_in(record).is_some()
+            && [&record.before, &record.after]
+                .iter()
+                .all(|view| view.users()[user.number].variant == view.cart().default_variant());
         is_done_for(record, flag)
-            && (is_forced || (is_named && !(has_audience && is_kept(record, user))))
+            && (is_forced || follows_default || (is_named && !(has_audience && is_kept(record, user))))
     })
 }
 
@@ -142,7 +154,9 @@ pub fn other_fields(record: &Record) -> Vec<Finding> {
         record.before.has_active_campaign() && !record.after.has_active_campaign();
     changed(&record.before, &record.after, |path| {
         let is_returned = has_campaign_stopped && path == "flags/cart/autonomy/growth";
-        is_done_for(record, path) && (operation.names_field(path) || is_returned)
+        let follows_default = default_stand_in(record)
+            .is_some_and(|audience| path == format!("flags/cart/rules/{audience}"));
+        is_done_for(record, path) && (operation.names_field(path) || is_returned || follows_default)
     })
 }
 
