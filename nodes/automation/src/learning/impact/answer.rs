@@ -1,6 +1,7 @@
 //! Writes an impact assessment from its forecast and its replayed sample.
 
 use featureops_learning::impact::{self, Forecast, Reach};
+use featureops_proto::internal::flag::fixed_variant;
 use featureops_proto::v1::impact_assessment::{Guardrail, Interval, PlannedStage, Segment, Stage};
 use featureops_proto::v1::{Flag, ImpactAssessment};
 
@@ -14,9 +15,16 @@ pub(super) fn why_nobody_is_affected(
     next: &Flag,
     has_same_value: bool,
 ) -> Option<&'static str> {
-    if has_same_value || serving(current) == serving(next) {
+    // A flag that is off still serves a value, which a draft can change.
+    let stays_disabled = current.disabled && next.disabled && current.trip.is_none();
+    let [old_value, new_value] =
+        [current, next].map(|flag| flag.variants.get(fixed_variant(flag)?));
+
+    if stays_disabled && old_value != new_value {
+        None
+    } else if has_same_value || serving(current) == serving(next) {
         Some("The draft does not change what any user gets, so there is nothing to roll out.")
-    } else if current.disabled && next.disabled && current.trip.is_none() {
+    } else if stays_disabled {
         Some("The flag stays disabled, so no user is affected until it is enabled.")
     } else {
         None
@@ -158,5 +166,36 @@ pub(super) fn message(
         recommended_window: assessed.window.description,
         from_prior: assessed.from_prior,
         ..subject
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flag_that_is_off_affects_users_by_the_value_that_it_serves() {
+        let off = |old: &str, new: &str| Flag {
+            variants: [("old".into(), old.into()), ("new".into(), new.into())].into(),
+            default_variant: Some("new".into()),
+            safe_variant: Some("old".into()),
+            disabled: true,
+            disabled_serves_safe: true,
+            ..Flag::default()
+        };
+        let current = off("Hello", "Hi");
+        let disabled = Flag {
+            disabled_serves_safe: false,
+            ..current.clone()
+        };
+
+        for (next, is_affected) in [
+            (off("Hello", "Hey"), false),
+            (off("Good day", "Hi"), true),
+            (disabled, true),
+        ] {
+            let reason = why_nobody_is_affected(&current, &next, false);
+            assert_eq!(reason.is_none(), is_affected, "{next:?}");
+        }
     }
 }
