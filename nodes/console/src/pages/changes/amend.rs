@@ -12,6 +12,28 @@ use crate::pages::prelude::*;
 
 /// The query parameter that opens an editor for a request, with the request's id.
 pub const PARAMETER: &str = "amend";
+/// The hidden field with the resource as the request would leave it.
+const REQUESTED: &str = "requested";
+
+/// Carries the request through its editor, so that the parts stay for which the editor has no field.
+pub fn requested_field(cx: &Context, shown: &impl prost::Message) -> Markup {
+    match cx.form.get(REQUESTED) {
+        Some(carried) if cx.is_editing() => hidden(REQUESTED, carried),
+        _ if !cx.is_editing() && cx.form.get(PARAMETER).is_some() => {
+            ui::hidden_message(REQUESTED, shown)
+        }
+        _ => html! {},
+    }
+}
+
+/// The name of the hidden field with what an editor first showed.
+pub fn opened_field(cx: &Context) -> &'static str {
+    if cx.form.get(REQUESTED).is_some() {
+        REQUESTED
+    } else {
+        "base"
+    }
+}
 
 fn edits(change: &mut v1::ChangeRequest) -> impl Iterator<Item = &mut v1::EditFlagRequest> {
     change

@@ -17,16 +17,21 @@ pub type Edit = fn(&Context, v1::Flag) -> Result<v1::Flag>;
 
 /// The current flag with what the user changed in the form, and the edits of others that this would replace.
 fn draft(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Merged<v1::Flag>> {
-    let opened: v1::Flag = cx.form.message("base")?;
-    let mut base = current.clone();
-    for (path, _) in FIELDS {
-        copy(&mut base, &opened, path);
-    }
+    let carried = |field: &str| -> Result<v1::Flag> {
+        let written: v1::Flag = cx.form.message(field)?;
+        let mut flag = current.clone();
+        for (path, _) in FIELDS {
+            copy(&mut flag, &written, path);
+        }
+        Ok(flag)
+    };
+    let base = carried("base")?;
+    let opened = carried(amend::opened_field(cx))?;
 
     // A rule's fields lack some of it, such as another product's hashing.
-    let mut edited = edit(cx, base.clone())?;
+    let mut edited = edit(cx, opened.clone())?;
     for rule in &mut edited.rules {
-        let stored = base.rules.iter().find(|stored| stored.id == rule.id);
+        let stored = opened.rules.iter().find(|stored| stored.id == rule.id);
         if let Some(stored) = stored
             && let Ok(shown) = RuleForm::of(stored).parse(0)
         {
@@ -238,6 +243,7 @@ pub async fn editor(
         "review",
         html! {
             (base)
+            (amend::requested_field(cx, &definition(current)))
             div.columns.with-aside {
                 fieldset.stack disabled[!is_editable] { (fields) }
                 div.stack.beside {

@@ -1,5 +1,6 @@
 //! Changes by several people keep their meaning. Generated stories compare the node with a table of what each person asked for.
 
+mod amending;
 mod company;
 mod files;
 mod reference;

@@ -237,6 +237,11 @@ impl<'a> Browser<'a> {
         words(content(self.press(form, button, typed).body()))
     }
 
+    /// Types into the form of a page that was opened earlier, and presses its button.
+    pub fn submit(&mut self, page: &str, button: &str, typed: &[(&str, &str)]) -> Response<String> {
+        self.press(form_with(page, button).unwrap(), button, typed)
+    }
+
     fn press(&mut self, form: &str, button: &str, typed: &[(&str, &str)]) -> Response<String> {
         let mut values = values(form, button);
         for (field, text) in typed {
