@@ -54,6 +54,15 @@ fn only_share(change: &mut v1::ChangeRequest) -> Option<&mut Share> {
     }
 }
 
+/// The name of the segment that a step writes.
+fn segment_of(step: &v1::AskStep) -> Option<&str> {
+    match step.request.as_ref()? {
+        Operation::SetSegment(set) => Some(&set.segment.as_ref()?.name),
+        Operation::UpdateSegmentUnits(update) => Some(&update.name),
+        _ => None,
+    }
+}
+
 /// The page whose editor made a request.
 fn editor_of(change: &v1::ChangeRequest) -> Option<String> {
     const ON_TARGETING_TAB: [&str; 5] = [
@@ -70,6 +79,13 @@ fn editor_of(change: &v1::ChangeRequest) -> Option<String> {
         .filter(|step| !is_end_of_write(step));
     let is_alone = writes.count() == 1;
 
+    // Saving replaces the whole request, so the editor must be one for all of it.
+    let mut segments = change.operations.iter().map(segment_of);
+    if let Some(name) = segments.next()? {
+        let is_only = segments.all(|other| other == Some(name));
+        return is_only.then(|| format!("segments/{}", key_of(name)));
+    }
+
     match change.operations.first()?.request.as_ref()? {
         Operation::SetFlag(set) if is_alone => {
             let is_targeting = set
@@ -85,10 +101,6 @@ fn editor_of(change: &v1::ChangeRequest) -> Option<String> {
                 if is_targeting { "" } else { "/settings" }
             ))
         }
-        Operation::SetSegment(set) => {
-            Some(format!("segments/{}", key_of(&set.segment.as_ref()?.name)))
-        }
-        Operation::UpdateSegmentUnits(update) => Some(format!("segments/{}", key_of(&update.name))),
         _ => None,
     }
 }
@@ -335,5 +347,46 @@ pub async fn draft(cx: &Context, flag: &v1::Flag) -> Result<v1::Flag> {
         draft.etag = etag;
     }
 
+    Ok(draft)
+}
+
+/// What a segment's editor opens with.
+pub struct SegmentDraft {
+    /// As the request that it amends would leave it.
+    pub segment: v1::Segment,
+    /// What `segment` is an edit of. Saving keeps what others have changed since.
+    pub base: v1::Segment,
+    /// Whether the request changes the long list, whose keys it does not keep.
+    pub had_users: bool,
+}
+
+pub async fn segment_draft(cx: &Context, stored: &v1::Segment) -> Result<SegmentDraft> {
+    let mut draft = SegmentDraft {
+        segment: stored.clone(),
+        base: stored.clone(),
+        had_users: false,
+    };
+    let steps = requested(cx).await?.unwrap_or_default().operations;
+
+    for step in steps {
+        match step.request {
+            Some(Operation::UpdateSegmentUnits(_)) => draft.had_users = true,
+            Some(Operation::SetSegment(v1::SetSegmentRequest {
+                segment: Some(written),
+                base,
+                ..
+            })) if written.name == stored.name && !cx.is_editing() => {
+                draft.segment = written;
+                if let Some(base) = base {
+                    // The editor warns if the etag is not the present one.
+                    draft.base = v1::Segment {
+                        etag: draft.segment.etag.clone(),
+                        ..base
+                    };
+                }
+            }
+            _ => {}
+        }
+    }
     Ok(draft)
 }

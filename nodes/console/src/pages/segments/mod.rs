@@ -5,6 +5,7 @@ mod upload;
 
 use featureops_text::three_way::{self, Conflict, Sides};
 
+use super::changes::amend;
 use super::changes::submit::{self as change, Change};
 use super::conditions::{self, ConditionForm, Known};
 use super::create_button;
@@ -94,7 +95,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
     others.retain(|other| other.name != segment.name);
     let offers = conditions::offers::of_segment(&segment, others);
 
-    let editor = editor(cx, &segment, &known, review);
+    let shown = amend::segment_draft(cx, &segment).await?;
+    let editor = editor(cx, &shown, &known, review);
     if segment.name.is_empty() {
         return Ok(
             Page::new("Create segment", html! { div.narrow { (editor) } }).summary(
@@ -137,8 +139,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     .actions(actions))
 }
 
-fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) -> Markup {
-    let is_new = segment.name.is_empty();
+fn editor(cx: &Context, shown: &amend::SegmentDraft, known: &Known, review: Markup) -> Markup {
+    let segment = &shown.segment;
+    let is_new = cx.segment(0) == "new";
     let mut groups = if cx.is_editing() {
         submitted_groups(cx)
     } else {
@@ -160,12 +163,19 @@ fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) ->
     groups.retain(|group| !group.is_empty());
     groups.extend((cx.action() == "add-group").then(|| vec![ConditionForm::default()]));
 
-    let is_unedited = !is_new && !cx.is_editing();
+    // The editor of a request opens with that request's edits.
+    let is_unedited = !is_new && !cx.is_editing() && cx.form.get(amend::PARAMETER).is_none();
     cx.editor("review", html! {
         @if cx.is_editing() {
             (hidden("base", cx.form.raw("base")))
         } @else {
-            (ui::hidden_message("base", segment))
+            (ui::hidden_message("base", &shown.base))
+        }
+        (amend::requested_field(cx, segment))
+        @if shown.had_users {
+            p.banner.warning {
+                "Your request also changes the long list, whose keys cannot be shown. Enter them again, or saving leaves them out."
+            }
         }
         fieldset.stack disabled[!cx.may(Role::Edit)] {
             (card("", html! {
@@ -249,12 +259,13 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
     let lists = [("add", read("add")?), ("remove", read("remove")?)];
     let [_, (_, removed)] = &lists;
     let base: v1::Segment = cx.form.message("base")?;
-    named::insert(cx, &base, &mut clauses, &removed.keys)?;
+    let opened: v1::Segment = cx.form.message(amend::opened_field(cx))?;
+    named::insert(cx, &opened, &mut clauses, &removed.keys)?;
     let edited = v1::Segment {
         name: name.clone(),
         clauses,
-        description: cx.form.text_or_kept("description", &base.description),
-        ..base.clone()
+        description: cx.form.text_or_kept("description", &opened.description),
+        ..opened
     };
     let merged = three_way::segment(Sides {
         base: &base,

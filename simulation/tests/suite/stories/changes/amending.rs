@@ -38,3 +38,28 @@ fn a_request_keeps_the_edits_that_its_editor_does_not_show() {
         }
     });
 }
+
+#[test]
+fn a_segments_request_opens_in_its_editor() {
+    with_browser(|ada, browser| {
+        ada.run("segment set early --clause 'tier = 1'");
+        ada.run("change submit --id wider --reason Demand --request-approval -- segment set early --add-clause 'tier = 2' --owner growth");
+        ada.run("segment set early --add-clause 'age = 30'");
+        amend(
+            browser,
+            "segments/early?amend=wider",
+            &[("description", "Early access")],
+        );
+
+        let request = ada.json("change show wider");
+        let segment = &request["operations"][0]["setSegment"]["segment"];
+        assert_eq!(segment["clauses"].as_array().unwrap().len(), 3);
+        assert_eq!(segment["owner"], "growth");
+        assert_eq!(segment["description"], "Early access");
+
+        ada.run("flag create search");
+        ada.run("change submit --id both --reason Launch --request-approval -- segment set early --owner web + flag on search");
+        assert_says(&browser.read("changes/wider"), "Edit its content");
+        assert!(!browser.read("changes/both").contains("Edit its content"));
+    });
+}
