@@ -119,17 +119,8 @@ impl Change {
         let mut change = self.0;
         let mut etag = String::new();
         if let Some(earlier) = super::amend::requested(cx).await? {
-            change.name = earlier.name;
-            change.apply_time = change.apply_time.or(earlier.apply_time);
-            change.request_approval |= earlier.request_approval;
-            if !change.operations.iter().any(is_end_of_write) {
-                let end = earlier.operations.into_iter().filter(is_end_of_write);
-                change.operations.extend(end);
-            }
-            if change.reason.is_empty() {
-                change.reason = earlier.reason;
-            }
-            etag = earlier.etag;
+            etag.clone_from(&earlier.etag);
+            change = in_place_of(earlier, change);
         }
 
         let steps = change.operations.clone();
@@ -171,7 +162,33 @@ impl Change {
     }
 }
 
+/// The change as it replaces the request that it amends, whose times and reason stay unless it has its own.
+fn in_place_of(earlier: v1::ChangeRequest, mut change: v1::ChangeRequest) -> v1::ChangeRequest {
+    change.name = earlier.name;
+    change.apply_time = change.apply_time.or(earlier.apply_time);
+    change.request_approval |= earlier.request_approval;
+    if !change.operations.iter().any(is_end_of_write) {
+        let end = earlier.operations.into_iter().filter(is_end_of_write);
+        change.operations.extend(end);
+    }
+    if change.reason.is_empty() {
+        change.reason = earlier.reason;
+    }
+    change
+}
+
+/// The review of what saving submits. If the node refuses an amended request's times, as when they have passed, it is the review
+/// without them, so that the user can enter others.
 async fn preview_of(cx: &Context, change: v1::ChangeRequest) -> Result<v1::ChangeRequest> {
+    if let Some(earlier) = Box::pin(super::amend::requested(cx)).await?
+        && let Ok(preview) = Box::pin(previewed(cx, in_place_of(earlier, change.clone()))).await
+    {
+        return Ok(preview);
+    }
+    Box::pin(previewed(cx, change)).await
+}
+
+async fn previewed(cx: &Context, change: v1::ChangeRequest) -> Result<v1::ChangeRequest> {
     let request = v1::SubmitChangeRequest {
         change: Some(v1::ChangeRequest {
             request_approval: false,

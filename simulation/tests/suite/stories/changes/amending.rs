@@ -63,3 +63,20 @@ fn a_segments_request_opens_in_its_editor() {
         assert!(!browser.read("changes/both").contains("Edit its content"));
     });
 }
+
+#[test]
+fn an_amended_request_is_reviewed_in_place_of_the_old_one() {
+    with_browser(|ada, browser| {
+        ada.run("flag create chat");
+        ada.run("flag on chat");
+        ada.run("change submit --id end --reason Unused --at +2d -- flag set chat --update --off --description Old");
+        let review = amend(
+            browser,
+            "flags/chat/settings?amend=end",
+            &[("description", "Retired")],
+        );
+
+        assert!(!review.contains("will fail"), "{review}");
+        assert_says(&ada.run("change show end"), "Turn off chat");
+    });
+}
