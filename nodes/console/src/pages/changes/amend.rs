@@ -257,7 +257,10 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
         if percent > 100.0 {
             return Err(invalid("share", "must be a percentage from 0 to 100"));
         }
-        share.basis_points = Some(basis_points(percent));
+        // Without a share, a launch is refused if only some users had the flag before it was turned off.
+        if basis_points(percent) != share.basis_points.unwrap_or(10_000) {
+            share.basis_points = Some(basis_points(percent));
+        }
         share.conditions = audience(cx, "audience")?;
     }
 

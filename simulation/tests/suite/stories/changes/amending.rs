@@ -80,3 +80,18 @@ fn an_amended_request_is_reviewed_in_place_of_the_old_one() {
         assert_says(&ada.run("change show end"), "Turn off chat");
     });
 }
+
+#[test]
+fn a_new_reason_leaves_the_operations_of_a_request() {
+    with_browser(|ada, browser| {
+        ada.run("flag create chat");
+        ada.run("change submit --id launch --reason Ready --at +2d -- flag on chat");
+        let before = ada.json("change show launch");
+
+        let page = browser.open("changes/launch");
+        browser.submit(&page, "move", &[("reason", "Tested")]);
+        let after = ada.json("change show launch");
+        assert_eq!(after["reason"], "Tested");
+        assert_eq!(after["operations"], before["operations"]);
+    });
+}
