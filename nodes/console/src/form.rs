@@ -93,6 +93,20 @@ impl Form {
         }
     }
 
+    /// Like [`Self::text`], but `current` if the field has the text that it first showed. It refuses to replace a text that
+    /// someone else has written since.
+    pub fn merged_text(&self, name: &str, current: &str) -> Result<String> {
+        let typed = self.text(name);
+        match self.get(&format!("{OPENED}{name}")) {
+            Some(opened) if opened.trim() == typed => Ok(current.to_owned()),
+            Some(opened) if !shows(opened, current) && !shows(&typed, current) => Err(invalid(
+                name,
+                "Someone else has changed this text since you opened the page. Nothing was saved. Copy yours, and reload the page.",
+            )),
+            _ => Ok(typed),
+        }
+    }
+
     /// The id of a new resource.
     pub fn key(&self, name: &str) -> Result<String> {
         let key = self.text(name);

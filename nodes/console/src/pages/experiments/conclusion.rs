@@ -1,5 +1,6 @@
 //! What the team decided about an experiment, and what it learned.
 
+use crate::form;
 use crate::pages::prelude::*;
 
 pub fn show(cx: &Context, written: Option<&v1::ExperimentConclusion>) -> Markup {
@@ -26,6 +27,8 @@ pub fn show(cx: &Context, written: Option<&v1::ExperimentConclusion>) -> Markup 
                 @if cx.may(Role::Edit) {
                     div.actions {
                         (cx.confirm("conclude", button, "", html! {
+                            (form::opened(cx, "conclusion", &written.conclusion))
+                            (form::opened(cx, "learned", &written.learned))
                             (cx.field("conclusion", "What we decided, and why").initial(&written.conclusion).area())
                             (cx.field("learned", "What we learned").initial(&written.learned).area())
                         }))
@@ -37,10 +40,13 @@ pub fn show(cx: &Context, written: Option<&v1::ExperimentConclusion>) -> Markup 
 }
 
 pub async fn save(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    let status = cx.read(v1::GetExperimentStatusRequest { name }).await?;
+    let written = status.conclusion.unwrap_or_default();
     let request = v1::ConcludeExperimentRequest {
         name: cx.resource(),
-        conclusion: Some(cx.form.text("conclusion")),
-        learned: Some(cx.form.text("learned")),
+        conclusion: Some(cx.form.merged_text("conclusion", &written.conclusion)?),
+        learned: Some(cx.form.merged_text("learned", &written.learned)?),
         ..Default::default()
     };
 

@@ -95,3 +95,22 @@ fn a_new_reason_leaves_the_operations_of_a_request() {
         assert_eq!(after["operations"], before["operations"]);
     });
 }
+
+#[test]
+fn a_conclusion_keeps_what_a_colleague_has_written_meanwhile() {
+    with_browser(|ada, browser| {
+        ada.run("flag create chat");
+        ada.run("experiment run chat --metric order");
+        ada.run("experiment stop chat-test");
+        let page = browser.open("experiments/chat-test");
+        ada.run("experiment conclude chat-test --learned 'Nobody asks'");
+
+        browser.submit(&page, "conclude", &[("conclusion", "Dropped")]);
+        let refused = browser.submit(&page, "conclude", &[("learned", "Too slow")]);
+        assert_says(refused.body(), "Someone else has changed this text");
+
+        let status = ada.json("experiment status chat-test");
+        assert_eq!(status["conclusion"]["conclusion"], "Dropped");
+        assert_eq!(status["conclusion"]["learned"], "Nobody asks");
+    });
+}

@@ -134,7 +134,9 @@ pub fn other_users(record: &Record) -> Vec<Finding> {
                 .iter()
                 .all(|view| view.users()[user.number].variant == view.cart().default_variant());
         is_done_for(record, flag)
-            && (is_forced || follows_default || (is_named && !(has_audience && is_kept(record, user))))
+            && (is_forced
+                || follows_default
+                || (is_named && !(has_audience && is_kept(record, user))))
     })
 }
 
