@@ -16,6 +16,7 @@ use super::Mover;
 use super::flags::live;
 use crate::State;
 use crate::experiments::allocation::BUCKETS;
+use crate::experiments::layers::share_of;
 use crate::flags::segments::Units;
 use crate::guards::shares;
 use crate::state::key;
@@ -57,6 +58,15 @@ struct Band<'a> {
     rule: &'a str,
     conditions: &'a [Condition],
     passing: u32,
+    draw: Draw<'a>,
+}
+
+/// What picks the users who pass, where only some do. Another draw picks others, even at the same share.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Draw<'a> {
+    /// A hash of this attribute, or of the targeting key if it is empty.
+    Split(&'a str),
+    Experiment(u32),
 }
 
 impl Band<'_> {
@@ -65,7 +75,14 @@ impl Band<'_> {
             rule: "",
             conditions: &[],
             passing,
+            draw: Draw::Split(""),
         }
+    }
+
+    /// Whether a user who passed in `source` can fail here.
+    fn can_lose(&self, source: &Band<'_>) -> bool {
+        let is_redrawn = source.passing > 0 && self.passing < BUCKETS && source.draw != self.draw;
+        source.passing > self.passing || is_redrawn
     }
 }
 
@@ -280,18 +297,38 @@ impl Required {
                     sum.saturating_add(part.weight_basis_points)
                 }),
         };
-        let rest = match &self.allocation {
-            Some(allocation) => allocation
-                .variants
-                .iter()
-                .zip(&allocation.weights_basis_points)
-                .filter(|(variant, _)| is_wanted(variant))
-                .map(|(_, weight)| *weight)
-                .sum(),
-            None => all_if_wanted(flag.default_variant()),
+        let by_default = all_if_wanted(flag.default_variant());
+        let Some(allocation) = &self.allocation else {
+            return bands(flag, by_rule, Band::everyone(by_default));
+        };
+
+        let of_enrolled: u32 = allocation
+            .variants
+            .iter()
+            .zip(&allocation.weights_basis_points)
+            .filter(|(variant, _)| is_wanted(variant))
+            .map(|(_, weight)| *weight)
+            .sum();
+        let enrolled = enrolled_share(allocation);
+        let passing = (of_enrolled * enrolled + by_default * (BUCKETS - enrolled)) / BUCKETS;
+        let rest = Band {
+            draw: Draw::Experiment(allocation.experiment_number),
+            ..Band::everyone(passing)
         };
         bands(flag, by_rule, rest)
     }
+}
+
+/// The share of an audience that an experiment's layer and holdouts leave to it, in basis points.
+fn enrolled_share(allocation: &Allocation) -> u32 {
+    let of_layer = if allocation.layer.is_empty() {
+        BUCKETS
+    } else {
+        share_of(&allocation.slots).min(BUCKETS)
+    };
+    allocation.holdouts.iter().fold(of_layer, |share, holdout| {
+        share * BUCKETS.saturating_sub(holdout.basis_points) / BUCKETS
+    })
 }
 
 fn prerequisites(record: &FlagRecord) -> impl Iterator<Item = &Prerequisite> {
@@ -315,27 +352,31 @@ fn stricter_prerequisites<'a>(old: &'a Flag, new: &'a Flag) -> impl Iterator<Ite
 
 /// A user passes by matching no rule.
 fn experiment_bands(flag: &Flag) -> Vec<Band<'_>> {
-    bands(flag, |_| 0, BUCKETS)
+    bands(flag, |_| 0, Band::everyone(BUCKETS))
 }
 
 /// A flag's rules, and then the users whom none serves. The bands end with the first that has no conditions.
-fn bands(flag: &Flag, passing: impl Fn(&Rule) -> u32, rest: u32) -> Vec<Band<'_>> {
+fn bands<'a>(flag: &'a Flag, passing: impl Fn(&Rule) -> u32, rest: Band<'a>) -> Vec<Band<'a>> {
     let mut bands = Vec::new();
     for rule in &flag.rules {
         bands.push(Band {
             rule: &rule.id,
             conditions: &rule.conditions,
             passing: passing(rule),
+            draw: Draw::Split(match &rule.serve {
+                Some(Serve::Split(split)) => split.attribute.as_str(),
+                _ => "",
+            }),
         });
         if rule.conditions.is_empty() {
             return bands;
         }
     }
-    bands.push(Band::everyone(rest));
+    bands.push(rest);
     bands
 }
 
-/// The new bands that a user can have come to from an old band in which more passed.
+/// The new bands that a user can have come to from an old band in which more or other users passed.
 fn losing_bands<'a>(old: &[Band<'_>], new: &[Band<'a>]) -> Vec<Band<'a>> {
     if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| old == new) {
         return Vec::new();
@@ -352,7 +393,7 @@ fn losing_bands<'a>(old: &[Band<'_>], new: &[Band<'a>]) -> Vec<Band<'a>> {
 
     let loses = |position: usize, band: &Band<'_>| {
         let mut sources = old.iter().zip(&last_new).take(last_in(old, band) + 1);
-        sources.any(|(source, last)| source.passing > band.passing && position <= *last)
+        sources.any(|(source, last)| band.can_lose(source) && position <= *last)
     };
     new.iter()
         .enumerate()

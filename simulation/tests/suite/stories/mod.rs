@@ -6,6 +6,7 @@ mod any_node;
 mod audit_filters;
 mod automation;
 mod changes;
+mod disturbances;
 mod environments;
 mod generated;
 mod grants;
