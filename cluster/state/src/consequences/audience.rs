@@ -94,14 +94,18 @@ struct Shift {
 }
 
 impl Audience {
-    pub fn of(state: &State, flag: &Arc<FlagRecord>) -> Self {
+    /// `instead` takes the place of the stored record of a flag that this one requires.
+    pub fn of(state: &State, flag: &Arc<FlagRecord>, instead: Option<&Arc<FlagRecord>>) -> Self {
         let environment = flag.environment.as_str();
         let mut required = BTreeMap::new();
         let mut waiting = Vec::from_iter(prerequisites(flag));
         while let Some(prerequisite) = waiting.pop() {
             if !required.contains_key(&prerequisite.flag)
-                && let Some(record) = state.flags.get(&key(environment, &prerequisite.flag))
+                && let Some(stored) = state.flags.get(&key(environment, &prerequisite.flag))
             {
+                let record = instead
+                    .filter(|other| other.flag == stored.flag)
+                    .unwrap_or(stored);
                 waiting.extend(prerequisites(record));
                 let found = Required {
                     record: Arc::clone(record),
@@ -331,7 +335,7 @@ fn enrolled_share(allocation: &Allocation) -> u32 {
     })
 }
 
-fn prerequisites(record: &FlagRecord) -> impl Iterator<Item = &Prerequisite> {
+pub(super) fn prerequisites(record: &FlagRecord) -> impl Iterator<Item = &Prerequisite> {
     live(record)
         .into_iter()
         .flat_map(|flag| &flag.prerequisites)

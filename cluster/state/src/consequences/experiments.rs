@@ -1,8 +1,11 @@
 //! What a write does to the result of an experiment that goes on.
 
-use featureops_proto::log::ExperimentRecord;
+use std::sync::Arc;
+
+use featureops_proto::log::{ExperimentRecord, FlagRecord};
 use featureops_proto::{Collection, Name};
 
+use super::audience::Audience;
 use super::flags::{has_new_value, live};
 use super::picture::{ExperimentPicture, FlagPicture, Picture};
 use super::reach::Named;
@@ -70,6 +73,28 @@ pub(super) fn compare(old: &FlagPicture, new: &FlagPicture, named: Named) -> Vec
     kinds
         .into_iter()
         .map(|kind| finding(&after.record, kind))
+        .collect()
+}
+
+/// Whom the flag's experiment loses once a flag that it requires has the record `required`.
+pub(super) fn moved_by(
+    state: &State,
+    now: &FlagPicture,
+    required: &Arc<FlagRecord>,
+) -> Vec<Finding> {
+    let is_served = live(&now.record).is_some_and(|flag| !flag.disabled);
+    let Some(experiment) = &now.experiment else {
+        return Vec::new();
+    };
+    if !is_served || now.record.trip.is_some() {
+        return Vec::new();
+    }
+
+    let users = experiment.users;
+    Audience::of(state, &now.record, Some(required))
+        .narrowed_since(&experiment.audience)
+        .into_iter()
+        .map(|by| finding(&experiment.record, Kind::EnrolledUsersMoved { by, users }))
         .collect()
 }
 

@@ -329,7 +329,7 @@ impl State {
                     items.extend(reverts::of_revert(self, *number, id, old, new));
                 }
             }
-            items.extend(later::compare(self, before, &after, id, new));
+            items.extend(later::compare(self, before, &after, new));
         }
         items.extend(experiments::lost_history(self, before, &after));
         items.extend(standings::compare(reach, before, &after));

@@ -139,7 +139,7 @@ impl State {
                 .get(&experiment.number)
                 .map_or(0, |ledger| ledger.rows.saturating_add(ledger.thinned)),
             holdouts: self.holdouts_of(experiment),
-            audience: Audience::of(self, record),
+            audience: Audience::of(self, record, None),
         };
 
         FlagPicture {

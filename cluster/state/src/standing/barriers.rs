@@ -17,6 +17,16 @@ use crate::state::key;
 impl State {
     /// What keeps all users from a rule, or without one, from the experiment that comes after the rules.
     pub(super) fn barrier(&self, record: &FlagRecord, target: Option<&Rule>) -> Option<Barrier> {
+        self.barrier_with(record, target, None)
+    }
+
+    /// The barrier if `instead` took the place of the stored record of a flag that this one requires.
+    pub(crate) fn barrier_with(
+        &self,
+        record: &FlagRecord,
+        target: Option<&Rule>,
+        instead: Option<&FlagRecord>,
+    ) -> Option<Barrier> {
         let environment = record.environment.as_str();
         let Some(flag) = record.definition.as_ref().filter(|_| !record.archived) else {
             return Some(Barrier::Archived);
@@ -26,7 +36,9 @@ impl State {
         }
 
         let mut prerequisites = flag.prerequisites.iter();
-        if let Some(unmet) = prerequisites.find(|wanted| self.is_never_met(environment, wanted)) {
+        if let Some(unmet) = prerequisites
+            .find(|wanted| self.never_serves(environment, wanted, instead, &mut BTreeSet::new()))
+        {
             return Some(Barrier::Prerequisite {
                 flag: unmet.flag.clone(),
                 variants: unmet.variants.clone(),
@@ -149,7 +161,7 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn is_never_met(&self, environment: &str, wanted: &Prerequisite) -> bool {
-        self.never_serves(environment, wanted, &mut BTreeSet::new())
+        self.never_serves(environment, wanted, None, &mut BTreeSet::new())
     }
 
     /// `asked` bounds the walk: a flag that is reached twice, or beyond the limit, counts as met.
@@ -157,13 +169,16 @@ impl State {
         &self,
         environment: &str,
         wanted: &Prerequisite,
+        instead: Option<&FlagRecord>,
         asked: &mut BTreeSet<String>,
     ) -> bool {
         if asked.len() >= MAX_LEVELS || !asked.insert(wanted.flag.clone()) {
             return false;
         }
-        let record = self
-            .flag_record(environment, &wanted.flag)
+        let stored = self.flags.get(&key(environment, &wanted.flag));
+        let record = instead
+            .filter(|record| record.flag == wanted.flag)
+            .or(stored.map(AsRef::as_ref))
             .filter(|record| !record.archived);
         let Some((record, flag)) =
             record.and_then(|record| Some((record, record.definition.as_ref()?)))
@@ -181,7 +196,7 @@ impl State {
 
         let by_default = is_wanted(flag.default_variant());
         let mut prerequisites = flag.prerequisites.iter();
-        if prerequisites.any(|prerequisite| self.never_serves(environment, prerequisite, asked)) {
+        if prerequisites.any(|prerequisite| self.never_serves(environment, prerequisite, instead, asked)) {
             return !by_default;
         }
 

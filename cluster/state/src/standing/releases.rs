@@ -60,7 +60,7 @@ fn protects(decision: &Decision) -> bool {
 
 impl State {
     /// A flag has at most one rollout or experiment, and any number of ramps.
-    pub(super) fn release_standings(&self, record: &FlagRecord) -> Vec<Standing> {
+    pub(crate) fn release_standings(&self, record: &FlagRecord) -> Vec<Standing> {
         let experiment = self.experiments.get(&record.experiment);
         let mut all = match (rollouts::active(record), experiment) {
             (Some(rollout), _) => vec![self.rollout_standing(record, rollout)],

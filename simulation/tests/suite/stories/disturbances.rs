@@ -64,3 +64,32 @@ fn a_prerequisite_that_picks_other_users_moves_enrolled_ones() {
         );
     });
 }
+
+#[test]
+fn a_schedule_names_the_releases_that_require_its_flag() {
+    play(|_, operator| {
+        operator.run("flag on wallet");
+        test_cart_behind_wallet(operator);
+        create_behind_wallet(operator, "coupons");
+        operator.run("rollout start coupons --by-time --stage-time 1d");
+
+        let off = "schedule create wallet --at +1h --disabled";
+        assert_warns(operator, off, "comes before experiment cart-test");
+        assert_warns(operator, off, "The rollout of coupons cannot finish");
+        let relabel = "schedule create wallet --at +1h --description Wallets";
+        assert_omits(operator, relabel, "warning");
+    });
+}
+
+const RAMP: &str = r#"--rule 'always -> ramp on from 0% at "2015-01-01T00:00:00Z" to 100% at "2075-01-01T00:00:00Z" else off'"#;
+
+#[test]
+fn a_schedule_names_the_ramp_that_it_ends() {
+    play(|_, operator| {
+        operator.run(&format!("flag set wallet --update {RAMP}"));
+        let replace = "schedule create wallet --at +1h --rule 'always -> off'";
+        assert_warns(operator, replace, "ends the ramp of wallet");
+        let off = "schedule create wallet --at +1h --disabled";
+        assert_warns(operator, off, "cannot finish");
+    });
+}
