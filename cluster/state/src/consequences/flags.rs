@@ -114,7 +114,7 @@ fn rollout(state: &State, old: &FlagRecord, new: &FlagRecord, named: Named) -> V
 }
 
 /// Whether the same rollout, experiment or ramp is under way in both pictures. What ends takes its guardrails with it.
-fn goes_on(old: &FlagPicture, new: &FlagPicture) -> bool {
+pub(super) fn goes_on(old: &FlagPicture, new: &FlagPicture) -> bool {
     let [old_start, new_start] = [old, new]
         .map(|picture| rollouts::active(&picture.record).map(|rollout| rollout.start_time));
     old_start == new_start && old.record.experiment == new.record.experiment

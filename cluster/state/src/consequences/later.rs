@@ -1,6 +1,6 @@
 //! What a schedule that a write has created or released will disturb, judged as if its time had come.
 //!
-//! A schedule reaches its own flag, and the flags that require it.
+//! A schedule reaches its own flag, and the flags that require it. A release that starts is compared with the schedules ahead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +50,81 @@ pub(super) fn compare(
         }
     }
     findings
+}
+
+/// The first schedule of each flag that will disturb the rollout or experiment which the write has started.
+pub(super) fn ahead(state: &State, old: Option<&FlagPicture>, now: &FlagPicture) -> Vec<Finding> {
+    if old.is_some_and(|old| flags::goes_on(old, now)) {
+        return Vec::new();
+    }
+    let flag = &now.record;
+    let (subject, end_ms) = match (rollouts::active(flag), &now.experiment) {
+        (Some(rollout), _) => (
+            rollouts::name(&flag.environment, &flag.flag),
+            state.rollout_end_ms(flag, rollout),
+        ),
+        (None, Some(experiment)) => (
+            Name::format(
+                &flag.environment,
+                Collection::Experiments,
+                &experiment.record.experiment,
+            ),
+            state.enrollment_end_ms(&experiment.record),
+        ),
+        (None, None) => return Vec::new(),
+    };
+
+    scheduled_flags(state, now)
+        .into_iter()
+        .filter_map(|record| first_ahead(state, now, record, end_ms))
+        .map(|kind| Finding {
+            subject: subject.clone(),
+            flag: flag.flag.clone(),
+            kind,
+        })
+        .collect()
+}
+
+fn first_ahead(state: &State, now: &FlagPicture, record: &FlagRecord, end_ms: i64) -> Option<Kind> {
+    let is_own = record.flag == now.record.flag;
+    let queue = state
+        .schedules
+        .queue_of(&key(&record.environment, &record.flag));
+
+    // A switch of the release's own flag fails or cuts the release short, which other findings say.
+    let due = queue.iter().filter(|schedule| {
+        time_ms(schedule) <= end_ms
+            && !(is_own && intent_of(schedule).is_some())
+            && !state.lacks_rights(schedule)
+    });
+
+    let mut then = Arc::new(record.clone());
+    for schedule in due {
+        then = Arc::new(applied(state, &then, schedule)?);
+        let found = effects(state, now, &then, time_ms(schedule));
+        let changes_value = found.iter().any(|finding| {
+            matches!(
+                finding.kind,
+                Kind::ExperimentValueChanged { .. } | Kind::RolloutValueChanged { .. }
+            )
+        });
+        let takes_users = found.iter().any(|finding| {
+            matches!(
+                finding.kind,
+                Kind::EnrolledUsersMoved { .. } | Kind::Worse(..)
+            )
+        });
+
+        if changes_value || takes_users {
+            return Some(Kind::ScheduleAhead {
+                schedule: schedule.schedule.clone(),
+                flag: record.flag.clone(),
+                time_ms: time_ms(schedule),
+                changes_value,
+            });
+        }
+    }
+    None
 }
 
 /// The end of a timed change only takes that change back.

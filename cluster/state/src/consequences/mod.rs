@@ -147,6 +147,13 @@ pub enum Kind {
     ScheduleReleased {
         time_ms: i64,
     },
+    /// A pending schedule of `flag` will change a variant's value during a release that starts, or else take users from it.
+    ScheduleAhead {
+        schedule: String,
+        flag: String,
+        time_ms: i64,
+        changes_value: bool,
+    },
     /// Something rests on the reverted decision. `variant` is the one that it shipped, if any.
     BuiltOnDecision {
         variant: String,
@@ -330,6 +337,7 @@ impl State {
                 }
             }
             items.extend(later::compare(self, before, &after, new));
+            items.extend(later::ahead(self, old, new));
         }
         items.extend(experiments::lost_history(self, before, &after));
         items.extend(standings::compare(reach, before, &after));

@@ -97,9 +97,8 @@ impl State {
         })
     }
 
-    /// The schedule that will end the rollout before it can be expected to complete.
-    pub(super) fn rollout_ending(&self, flag: &FlagRecord, rollout: &Rollout) -> Option<Reason> {
-        let present = flag.definition.as_ref()?;
+    /// By when a rollout can be expected to complete.
+    pub(crate) fn rollout_end_ms(&self, flag: &FlagRecord, rollout: &Rollout) -> i64 {
         let remaining_ms: i64 = rollout
             .stages
             .iter()
@@ -110,14 +109,21 @@ impl State {
             .thaw_ms(&flag.environment, self.log_time_ms())
             .unwrap_or(self.log_time_ms());
 
-        self.first_schedule(
-            flag,
-            start_ms + remaining_ms + ROLLOUT_MARGIN_MS,
-            |record| {
-                let archives = written_change(record).is_none();
-                archives || turns_off(record) || rewrites_rule(record, present, rollout)
-            },
-        )
+        start_ms + remaining_ms + ROLLOUT_MARGIN_MS
+    }
+
+    /// Until when an experiment can be expected to enroll users.
+    pub(crate) fn enrollment_end_ms(&self, experiment: &ExperimentRecord) -> i64 {
+        planned_close_ms(experiment).unwrap_or(self.log_time_ms() + EXPERIMENT_HORIZON_MS)
+    }
+
+    /// The schedule that will end the rollout before it can be expected to complete.
+    pub(super) fn rollout_ending(&self, flag: &FlagRecord, rollout: &Rollout) -> Option<Reason> {
+        let present = flag.definition.as_ref()?;
+        self.first_schedule(flag, self.rollout_end_ms(flag, rollout), |record| {
+            let archives = written_change(record).is_none();
+            archives || turns_off(record) || rewrites_rule(record, present, rollout)
+        })
     }
 
     /// The schedule that will turn the experiment's flag off for good, while it still enrolls users.
@@ -135,9 +141,7 @@ impl State {
             intents.any(|other| other.is_end && other.change == start.change)
         };
 
-        let by_ms =
-            planned_close_ms(experiment).unwrap_or(self.log_time_ms() + EXPERIMENT_HORIZON_MS);
-        self.first_schedule(flag, by_ms, |record| {
+        self.first_schedule(flag, self.enrollment_end_ms(experiment), |record| {
             turns_off(record) && !is_taken_back(record)
         })
     }

@@ -118,6 +118,10 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             message.names = gaps.iter().map(|gap| gap.node.to_string()).collect();
         }
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
+        Kind::ScheduleAhead { schedule, flag, .. } => {
+            "schedule_ahead".clone_into(&mut message.cause);
+            message.names = vec![schedule.clone(), flag.clone()];
+        }
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
         | Kind::GuardrailsDisarmed
@@ -189,7 +193,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,
         Kind::TrafficMissing { .. } => Code::TrafficMissing,
-        Kind::ScheduleFails { .. } => Code::CannotFinish,
+        Kind::ScheduleFails { .. } | Kind::ScheduleAhead { .. } => Code::CannotFinish,
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
         Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,
         Kind::ExclusionKept { .. } => Code::ExclusionKept,

@@ -3,8 +3,8 @@
 use featureops_automation::insights::standing_text;
 use featureops_core::gather::gaps_text;
 use featureops_proto::internal::PRODUCTION;
-use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
+use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
 use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
@@ -81,16 +81,7 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::RolloutValueChanged {
             variant,
             restarts_stage,
-        } => {
-            let effect = if *restarts_stage {
-                "and the stage starts again"
-            } else {
-                "although the stages so far have tested the old one"
-            };
-            format!(
-                "This changes the value of '{variant}' during the rollout of {flag}. Its users get the new value at once, {effect}."
-            )
-        }
+        } => new_rollout_value(flag, variant, *restarts_stage),
         Kind::GuardrailsRemoved { metrics } => format!(
             "{flag} is being released, and after this no guardrail on {} can reduce its traffic.",
             listed(&named(metrics))
@@ -150,17 +141,15 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
                 name(metric)
             }
         ),
-        Kind::ScheduleReleased { time_ms } => format!(
-            "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {id}).",
-            moment_text(Some(&timestamp(*time_ms)))
-        ),
+        Kind::ScheduleReleased { time_ms } => released_schedule(flag, id, *time_ms),
+        Kind::ScheduleAhead {
+            schedule,
+            flag,
+            time_ms,
+            changes_value,
+        } => schedule_ahead(finding, schedule, flag, *time_ms, *changes_value),
         Kind::BuiltOnDecision { variant, dependent } => built_on(finding, variant, dependent),
-        Kind::ExclusionKept { variant, decision } => match key_of(decision) {
-            "" => format!("'{variant}' stays excluded, and gets no traffic back."),
-            number => format!(
-                "'{variant}' stays excluded, because decision {number} removed it for harming a guardrail."
-            ),
-        },
+        Kind::ExclusionKept { variant, decision } => kept_exclusion(variant, decision),
         Kind::ExcludedVariantTested {
             variant,
             experiment,
@@ -170,6 +159,55 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::Ended(standing) => ended(standing),
         Kind::Worse(standing, reason) => worse(standing, reason),
     }
+}
+
+fn new_rollout_value(flag: &str, variant: &str, restarts_stage: bool) -> String {
+    let effect = if restarts_stage {
+        "and the stage starts again"
+    } else {
+        "although the stages so far have tested the old one"
+    };
+    format!(
+        "This changes the value of '{variant}' during the rollout of {flag}. Its users get the new value at once, {effect}."
+    )
+}
+
+fn kept_exclusion(variant: &str, decision: &str) -> String {
+    match key_of(decision) {
+        "" => format!("'{variant}' stays excluded, and gets no traffic back."),
+        number => format!(
+            "'{variant}' stays excluded, because decision {number} removed it for harming a guardrail."
+        ),
+    }
+}
+
+fn released_schedule(flag: &str, schedule: &str, time_ms: i64) -> String {
+    format!(
+        "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {schedule}).",
+        moment_text(Some(&timestamp(time_ms)))
+    )
+}
+
+fn schedule_ahead(
+    finding: &Finding,
+    schedule: &str,
+    scheduled_flag: &str,
+    time_ms: i64,
+    changes_value: bool,
+) -> String {
+    let release = match Name::parse(&finding.subject, Collection::Experiments) {
+        Ok(name) => format!("experiment {}", name.id),
+        Err(_) => format!("the rollout of {}", finding.flag),
+    };
+    let effect = if changes_value {
+        "will give a variant another value during"
+    } else {
+        "can take users out of"
+    };
+    format!(
+        "The scheduled change of {scheduled_flag} on {} {effect} {release} (schedule {schedule}).",
+        moment_text(Some(&timestamp(time_ms)))
+    )
 }
 
 fn listed(names: &[String]) -> String {

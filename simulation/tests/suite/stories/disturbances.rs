@@ -93,3 +93,22 @@ fn a_schedule_names_the_ramp_that_it_ends() {
         assert_warns(operator, off, "cannot finish");
     });
 }
+
+#[test]
+fn a_release_that_starts_names_the_schedules_ahead() {
+    play(|_, operator| {
+        operator.run("flag on wallet --until +2d");
+        create_behind_wallet(operator, "cart");
+        let test = "experiment run cart --metric purchase";
+        assert_warns(operator, test, "can take users out of experiment cart-test");
+        let slow = "rollout start cart --by-time --stage-time 1d";
+        assert_warns(operator, slow, "can take users out of the rollout of cart");
+        let quick = "rollout start cart --by-time --stage-time 1m";
+        assert_omits(operator, quick, "scheduled change");
+
+        operator.run("flag create label --variant old --variant new");
+        operator.run("schedule create label --at +1d --put-variant new=Order");
+        let test = "experiment run label --metric purchase";
+        assert_warns(operator, test, "another value during experiment label-test");
+    });
+}
