@@ -156,6 +156,7 @@ impl Audience {
         }
         movers.extend(self.losing_segments(before, &bands, shifts));
         movers.extend(stricter_prerequisites(old, new));
+        movers.extend((old.for_clients && !new.for_clients).then_some(Mover::Clients));
 
         let others = self.required.values().map(|other| &other.record);
         for wanted in others

@@ -29,6 +29,7 @@ pub(super) fn compare(
         of_flag.extend(guardrails(old, new));
         of_flag.extend(safe_variant(old, new));
         of_flag.extend(ended_pause(old, new, named));
+        of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
         of_flag.extend(removed_targeting(&old.record, record, named));
     }
@@ -192,6 +193,13 @@ fn ended_pause(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kin
 
     (old.is_held && !new.is_held && is_served && goes_on(old, new) && !is_meant)
         .then_some(Kind::GuardrailPauseEnded)
+}
+
+/// An experiment reports this as users who move.
+fn hidden_from_clients(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {
+    let is_hidden = live(&old.record)?.for_clients && !live(&new.record)?.for_clients;
+    (is_hidden && new.guardrails.is_some() && new.experiment.is_none())
+        .then_some(Kind::HiddenFromClients)
 }
 
 fn released_holdouts(old: &FlagRecord, new: &FlagRecord, named: Named) -> Vec<Kind> {

@@ -40,6 +40,8 @@ pub enum Mover {
     Holdout(String),
     /// A new split, where no new phase begins.
     Split,
+    /// Browsers and apps may no longer see the flag.
+    Clients,
 }
 
 /// What an unknown name was meant to stand for.
@@ -100,6 +102,8 @@ pub enum Kind {
     /// The protection level no longer lets guardrails act by themselves.
     GuardrailsDisarmed,
     GuardrailPauseEnded,
+    /// Browsers and apps may no longer see a flag with a rollout or a ramp.
+    HiddenFromClients,
     /// A rollback would serve this variant under test, or has no variant to serve.
     SafeVariantLost {
         variant: Option<String>,

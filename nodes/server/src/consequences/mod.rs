@@ -117,6 +117,7 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
         Kind::TrafficMissing { gaps } => {
             message.names = gaps.iter().map(|gap| gap.node.to_string()).collect();
         }
+        Kind::HiddenFromClients => "clients".clone_into(&mut message.cause),
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::ScheduleAhead { schedule, flag, .. } => {
             "schedule_ahead".clone_into(&mut message.cause);
@@ -142,6 +143,7 @@ const fn cause(mover: &Mover) -> (&'static str, Option<&String>) {
         Mover::Segment(id) => ("segment", Some(id)),
         Mover::Holdout(id) => ("holdout", Some(id)),
         Mover::Split => ("split", None),
+        Mover::Clients => ("clients", None),
     }
 }
 
@@ -193,7 +195,9 @@ const fn code(kind: &Kind) -> Code {
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,
         Kind::TrafficMissing { .. } => Code::TrafficMissing,
-        Kind::ScheduleFails { .. } | Kind::ScheduleAhead { .. } => Code::CannotFinish,
+        Kind::ScheduleFails { .. } | Kind::ScheduleAhead { .. } | Kind::HiddenFromClients => {
+            Code::CannotFinish
+        }
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
         Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,
         Kind::ExclusionKept { .. } => Code::ExclusionKept,

@@ -93,6 +93,9 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::GuardrailsDisarmed => format!(
             "{flag} is being released, and after this its guardrails cannot roll it back by themselves, because its protection level is below Guarded."
         ),
+        Kind::HiddenFromClients => format!(
+            "{flag} is being released, and this hides it from browsers and apps, so the release no longer reaches their users."
+        ),
         Kind::GuardrailPauseEnded => format!(
             "A guardrail has paused traffic increases of {flag}. This ends the pause, and discards the evidence for it."
         ),
@@ -364,6 +367,9 @@ fn moved_users(finding: &Finding, mover: &Mover, users: u64) -> String {
         ),
         Mover::Holdout(id) => format!(
             "The holdout {id} also applies to {experiment}. Enrolled users whom it now holds out"
+        ),
+        Mover::Clients => format!(
+            "This hides {flag} from browsers and apps during {experiment}. Enrolled users who got it there"
         ),
         Mover::Split => {
             format!("No new phase of {experiment} begins. Enrolled users whom the new split moves")

@@ -112,3 +112,18 @@ fn a_release_that_starts_names_the_schedules_ahead() {
         assert_warns(operator, test, "another value during experiment label-test");
     });
 }
+
+#[test]
+fn hiding_a_release_from_browsers_is_named() {
+    play(|_, operator| {
+        operator.run("flag create cart --client");
+        operator.run("flag create coupons --client");
+        let hide = |flag: &str| format!("flag set {flag} --update --client=false");
+        assert_omits(operator, &hide("cart"), "warning");
+
+        operator.run("experiment run cart --metric purchase");
+        operator.run("rollout start coupons --by-time");
+        assert_warns(operator, &hide("cart"), "during experiment cart-test");
+        assert_warns(operator, &hide("coupons"), "no longer reaches their users");
+    });
+}
