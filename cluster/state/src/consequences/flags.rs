@@ -8,7 +8,7 @@ use featureops_proto::v1::rollout::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, Flag};
 use featureops_proto::{Collection, Name};
 
-use super::picture::FlagPicture;
+use super::picture::{FlagPicture, Guardrails};
 use super::reach::Named;
 use super::{Finding, Kind};
 use crate::State;
@@ -137,6 +137,10 @@ fn guardrails(old: &FlagPicture, new: &FlagPicture) -> Vec<Kind> {
             Some(new_record) if is_redefined(old_record.as_deref(), new_record.as_deref()) => {
                 redefined.push(metric.clone());
             }
+            // A metric that was only completed gives its guardrails their direction.
+            Some(new_record) if new_record == old_record && loses_rule(before, after, metric) => {
+                redefined.push(metric.clone());
+            }
             Some(_) => {}
         }
     }
@@ -152,6 +156,19 @@ fn guardrails(old: &FlagPicture, new: &FlagPicture) -> Vec<Kind> {
     }
     kinds.extend(is_disarmed.then_some(Kind::GuardrailsDisarmed));
     kinds
+}
+
+/// Whether a guardrail on the metric has no successor that compares the same. Another limit is no loss.
+fn loses_rule(before: &Guardrails, after: &Guardrails, metric: &str) -> bool {
+    let mut on_metric = before.rules.iter().filter(|(old, _)| old.metric == metric);
+    on_metric.any(|(old, old_denominator)| {
+        !after.rules.iter().any(|(new, new_denominator)| {
+            (&new.metric, &new.statistic, &new.per) == (&old.metric, &old.statistic, &old.per)
+                && new.higher_is_better() == old.higher_is_better()
+                && new.filters.iter().all(|part| old.filters.contains(part))
+                && !is_redefined(old_denominator.as_deref(), new_denominator.as_deref())
+        })
+    })
 }
 
 /// Choosing a direction that was only assumed completes a definition.

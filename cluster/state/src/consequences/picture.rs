@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use featureops_proto::log::{ExperimentRecord, FlagRecord, MetricRecord};
 use featureops_proto::v1::campaign_round::Outcome;
-use featureops_proto::v1::{AutonomyLevel, Campaign, HoldoutShare};
+use featureops_proto::v1::{AutonomyLevel, Campaign, GuardRule, HoldoutShare};
 use featureops_proto::{Collection, Name};
 
 use super::audience::Audience;
@@ -40,6 +40,8 @@ pub(super) struct FlagPicture {
 pub(super) struct Guardrails {
     /// The metrics on which a guardrail can reduce traffic. One from telemetry has no record.
     pub metrics: BTreeMap<String, Option<Arc<MetricRecord>>>,
+    /// Those that judge recent events, each with the record of its denominator.
+    pub rules: Vec<(GuardRule, Option<Arc<MetricRecord>>)>,
     pub protection: AutonomyLevel,
 }
 
@@ -157,24 +159,32 @@ impl State {
             let prometheus = self.guard_settings(&id.0).prometheus;
             prometheus.is_some_and(|prometheus| !prometheus.url.is_empty())
         };
-        let of_plan = self
+        let record_of = |metric: &str| self.metrics.get(&key(&id.0, metric)).cloned();
+        let rules: Vec<(GuardRule, Option<Arc<MetricRecord>>)> = self
             .guard_plan(&id.0, &id.1)
             .into_iter()
             .flat_map(|plan| plan.rules)
             .filter(|rule| !rule.hold_only && (rule.query.is_empty() || can_query()))
-            .map(|rule| rule.metric);
+            .map(|rule| {
+                let denominator = record_of(&rule.per);
+                (rule, denominator)
+            })
+            .collect();
+        let of_plan = rules.iter().map(|(rule, _)| rule.metric.clone());
         let of_experiment = experiment
             .and_then(|record| record.definition.as_ref())
             .into_iter()
             .flat_map(|definition| &definition.guardrails)
             .map(|guardrail| guardrail.metric.clone());
         let with_record = |metric: String| {
-            let record = self.metrics.get(&key(&id.0, &metric)).cloned();
+            let record = record_of(&metric);
             (metric, record)
         };
+        let metrics = of_plan.chain(of_experiment).map(with_record).collect();
 
         Guardrails {
-            metrics: of_plan.chain(of_experiment).map(with_record).collect(),
+            metrics,
+            rules,
             protection: self.effective_level(id, ActionClass::Trip),
         }
     }

@@ -127,3 +127,27 @@ fn hiding_a_release_from_browsers_is_named() {
         assert_warns(operator, &hide("coupons"), "no longer reaches their users");
     });
 }
+
+#[test]
+fn a_guardrail_that_watches_something_else_is_named() {
+    const CHANGED: &str = "changes what its guardrail on";
+    play(|_, operator| {
+        operator.run("metric set latency --kind mean --direction lower");
+        operator.run("metric set errors --kind count --direction lower");
+        operator.run("metric set requests --kind count --direction higher");
+        operator.run("guardrail set wallet --metric latency:p99 --metric latency:mean");
+        operator.run("rollout start wallet --guardrail errors:per=requests");
+
+        let replace = |metrics: &str| format!("guardrail set wallet --replace {metrics}");
+        let looser = replace("--metric latency:p99,limit=30% --metric latency:mean");
+        assert_omits(operator, &looser, CHANGED);
+        assert_warns(operator, &replace("--metric latency:mean"), CHANGED);
+        let turned = replace("--metric latency:p99 --metric latency:mean,higher");
+        assert_warns(operator, &turned, CHANGED);
+        assert_warns(
+            operator,
+            "metric set requests --update --event view",
+            CHANGED,
+        );
+    });
+}
