@@ -5,6 +5,7 @@ use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::log::{FlagRecord, MetricRecord};
 use featureops_proto::v1::rollout::State as Phase;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{AutonomyLevel, Flag};
 use featureops_proto::{Collection, Name};
 
@@ -12,7 +13,7 @@ use super::picture::{FlagPicture, Guardrails};
 use super::reach::Named;
 use super::{Finding, Kind};
 use crate::State;
-use crate::guards::rollouts;
+use crate::guards::{rollouts, shares};
 
 /// `old` is absent for a flag that the write has created.
 pub(super) fn compare(
@@ -27,7 +28,7 @@ pub(super) fn compare(
     if let Some(old) = old {
         of_rollout = rollout(state, &old.record, record, named);
         of_flag.extend(guardrails(old, new));
-        of_flag.extend(safe_variant(old, new));
+        of_flag.extend(safe_variant(old, new, state.log_time_ms()));
         of_flag.extend(ended_pause(old, new, named));
         of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
@@ -181,13 +182,25 @@ fn is_redefined(old: Option<&MetricRecord>, new: Option<&MetricRecord>) -> bool 
     })
 }
 
-fn safe_variant(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {
-    let before = live(&old.record)?.safe_variant.as_ref()?;
-    let after = live(&new.record)?.safe_variant.as_ref();
-    if after == Some(before) || new.guardrails.is_none() || !goes_on(old, new) {
+fn rollback_variant(picture: &FlagPicture) -> Option<&String> {
+    let safe = live(&picture.record)?.safe_variant.as_ref();
+    safe.or(picture.guardrails.as_ref()?.control.as_ref())
+}
+
+fn safe_variant(old: &FlagPicture, new: &FlagPicture, now_ms: i64) -> Option<Kind> {
+    let (before, after) = live(&old.record).zip(live(&new.record))?;
+    if old.guardrails.is_none() || new.guardrails.is_none() || !goes_on(old, new) {
         return None;
     }
+    if before.safe_variant.is_some() && after.safe_variant.is_none() {
+        return Some(Kind::SafeVariantLost { variant: None });
+    }
+    let safe = rollback_variant(new).filter(|safe| rollback_variant(old) != Some(*safe))?;
 
+    let of_ramps = after.rules.iter().filter_map(|rule| match &rule.serve {
+        Some(Serve::Ramp(ramp)) if shares::is_growing(rule, now_ms) => Some(&ramp.variant),
+        _ => None,
+    });
     let of_rollout = rollouts::active(&new.record).map(|rollout| &rollout.variant);
     let of_experiment = new
         .experiment
@@ -195,12 +208,12 @@ fn safe_variant(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {
         .flat_map(|experiment| &experiment.record.definition)
         .flat_map(|definition| definition.arms.iter().skip(1))
         .map(|arm| &arm.variant);
-    let mut under_test = of_rollout.into_iter().chain(of_experiment);
+    let mut under_test = of_rollout.into_iter().chain(of_experiment).chain(of_ramps);
 
-    after
-        .is_none_or(|safe| under_test.any(|variant| variant == safe))
+    under_test
+        .any(|variant| variant == safe)
         .then(|| Kind::SafeVariantLost {
-            variant: after.cloned(),
+            variant: Some(safe.clone()),
         })
 }
 

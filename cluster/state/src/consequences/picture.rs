@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use featureops_proto::log::{ExperimentRecord, FlagRecord, MetricRecord};
 use featureops_proto::v1::campaign_round::Outcome;
-use featureops_proto::v1::{AutonomyLevel, Campaign, GuardRule, HoldoutShare};
+use featureops_proto::v1::{AutonomyLevel, Campaign, Guard, GuardRule, HoldoutShare};
 use featureops_proto::{Collection, Name};
 
 use super::audience::Audience;
@@ -43,6 +43,8 @@ pub(super) struct Guardrails {
     /// Those that judge recent events, each with the record of its denominator.
     pub rules: Vec<(GuardRule, Option<Arc<MetricRecord>>)>,
     pub protection: AutonomyLevel,
+    /// The variant that the flag's own guardrails name to roll back to.
+    pub control: Option<String>,
 }
 
 #[derive(Debug)]
@@ -185,6 +187,10 @@ impl State {
         Guardrails {
             metrics,
             rules,
+            control: self
+                .stored::<Guard>(&id.0, &id.1)
+                .map(|guard| guard.value.control)
+                .filter(|control| !control.is_empty()),
             protection: self.effective_level(id, ActionClass::Trip),
         }
     }

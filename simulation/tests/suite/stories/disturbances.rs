@@ -151,3 +151,20 @@ fn a_guardrail_that_watches_something_else_is_named() {
         );
     });
 }
+
+#[test]
+fn a_rollback_to_the_variant_of_a_ramp_is_named() {
+    const LOST: &str = "'on' is under test";
+    play(|_, operator| {
+        operator.run(&format!("flag set wallet --update {RAMP}"));
+        assert_warns(operator, "flag set wallet --update --safe on", LOST);
+
+        operator.run(&format!(
+            "flag set cart --type boolean --variant on=true --variant off=false --default off {RAMP}"
+        ));
+        let guard =
+            |control: &str| format!("guardrail set cart --metric purchase --control {control}");
+        assert_omits(operator, &guard("off"), "under test");
+        assert_warns(operator, &guard("on"), LOST);
+    });
+}
