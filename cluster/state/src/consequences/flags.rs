@@ -30,6 +30,7 @@ pub(super) fn compare(
         of_flag.extend(guardrails(old, new));
         of_flag.extend(safe_variant(old, new, state.log_time_ms()));
         of_flag.extend(ended_pause(old, new, named));
+        of_flag.extend(dropped_rollback(old, new, named));
         of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
         of_flag.extend(removed_targeting(&old.record, record, named));
@@ -64,6 +65,11 @@ pub(super) fn has_new_value(old: &FlagRecord, new: &FlagRecord, variant: &str) -
     old.zip(new).is_some_and(|(old, new)| old != new)
 }
 
+fn is_completed(record: &FlagRecord) -> bool {
+    let mut rollout = record.rollout.iter();
+    rollout.any(|rollout| rollout.state() == Phase::Completed)
+}
+
 fn is_rolled_back(record: &FlagRecord) -> bool {
     record.trip.is_some() || rollouts::is_undone(record)
 }
@@ -74,12 +80,8 @@ fn rollout(state: &State, old: &FlagRecord, new: &FlagRecord, named: Named) -> V
     };
     let continued = rollouts::active(new).filter(|after| after.start_time == before.start_time);
     let Some(after) = continued else {
-        let is_completed = new
-            .rollout
-            .iter()
-            .any(|after| after.state() == Phase::Completed);
         return Vec::from_iter(
-            (!named.rollout && !is_completed).then_some(Kind::RolloutEnded {
+            (!named.rollout && !is_completed(new)).then_some(Kind::RolloutEnded {
                 basis_points: before.basis_points,
             }),
         );
@@ -223,6 +225,22 @@ fn ended_pause(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kin
 
     (old.is_held && !new.is_held && is_served && goes_on(old, new) && !is_meant)
         .then_some(Kind::GuardrailPauseEnded)
+}
+
+/// A write that takes the variant away makes the proposal needless.
+fn dropped_rollback(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kind> {
+    let mut proposed = old.proposed_rollbacks.iter();
+    let decision = *proposed.find(|number| !new.proposed_rollbacks.contains(number))?;
+    let (before, after) = live(&old.record).zip(live(&new.record))?;
+
+    let is_given_up = (named.rollout || named.experiment || named.campaign)
+        && !goes_on(old, new)
+        && before.default_variant == after.default_variant
+        && !(rollouts::active(&old.record).is_some() && is_completed(&new.record));
+    let is_needless = after.disabled || is_rolled_back(&new.record) || is_given_up;
+    let is_meant = named.decision || named.kill_switch;
+
+    (!is_needless && !is_meant).then_some(Kind::RollbackDropped { decision })
 }
 
 /// An experiment reports this as users who move.

@@ -102,6 +102,10 @@ pub enum Kind {
     /// The protection level no longer lets guardrails act by themselves.
     GuardrailsDisarmed,
     GuardrailPauseEnded,
+    /// The decision of this number, which proposed to take traffic from a harmful variant, no longer waits for approval.
+    RollbackDropped {
+        decision: u64,
+    },
     /// Browsers and apps may no longer see a flag with a rollout or a ramp.
     HiddenFromClients,
     /// A rollback would serve this variant under test, or has no variant to serve.

@@ -33,6 +33,8 @@ pub(super) struct FlagPicture {
     pub guardrails: Option<Guardrails>,
     /// A guardrail pauses traffic increases.
     pub is_held: bool,
+    /// The numbers of the decisions that wait for approval to take traffic from a harmful variant.
+    pub proposed_rollbacks: Vec<u64>,
     pub experiment: Option<ExperimentPicture>,
 }
 
@@ -152,6 +154,7 @@ impl State {
                 .is_releasing(record)
                 .then(|| self.acting_guardrails(id, experiment.map(AsRef::as_ref))),
             is_held: record.guard.is_some() && self.guard_hold_ms(id) != 0,
+            proposed_rollbacks: self.proposed_rollbacks(id),
             experiment: experiment.map(experiment_picture),
         }
     }

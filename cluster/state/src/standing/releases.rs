@@ -19,7 +19,7 @@ use crate::experiments::allocation::{BUCKETS, weights_of};
 use crate::experiments::campaigns::{CHAMPION_BEHIND_PREREQUISITES, open_round};
 use crate::experiments::is_external;
 use crate::guards::{rollouts, shares};
-use crate::state::key;
+use crate::state::{Key, key};
 
 /// A campaign starts no round with less traffic on new variants than this, in basis points.
 const LEAST_CAMPAIGN_BUDGET: u32 = 100;
@@ -59,6 +59,15 @@ fn protects(decision: &Decision) -> bool {
 }
 
 impl State {
+    /// The numbers of the flag's proposals to take traffic from a harmful variant.
+    pub(crate) fn proposed_rollbacks(&self, flag: &Key) -> Vec<u64> {
+        self.decisions
+            .of_flag(flag)
+            .filter(|(_, decision)| decision.status() == Status::Proposed && protects(decision))
+            .map(|(number, _)| number)
+            .collect()
+    }
+
     /// A flag has at most one rollout or experiment, and any number of ramps.
     pub(crate) fn release_standings(&self, record: &FlagRecord) -> Vec<Standing> {
         let experiment = self.experiments.get(&record.experiment);

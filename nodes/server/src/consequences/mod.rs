@@ -117,6 +117,10 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
         Kind::TrafficMissing { gaps } => {
             message.names = gaps.iter().map(|gap| gap.node.to_string()).collect();
         }
+        Kind::RollbackDropped { decision } => {
+            "proposal".clone_into(&mut message.cause);
+            message.names = vec![decision.to_string()];
+        }
         Kind::HiddenFromClients => "clients".clone_into(&mut message.cause),
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::ScheduleAhead { schedule, flag, .. } => {
@@ -181,7 +185,7 @@ const fn code(kind: &Kind) -> Code {
             Code::GuardrailsRemoved
         }
         Kind::GuardrailsDisarmed => Code::GuardrailsDisarmed,
-        Kind::GuardrailPauseEnded => Code::GuardrailPauseEnded,
+        Kind::GuardrailPauseEnded | Kind::RollbackDropped { .. } => Code::GuardrailPauseEnded,
         Kind::SafeVariantLost { .. } => Code::SafeVariantLost,
         Kind::ExperimentRestarted { .. } => Code::ExperimentRestarted,
         Kind::ExperimentValueChanged { .. } => Code::ExperimentValueChanged,

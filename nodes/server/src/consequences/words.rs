@@ -93,6 +93,9 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::GuardrailsDisarmed => format!(
             "{flag} is being released, and after this its guardrails cannot roll it back by themselves, because its protection level is below Guarded."
         ),
+        Kind::RollbackDropped { decision } => format!(
+            "Decision {decision} proposes to take traffic from {flag} because of harm. This drops the proposal."
+        ),
         Kind::HiddenFromClients => format!(
             "{flag} is being released, and this hides it from browsers and apps, so the release no longer reaches their users."
         ),

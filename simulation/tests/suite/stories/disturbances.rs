@@ -168,3 +168,22 @@ fn a_rollback_to_the_variant_of_a_ramp_is_named() {
         assert_warns(operator, &guard("on"), LOST);
     });
 }
+
+#[test]
+fn a_write_that_drops_a_proposed_rollback_says_so() {
+    const DROPPED: &str = "This drops the proposal";
+    play(|_, operator| {
+        operator.run("flag create cart");
+        operator.run("experiment run cart --metric purchase");
+        operator.run("rollout start wallet --by-time");
+        for flag in ["cart", "wallet"] {
+            operator.run(&format!("autonomy set {flag} --protection recommend"));
+            operator.run(&format!("alarm {flag} --reason Errors --source monitor"));
+        }
+
+        assert_warns(operator, "experiment close cart-test", DROPPED);
+        assert_warns(operator, "rollout advance wallet", DROPPED);
+        assert_omits(operator, "experiment stop cart-test", DROPPED);
+        assert_omits(operator, "rollout cancel wallet", DROPPED);
+    });
+}
