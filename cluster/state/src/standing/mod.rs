@@ -135,9 +135,9 @@ pub enum Reason {
     HarmRecorded {
         decision: String,
     },
-    /// The flag's growth level lets an experiment that climbs in steps neither take nor propose the next one.
+    /// The flag's growth level lets a bandit, or an experiment that climbs in steps, neither move traffic nor propose to.
     GrowthOff,
-    /// A person has rejected the next step of such an experiment, so it is not proposed again.
+    /// A person has rejected the next step of an experiment that climbs, so it is not proposed again.
     StepRejected,
     NeedsApproval,
     /// The campaign has paused itself, or is about to.

@@ -17,7 +17,7 @@ use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::experiments::allocation::{BUCKETS, weights_of};
 use crate::experiments::campaigns::{CHAMPION_BEHIND_PREREQUISITES, open_round};
-use crate::experiments::is_external;
+use crate::experiments::{enrollment_close_ms, is_external};
 use crate::guards::{rollouts, shares};
 use crate::state::{Key, key};
 
@@ -144,6 +144,8 @@ impl State {
 
             if definition.is_some_and(|design| design.policy() == Policy::Ramp) {
                 reasons.extend(self.stopped_climb(flag, record));
+            } else if definition.is_some_and(|design| design.policy() != Policy::Fixed) {
+                reasons.extend(self.stopped_bandit(flag, record));
             }
 
             // A fixed split collects its result in a freeze too.
@@ -161,6 +163,16 @@ impl State {
             record.start_ms,
             reasons,
         )
+    }
+
+    /// Why a bandit will neither move traffic nor propose to. A campaign says that of its round itself.
+    fn stopped_bandit(&self, flag: &FlagRecord, record: &ExperimentRecord) -> Option<Reason> {
+        let id = key(&flag.environment, &flag.flag);
+        let is_stopped = self.effective_level(&id, ActionClass::Reallocate)
+            < AutonomyLevel::A2Recommend
+            && enrollment_close_ms(record).is_none()
+            && self.campaign_standings(&id.0, Some(&id.1)).is_empty();
+        is_stopped.then_some(Reason::GrowthOff)
     }
 
     /// Why an experiment that climbs in steps will not reach its next one.

@@ -187,3 +187,14 @@ fn a_write_that_drops_a_proposed_rollback_says_so() {
         assert_omits(operator, "rollout cancel wallet", DROPPED);
     });
 }
+
+#[test]
+fn a_growth_level_that_stops_an_autopilot_is_named() {
+    const WAITS: &str = "wallet-test waits";
+    play(|_, operator| {
+        operator.run("experiment run wallet --metric purchase --autopilot");
+        assert_omits(operator, "autonomy set wallet --growth recommend", WAITS);
+        assert_warns(operator, "autonomy set wallet --growth off", WAITS);
+        assert_warns(operator, "autonomy limit --growth observe", WAITS);
+    });
+}
