@@ -1,6 +1,9 @@
 //! Shows what a form's write would disturb, above a button that sends the form again.
 //!
 //! Every form gets this step, unless it has shown its consequences already, as a review does.
+//! The page after any other form shows what its writes did disturb: a kill switch never asks, and a review can be outdated.
+
+use std::sync::{Mutex, PoisonError};
 
 use featureops_proto::v1::Consequences;
 use featureops_text::internal::consequences::{
@@ -8,6 +11,7 @@ use featureops_text::internal::consequences::{
 };
 use maud::{Markup, html};
 use prost::Message as _;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::context::Context;
@@ -16,6 +20,54 @@ use crate::ui::{self, hidden};
 const FIELD: &str = "confirmed";
 const ALL: &str = "1";
 const REVERSIBLE: &str = "reversible";
+/// Marks the form that answers [`question`].
+const ASKED: &str = "asked";
+/// Of the warnings after a form. They must fit a cookie of 4 KiB, once encrypted and in Base64.
+const KEPT_BYTES_MAX: usize = 2_200;
+
+/// What the writes of a form have disturbed.
+#[derive(Default)]
+pub struct Found(Mutex<Consequences>);
+
+impl Found {
+    pub fn add(&self, more: Consequences) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.left_out = all.left_out.saturating_add(more.left_out);
+        all.unknown |= more.unknown;
+
+        for finding in more.findings {
+            if all.findings.contains(&finding) {
+                continue;
+            }
+            let bytes: usize = all.findings.iter().map(|kept| kept.text.len()).sum();
+            if bytes + finding.text.len() > KEPT_BYTES_MAX {
+                all.left_out = all.left_out.saturating_add(1);
+            } else {
+                all.findings.push(finding);
+            }
+        }
+    }
+}
+
+/// The warnings for the page after a form. Someone who has just accepted them does not get them again.
+pub fn after_form(cx: &Context) -> Vec<String> {
+    if !cx.form.raw(ASKED).is_empty() {
+        return Vec::new();
+    }
+    let all = cx.found.0.lock().unwrap_or_else(PoisonError::into_inner);
+    warnings(&all)
+}
+
+/// It stands above `main`, whose content a live update replaces.
+pub fn banner(warnings: &[String]) -> Markup {
+    html! {
+        @if !warnings.is_empty() {
+            section #disturbed aria-label="Warnings about your change" {
+                div.banner.warning { (ui::bullets(warnings)) }
+            }
+        }
+    }
+}
 
 /// For a form that shows the consequences of its write.
 pub fn all_shown() -> Markup {
@@ -51,7 +103,11 @@ pub fn of_refusal(status: &Status) -> Option<Consequences> {
     if status.code() != Code::FailedPrecondition {
         return None;
     }
-    let bytes = status.metadata().get_bin(METADATA)?.to_bytes().ok()?;
+    of_metadata(status.metadata())
+}
+
+pub fn of_metadata(metadata: &MetadataMap) -> Option<Consequences> {
+    let bytes = metadata.get_bin(METADATA)?.to_bytes().ok()?;
     Consequences::decode(bytes).ok()
 }
 
@@ -66,6 +122,7 @@ pub fn question(cx: &Context, consequences: &Consequences) -> Markup {
                     (hidden(name, value))
                 }
                 (all_shown())
+                (hidden(ASKED, ALL))
                 div.banner.warning { (ui::bullets(&warnings(consequences))) }
                 div.actions {
                     button.primary { "Go ahead" }

@@ -43,6 +43,8 @@ pub struct Context {
     pub problem: OnceLock<Problem>,
     /// Set if the node has held back a write of this form, until the user confirms these.
     pub unconfirmed: OnceLock<Consequences>,
+    /// Shared with the contexts that it embeds, which write in other environments.
+    pub found: Arc<consequences::Found>,
     /// Set if the page is about a flag that the caller's teams keep them from changing.
     pub is_foreign: OnceLock<()>,
     /// Shared with the contexts that it embeds in the same environment.
@@ -72,6 +74,7 @@ impl Context {
             back: self.url(&self.path),
             problem: OnceLock::new(),
             unconfirmed: OnceLock::new(),
+            found: Arc::clone(&self.found),
             is_foreign: OnceLock::new(),
             names: Arc::clone(&self.names),
             ..*self
@@ -161,7 +164,12 @@ impl Context {
         if let Some(found) = answer.as_ref().err().and_then(consequences::of_refusal) {
             self.unconfirmed.get_or_init(|| found);
         }
-        answer
+
+        let (response, found) = answer?;
+        if let Some(found) = found {
+            self.found.add(found);
+        }
+        Ok(response)
     }
 
     /// Only decides which controls are shown. The API enforces roles.

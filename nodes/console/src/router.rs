@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::api::Api;
 use crate::context::{Context, Outcome};
 use crate::form::Form;
-use crate::session::{self, Jar, Notice, Session};
+use crate::session::{self, Jar, Notice, Session, Warnings};
 use crate::ui::{self, layout};
 use crate::{Backend, Console, Result, assets, consequences, pages, response, sign_in};
 
@@ -98,6 +98,7 @@ async fn route(
             .unwrap_or_default(),
         problem: OnceLock::new(),
         unconfirmed: OnceLock::new(),
+        found: Arc::default(),
         is_foreign: OnceLock::new(),
         names: Arc::default(),
         environment: form.text("env"),
@@ -165,13 +166,13 @@ async fn route(
         check_environment_exists(&cx)?;
     }
 
-    let notice = if head.headers.contains_key("featureops-refresh") {
-        None
+    let (notice, warnings) = if head.headers.contains_key("featureops-refresh") {
+        (None, None)
     } else {
-        jar.take::<Notice>()
+        (jar.take::<Notice>(), jar.take::<Warnings>())
     };
 
-    page(&cx, jar, notice).await
+    page(&cx, jar, notice, warnings.unwrap_or_default().0).await
 }
 
 /// The browser's session, or a new one. A posted form needs an existing session, and must come from the console itself.
@@ -274,11 +275,17 @@ fn is_same_origin(console: &Console, head: &Parts) -> bool {
 }
 
 /// A form posts to its own page. If it fails, that page is shown again with the error and the input.
-async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result<Response> {
+async fn page(
+    cx: &Context,
+    jar: &mut Jar<'_>,
+    notice: Option<Notice>,
+    mut warnings: Vec<String>,
+) -> Result<Response> {
     let mut error = None;
     let mut result = html! {};
     if cx.posted {
         let outcome = pages::act(cx).await;
+        warnings = consequences::after_form(cx);
 
         // A page may have taken the refusal for another one.
         let question = cx
@@ -288,6 +295,9 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
         match question.map_or(outcome, |question| Ok(Outcome::Show(question))) {
             Ok(Outcome::Done { url, notice }) => {
                 jar.set(&Notice(notice))?;
+                if !warnings.is_empty() {
+                    jar.set(&Warnings(warnings))?;
+                }
                 return Ok(response::redirect(if cx.back.is_empty() {
                     &url
                 } else {
@@ -322,7 +332,7 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
 
     Ok(response::page(
         error.as_ref(),
-        layout::render(cx, &page, notice.map(|notice| notice.0), result),
+        layout::render(cx, &page, notice.map(|notice| notice.0), &warnings, result),
     ))
 }
 

@@ -57,6 +57,15 @@ impl Cookie for Notice {
     const SECONDS: i64 = 30;
 }
 
+/// What a form's writes have disturbed, for the page after a redirect.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Warnings(pub Vec<String>);
+
+impl Cookie for Warnings {
+    const NAME: &'static str = "warnings";
+    const SECONDS: i64 = Notice::SECONDS;
+}
+
 struct Key {
     cipher: aead::LessSafeKey,
     /// Part of each cookie's name: browsers share cookies between clusters on different ports of one host.

@@ -80,11 +80,11 @@ fn rollout(state: &State, old: &FlagRecord, new: &FlagRecord, named: Named) -> V
     };
     let continued = rollouts::active(new).filter(|after| after.start_time == before.start_time);
     let Some(after) = continued else {
-        return Vec::from_iter(
-            (!named.rollout && !is_completed(new)).then_some(Kind::RolloutEnded {
+        return Vec::from_iter((!named.rollout && !is_completed(new)).then_some(
+            Kind::RolloutEnded {
                 basis_points: before.basis_points,
-            }),
-        );
+            },
+        ));
     };
 
     if is_rolled_back(old) && !is_rolled_back(new) {

@@ -196,7 +196,9 @@ impl State {
 
         let by_default = is_wanted(flag.default_variant());
         let mut prerequisites = flag.prerequisites.iter();
-        if prerequisites.any(|prerequisite| self.never_serves(environment, prerequisite, instead, asked)) {
+        if prerequisites
+            .any(|prerequisite| self.never_serves(environment, prerequisite, instead, asked))
+        {
             return !by_default;
         }
 

@@ -62,7 +62,13 @@ impl Page {
     }
 }
 
-pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup) -> Markup {
+pub fn render(
+    cx: &Context,
+    page: &Page,
+    notice: Option<String>,
+    warnings: &[String],
+    result: Markup,
+) -> Markup {
     let events = (page.live && !cx.posted).then(|| cx.url("events"));
     document(
         &format!("{} · {}", page.title, cx.environment),
@@ -82,6 +88,7 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                     }
                     button #live .quiet hidden title="Pause or resume live updates" {}
                 }
+                (crate::consequences::banner(warnings))
                 main #main tabindex="-1" data-events=[events] data-revision=(cx.caller.revision) {
                     (navigation::within_section(cx))
                     div.heading {

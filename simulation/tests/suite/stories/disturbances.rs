@@ -2,6 +2,7 @@
 
 use featureops_simulation::story::{Person, Story};
 
+use super::matrix::doors::browser::Browser;
 use super::{assert_says, unwrapped};
 
 fn play(steps: impl FnOnce(&Story, &Person<'_>) + Send) {
@@ -196,5 +197,20 @@ fn a_growth_level_that_stops_an_autopilot_is_named() {
         assert_omits(operator, "autonomy set wallet --growth recommend", WAITS);
         assert_warns(operator, "autonomy set wallet --growth off", WAITS);
         assert_warns(operator, "autonomy limit --growth observe", WAITS);
+    });
+}
+
+#[test]
+fn the_console_says_what_a_kill_switch_has_disturbed() {
+    const DOOMED: &str = "cart-test cannot finish";
+    play(|story, operator| {
+        operator.run("flag on wallet");
+        test_cart_behind_wallet(operator);
+        let admin = operator.invite("admin", "--role admin");
+
+        let mut browser = Browser::sign_in(story, &admin);
+        browser.read_after("flags/wallet", "trip", &[("reason", "Errors")]);
+        assert!(browser.open("flags/wallet").contains(DOOMED));
+        assert!(!browser.open("flags/wallet").contains(DOOMED));
     });
 }
