@@ -247,6 +247,8 @@ pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
         if matches!(donor.serve, Some(rule::Serve::Split(_)))
             && featureops_state::settle_sticky_splits(&mut after, Some(&before)).is_ok()
         {
+            // The state machine does not see that `age >= 18` covers `age >= 21`, so it cannot lend the donor's order.
+            featureops_state::nest_shares(&mut after, &before, &[], 0);
             rule.serve = after.rules.pop().and_then(|settled| settled.serve);
         }
     }

@@ -6,6 +6,8 @@ use prost_types::Struct;
 
 use super::assert_says;
 
+mod shares;
+
 const SPAIN: &str = r#"'country = "ES"'"#;
 const TEAM: &str = r#"'plan = "team"'"#;
 
