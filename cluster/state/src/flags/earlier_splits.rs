@@ -14,7 +14,7 @@ use super::bucket_order::{BucketMap, weights};
 use super::sticky::split_of;
 use crate::State;
 use crate::experiments::allocation::BUCKETS;
-use crate::guards::shares;
+use crate::guards::{rollouts, shares};
 use crate::state::Key;
 
 /// What one flag remembers. The split that changed longest ago is forgotten first.
@@ -204,12 +204,20 @@ impl State {
     }
 
     pub(crate) fn nest_shares(&self, flag: &Key, definition: &mut Flag) {
+        // A rollout that comes down from 100% writes its split anew.
+        if self
+            .flags
+            .get(flag)
+            .is_some_and(|record| rollouts::active(record).is_some())
+        {
+            self.recall_hashing(flag, definition);
+        }
         if let Some((present, earlier)) = self.split_memory(flag) {
             nest_shares(definition, present, earlier, self.log_time_ms());
         }
     }
 
-    /// A sticky split that returns after 100% or an exclusion gets another product's hashing back. Call it before settling.
+    /// A sticky split that returns after 100% or an exclusion gets another product's hashing back.
     pub(crate) fn recall_hashing(&self, flag: &Key, definition: &mut Flag) {
         let Some((present, earlier)) = self.split_memory(flag) else {
             return;

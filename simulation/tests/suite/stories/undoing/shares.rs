@@ -12,3 +12,18 @@ fn a_narrower_range_takes_its_users_in_the_wider_ones_order() {
         assert_eq!(operator.json("flag get f")["rules"][0]["split"], split);
     });
 }
+
+#[test]
+fn a_rollout_that_comes_down_from_everyone_keeps_another_products_buckets() {
+    with_flag(|_, operator| {
+        operator.run(
+            r#"flag set f --update --rule 'always -> split off=80%,on=20% hashed unleash "f"'"#,
+        );
+        operator.run("rollout start f --by-time --stages 45,100");
+        let first_stage = crowd(operator);
+        operator.run("rollout advance f");
+        operator.run("trip f --reason test");
+        operator.run("resume f --reason test");
+        assert_eq!(crowd(operator), first_stage);
+    });
+}
