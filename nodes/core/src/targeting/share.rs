@@ -104,6 +104,20 @@ pub fn parts(rules: &[Rule], conditions: &[Condition]) -> Vec<Vec<Condition>> {
     vec![conditions.to_vec()]
 }
 
+/// Lowers the weights in proportion, if they add up to more than `room`.
+fn shrink_to(entries: &mut [WeightedVariant], mut room: u32) {
+    let mut total: u32 = entries.iter().map(|entry| entry.weight_basis_points).sum();
+    for entry in entries {
+        if total <= room {
+            return;
+        }
+        let weight = entry.weight_basis_points;
+        entry.weight_basis_points = weight * room / total;
+        room -= entry.weight_basis_points;
+        total -= weight;
+    }
+}
+
 #[derive(Default)]
 pub struct Target {
     pub variant: String,
@@ -314,8 +328,11 @@ impl Target {
                         && weighted_variant.variant != *other
                 };
 
-                let further: Vec<WeightedVariant> =
+                let mut further: Vec<WeightedVariant> =
                     before.variants.iter().filter(is_further).cloned().collect();
+                if !self.was_off {
+                    shrink_to(&mut further, ALL - self.basis_points);
+                }
                 let taken: u32 = further
                     .iter()
                     .map(|weighted_variant| weighted_variant.weight_basis_points)

@@ -27,3 +27,24 @@ fn a_rollout_that_comes_down_from_everyone_keeps_another_products_buckets() {
         assert_eq!(crowd(operator), first_stage);
     });
 }
+
+/// Plays the steps on a flag with the variants `old`, `newer` and `on`, and this rule.
+fn with_three_variants(rule: &str, steps: impl FnOnce(&Person<'_>) + Send) {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create f --variant old --variant newer --variant on");
+        operator.run(&format!("flag set f --update --rule 'rest: {rule}'"));
+        steps(&operator);
+    });
+}
+
+#[test]
+fn a_raised_share_moves_users_only_to_its_variant() {
+    with_three_variants("always -> sticky on=40%,newer=50%,old=10%", |operator| {
+        let before = crowd(operator);
+        operator.run("flag on f --variant on --share 70%");
+        for (old, new) in before.iter().zip(crowd(operator)) {
+            assert!(*old == new || new.variant == "on", "{old:?} became {new:?}");
+        }
+    });
+}
