@@ -41,29 +41,38 @@ pub fn apply_with_past(
             super::exclusion::restore_rule(&mut flag, &past, &audience.conditions);
             Ok(flag)
         }
-        Edit::TurnOn(share) if !held.archived && starts_split(held, share) => {
-            let past: Vec<Flag> = past.collect();
-            let mut share = share.clone();
-            if share.attribute.is_empty() {
-                share.attribute = recall::attribute(held, &past, &share.conditions);
-            }
-            let mut flag = turn_on(held.clone(), &share, &past, false)?;
-            recall::restore_place(&mut flag, held, &past, &share.conditions);
-            Ok(flag)
+        Edit::TurnOn(share) if !held.archived && divides(share) => {
+            divide(held, share.clone(), &Vec::from_iter(past))
         }
         _ => apply(&held.name, Some(held), edit),
     }
 }
 
-/// Whether the edit divides an audience that has one variant now.
-fn starts_split(flag: &Flag, share: &Share) -> bool {
-    let divides = !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL);
-    // Turning on a flag that is off drops the wider rules that divided the audience.
-    let has_own_rule = flag
-        .rules
-        .iter()
-        .any(|rule| same_conditions(&rule.conditions, &share.conditions));
-    divides && (recall::is_undivided(flag, &share.conditions) || flag.disabled && !has_own_rule)
+fn divides(share: &Share) -> bool {
+    !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL)
+}
+
+/// Gives an audience a share or a split, with the users that it had in `past`.
+fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> {
+    let is_new_split = recall::starts_split(held, &share.conditions);
+    if is_new_split && share.attribute.is_empty() {
+        share.attribute = recall::attribute(held, past, &share.conditions);
+    }
+
+    let recalled = if is_new_split { past } else { &[] };
+    let mut flag = turn_on(held.clone(), &share, recalled, false)?;
+
+    let variant = on_variant(held)
+        .filter(|_| share.variant.is_empty())
+        .unwrap_or(&share.variant);
+    if let Some(basis_points) = share.basis_points
+        && !(held.disabled || share.only)
+    {
+        let wanted = (variant.as_str(), basis_points);
+        recall::restore_others(&mut flag, held, past, &share.conditions, wanted);
+    }
+    recall::restore_place(&mut flag, held, recalled, &share.conditions);
+    Ok(flag)
 }
 
 /// The edited flag as a cluster at this feature level can store it.

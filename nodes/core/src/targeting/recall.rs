@@ -3,14 +3,16 @@
 //! The state machine recalls the buckets. What the split was by, who had the other variant, and which rules came first is read
 //! here from `past`, the flag's definitions from the newest on.
 
+use std::collections::BTreeMap;
+
 use featureops_evaluation::lint::covers;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::internal::targeting::variant_of_rest;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag, Rule};
+use featureops_proto::v1::{Condition, Flag, Rule, Split};
 
 use super::exclusion::excludes;
-use super::share::{is_partial, same_conditions, serves};
+use super::share::{ALL, Target, is_partial, same_conditions, serves};
 
 fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
     flag.rules
@@ -25,6 +27,12 @@ pub fn is_undivided(flag: &Flag, audience: &[Condition]) -> bool {
         .iter()
         .find(|rule| covers(&rule.conditions, audience));
     !serving.is_some_and(is_partial)
+}
+
+/// Whether a share of the audience has no present split to go on from.
+pub(super) fn starts_split(flag: &Flag, audience: &[Condition]) -> bool {
+    // Turning on a flag that is off drops the wider rules that divided the audience.
+    is_undivided(flag, audience) || flag.disabled && own_place(flag, audience).is_none()
 }
 
 /// The rules ahead of the audience's last own split or ramp, and that rule.
@@ -79,6 +87,110 @@ pub(super) fn earlier_default<'a>(flag: &Flag, past: &'a [Flag], variant: &str) 
     flag.variants.contains_key(earlier).then_some(earlier)
 }
 
+/// How an audience is served, unless that is by a ramp or by JsonLogic.
+fn division(flag: &Flag, audience: &[Condition]) -> Option<Serve> {
+    let serving = flag
+        .rules
+        .iter()
+        .find(|rule| covers(&rule.conditions, audience));
+    let serve = match serving {
+        Some(rule) => rule.serve.clone()?,
+        None => Serve::Variant(flag.default_variant.clone()?),
+    };
+    (flag.targeting.is_empty() && !matches!(serve, Serve::Ramp(_))).then_some(serve)
+}
+
+/// Basis points by variant, without the variants that have none.
+fn weights(serve: &Serve) -> BTreeMap<&str, u32> {
+    let mut weights = BTreeMap::<&str, u32>::new();
+    match serve {
+        Serve::Variant(variant) => weights.extend([(variant.as_str(), ALL)]),
+        Serve::Split(split) => {
+            for entry in &split.variants {
+                *weights.entry(entry.variant.as_str()).or_default() += entry.weight_basis_points;
+            }
+        }
+        Serve::Ramp(_) => {}
+    }
+    weights.retain(|_, weight| *weight > 0);
+    weights
+}
+
+/// The audience's split when `variant` last had this share, if nothing but that variant's share has been changed since.
+/// Directly after 100%, a split of two variants returns at any share.
+fn split_at_share(
+    held: &Flag,
+    past: &[Flag],
+    audience: &[Condition],
+    (variant, basis_points): (&str, u32),
+) -> Option<Serve> {
+    let share_in = |serve: &Serve| weights(serve).get(variant).copied().unwrap_or(0);
+    let mut newer = division(held, audience)?;
+    for version in past {
+        let older = division(version, audience)?;
+        if weights(&older) == weights(&newer) {
+            continue;
+        }
+        let resized = |serve: &Serve, basis_points: u32| {
+            let target = Target {
+                variant: variant.to_owned(),
+                other: version.default_variant().to_owned(),
+                basis_points,
+                ..Target::default()
+            };
+            target.serve(Some(serve))
+        };
+        let leads_to =
+            |from: &Serve, to: &Serve| weights(&resized(from, share_in(to))) == weights(to);
+
+        // 100% follows from any split, so it does not connect the splits on either side of it.
+        let is_connected = leads_to(&older, &newer) || leads_to(&newer, &older);
+        if share_in(&older) == ALL || !is_connected {
+            return None;
+        }
+        if share_in(&older) == basis_points {
+            return Some(older);
+        }
+        let is_pair = matches!(&older, Serve::Split(split) if split.variants.len() == 2);
+        if share_in(&newer) == ALL && share_in(&older) > 0 && is_pair {
+            return Some(resized(&older, basis_points));
+        }
+        newer = older;
+    }
+    None
+}
+
+/// Gives the other variants of the audience's new split the weights that they had when `variant` last had its share.
+pub(super) fn restore_others(
+    edited: &mut Flag,
+    held: &Flag,
+    past: &[Flag],
+    audience: &[Condition],
+    share: (&str, u32),
+) {
+    let Some(earlier) = split_at_share(held, past, audience, share) else {
+        return;
+    };
+    let wanted = weights(&earlier);
+    let Serve::Split(Split { variants, .. }) = &earlier else {
+        return;
+    };
+    let can_return = variants.iter().enumerate().all(|(at, entry)| {
+        let mut later = variants.iter().skip(at + 1);
+        held.variants.contains_key(&entry.variant)
+            && later.all(|other| other.variant != entry.variant)
+    });
+
+    let own_rule = own_place(edited, audience).and_then(|place| edited.rules.get_mut(place));
+    let differing = own_rule
+        .and_then(|rule| rule.serve.as_mut())
+        .filter(|serve| can_return && weights(serve) != wanted);
+    if let Some(Serve::Split(split)) = differing {
+        split.variants.clone_from(variants);
+        split.sticky = true;
+    }
+}
+
 /// Moves the audience's new split behind the rules that came before its last one.
 ///
 /// After an exclusion that happens only for the same weights, which undo it. Any other share is all that those users get.
@@ -88,7 +200,7 @@ pub(super) fn restore_place(edited: &mut Flag, held: &Flag, past: &[Flag], audie
     else {
         return;
     };
-    let weights = |rule: &Rule| {
+    let shares = |rule: &Rule| {
         let mut entries = featureops_state::guards::shares::weights(held, rule, "", 0);
         entries.sort_by(|one, other| one.variant.cmp(&other.variant));
         entries
@@ -97,7 +209,7 @@ pub(super) fn restore_place(edited: &mut Flag, held: &Flag, past: &[Flag], audie
         .rules
         .iter()
         .any(|rule| same_conditions(&rule.conditions, audience) && excludes(held, rule));
-    if was_excluded && edited.rules.get(place).map(weights) != Some(weights(last)) {
+    if was_excluded && edited.rules.get(place).map(shares) != Some(shares(last)) {
         return;
     }
 

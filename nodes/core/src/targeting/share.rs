@@ -274,7 +274,7 @@ impl Target {
     }
 
     /// Keeps an existing split's order, so that users who have the variant keep it as its share grows.
-    fn serve(&self, before: Option<&Serve>) -> Serve {
+    pub(super) fn serve(&self, before: Option<&Serve>) -> Serve {
         if self.basis_points == ALL && self.split.is_empty() {
             return Serve::Variant(self.variant.clone());
         }

@@ -48,3 +48,30 @@ fn a_raised_share_moves_users_only_to_its_variant() {
         }
     });
 }
+
+#[test]
+fn an_earlier_share_brings_the_other_variants_back() {
+    for rule in [
+        "always -> sticky old=30%,on=30%,newer=40%",
+        "always -> sticky on=30%,newer=70%",
+    ] {
+        with_three_variants(rule, |operator| {
+            let before = crowd(operator);
+            for detour in [&[75][..], &[100], &[70, 90, 70], &[5]] {
+                for percent in detour.iter().chain(&[30]) {
+                    operator.run(&format!("flag on f --variant on --share {percent}%"));
+                }
+                assert_eq!(crowd(operator), before, "{rule} after {detour:?}");
+            }
+        });
+    }
+}
+
+#[test]
+fn an_earlier_share_leaves_out_a_variant_that_a_person_has_removed() {
+    with_three_variants("always -> sticky old=30%,on=30%,newer=40%", |operator| {
+        operator.run("flag set f --update --rule 'rest: always -> sticky old=30%,on=70%'");
+        operator.run("flag on f --variant on --share 30%");
+        assert!(crowd(operator).iter().all(|user| user.variant != "newer"));
+    });
+}
