@@ -285,6 +285,12 @@ impl Target {
             Some(Serve::Split(split)) => {
                 split.variants.iter().map(|entry| &entry.variant).collect()
             }
+            Some(Serve::Ramp(ramp))
+                if !ramp.otherwise.is_empty()
+                    && [&ramp.variant, &ramp.otherwise].contains(&&self.variant) =>
+            {
+                vec![&ramp.variant, &ramp.otherwise]
+            }
             _ => Vec::new(),
         };
 

@@ -2,6 +2,9 @@
 
 use super::*;
 
+const RAMP: &str =
+    r#"always -> ramp on from 40% at "2090-03-01T08:00:00Z" to 100% at "2090-03-08T08:00:00Z""#;
+
 #[test]
 fn a_narrower_range_takes_its_users_in_the_wider_ones_order() {
     with_flag(|_, operator| {
@@ -73,5 +76,14 @@ fn an_earlier_share_leaves_out_a_variant_that_a_person_has_removed() {
         operator.run("flag set f --update --rule 'rest: always -> sticky old=30%,on=70%'");
         operator.run("flag on f --variant on --share 30%");
         assert!(crowd(operator).iter().all(|user| user.variant != "newer"));
+    });
+}
+
+#[test]
+fn a_share_that_ends_a_ramp_keeps_its_other_variant() {
+    with_three_variants(&format!("{RAMP} else newer"), |operator| {
+        let before = crowd(operator);
+        operator.run("flag on f --variant on --share 40%");
+        assert_eq!(crowd(operator), before);
     });
 }
