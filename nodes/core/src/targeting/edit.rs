@@ -55,12 +55,14 @@ fn divides(share: &Share) -> bool {
 /// Gives an audience a share or a split, with the users that it had in `past`.
 fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> {
     let is_new_split = recall::starts_split(held, &share.conditions);
-    if is_new_split && share.attribute.is_empty() {
-        share.attribute = recall::attribute(held, past, &share.conditions);
-    }
+    let names_attribute = !share.attribute.is_empty();
+    share.attribute = recall::attribute(held, past, &share.conditions, &share.attribute);
 
     let recalled = if is_new_split { past } else { &[] };
     let mut flag = turn_on(held.clone(), &share, recalled, false)?;
+    if !names_attribute {
+        recall::restore_attributes(&mut flag, held, past, &share.conditions);
+    }
 
     let variant = on_variant(held)
         .filter(|_| share.variant.is_empty())

@@ -12,7 +12,7 @@ use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Split};
 
 use super::exclusion::excludes;
-use super::share::{ALL, Target, is_partial, same_conditions, serves};
+use super::share::{ALL, Target, is_partial, parts, same_conditions, serves};
 
 fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
     flag.rules
@@ -20,19 +20,16 @@ fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
         .position(|rule| same_conditions(&rule.conditions, audience))
 }
 
-/// Whether the audience has one variant now.
-pub fn is_undivided(flag: &Flag, audience: &[Condition]) -> bool {
-    let serving = flag
-        .rules
+fn serving_rule<'a>(flag: &'a Flag, audience: &[Condition]) -> Option<&'a Rule> {
+    flag.rules
         .iter()
-        .find(|rule| covers(&rule.conditions, audience));
-    !serving.is_some_and(is_partial)
+        .find(|rule| covers(&rule.conditions, audience))
 }
 
 /// Whether a share of the audience has no present split to go on from.
 pub(super) fn starts_split(flag: &Flag, audience: &[Condition]) -> bool {
     // Turning on a flag that is off drops the wider rules that divided the audience.
-    is_undivided(flag, audience) || flag.disabled && own_place(flag, audience).is_none()
+    !serving_rule(flag, audience).is_some_and(is_partial) || flag.disabled && own_place(flag, audience).is_none()
 }
 
 /// The rules ahead of the audience's last own split or ramp, and that rule.
@@ -44,18 +41,50 @@ fn last_division<'a>(past: &'a [Flag], audience: &[Condition]) -> Option<(&'a [R
     })
 }
 
-/// What the audience was last split by, or else what a wider rule last split it by. Empty: the targeting key.
-pub fn attribute(flag: &Flag, past: &[Flag], audience: &[Condition]) -> String {
-    let own_rule = last_division(past, audience).map(|(_, rule)| rule);
-    let wider = || {
-        std::iter::once(flag)
-            .chain(past)
-            .flat_map(|version| &version.rules)
-            .find(|rule| is_partial(rule) && covers(&rule.conditions, audience))
+/// The split that a share of the audience goes on from: the present one, or else its last own one, or else the last wider one.
+fn last_split<'a>(flag: &'a Flag, past: &'a [Flag], audience: &[Condition]) -> Option<&'a Split> {
+    let rule = if starts_split(flag, audience) {
+        let wider = || {
+            std::iter::once(flag)
+                .chain(past)
+                .flat_map(|version| &version.rules)
+                .find(|rule| is_partial(rule) && covers(&rule.conditions, audience))
+        };
+        let own_rule = last_division(past, audience).map(|(_, rule)| rule);
+        own_rule.or_else(wider)
+    } else {
+        serving_rule(flag, audience)
     };
-    match own_rule.or_else(wider).and_then(|rule| rule.serve.as_ref()) {
-        Some(Serve::Split(split)) => split.attribute.clone(),
-        _ => String::new(),
+    match &rule?.serve {
+        Some(Serve::Split(split)) => Some(split),
+        _ => None,
+    }
+}
+
+/// What an edit that asks for `given` splits the audience by. Empty: as its present split does, or else by the targeting key.
+pub fn attribute(flag: &Flag, past: &[Flag], audience: &[Condition], given: &str) -> String {
+    match last_split(flag, past, audience) {
+        Some(split) if given.is_empty() && starts_split(flag, audience) => split.attribute.clone(),
+        _ => given.to_owned(),
+    }
+}
+
+/// Different rules can serve the values that an audience lists. Each of them splits by what its own last split was by.
+pub(super) fn restore_attributes(
+    edited: &mut Flag,
+    held: &Flag,
+    past: &[Flag],
+    audience: &[Condition],
+) {
+    for part in parts(&edited.rules, audience) {
+        let attribute = attribute(held, past, &part, "");
+        let own_rule = own_place(edited, &part).and_then(|place| edited.rules.get_mut(place));
+        if let Some(Serve::Split(split)) = own_rule.and_then(|rule| rule.serve.as_mut())
+            && split.hashing.is_none()
+            && !attribute.is_empty()
+        {
+            split.attribute = attribute;
+        }
     }
 }
 
@@ -89,11 +118,7 @@ pub(super) fn earlier_default<'a>(flag: &Flag, past: &'a [Flag], variant: &str) 
 
 /// How an audience is served, unless that is by a ramp or by JsonLogic.
 fn division(flag: &Flag, audience: &[Condition]) -> Option<Serve> {
-    let serving = flag
-        .rules
-        .iter()
-        .find(|rule| covers(&rule.conditions, audience));
-    let serve = match serving {
+    let serve = match serving_rule(flag, audience) {
         Some(rule) => rule.serve.clone()?,
         None => Serve::Variant(flag.default_variant.clone()?),
     };

@@ -262,20 +262,12 @@ fn per_event_warnings(rollout: &Rollout) -> impl Iterator<Item = String> {
     })
 }
 
-/// What the audience was split by before it got one variant. Empty if it is split now, because that rule then says so itself.
-fn earlier_attribute(
-    state: &State,
-    environment: &str,
-    flag: &Flag,
-    audience: &[Condition],
-) -> String {
-    if !recall::is_undivided(flag, audience) {
-        return String::new();
-    }
+/// What the rollout splits by. Empty if the audience is split now and stays so, because that rule then says so itself.
+fn split_attribute(state: &State, environment: &str, flag: &Flag, given: &Rollout) -> String {
     let history = state.flag_history(environment, featureops_text::format::key_of(&flag.name));
     let versions = history.iter().flat_map(|history| history.newest_first());
     let past: Vec<Flag> = versions.filter_map(|version| version.definition).collect();
-    recall::attribute(flag, &past, audience)
+    recall::attribute(flag, &past, &given.conditions, &given.attribute)
 }
 
 fn complete(
@@ -286,12 +278,10 @@ fn complete(
 ) -> Result<Command, Status> {
     let name = Name::format(environment, Collection::Flags, key);
     let held = state.flag(environment, key);
-    let attribute = match &held {
-        Some(flag) if given.attribute.is_empty() => {
-            earlier_attribute(state, environment, flag, &given.conditions)
-        }
-        _ => given.attribute.clone(),
-    };
+    let attribute = held
+        .as_ref()
+        .map(|flag| split_attribute(state, environment, flag, given))
+        .unwrap_or_default();
     let at = |basis_points: u32| {
         let Rollout {
             conditions,

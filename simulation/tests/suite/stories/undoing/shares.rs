@@ -87,3 +87,27 @@ fn a_share_that_ends_a_ramp_keeps_its_other_variant() {
         assert_eq!(crowd(operator), before);
     });
 }
+
+#[test]
+fn a_share_of_accounts_stays_one_in_a_list_and_in_a_rollout_of_a_flag_that_is_off() {
+    let spaniards = |operator: &Person<'_>| {
+        let all = crowd(operator).into_iter();
+        Vec::from_iter(all.filter(|user| user.country == "ES"))
+    };
+    with_flag(|_, operator| {
+        operator.run("flag on f --share 40% --by account");
+        let before = spaniards(operator);
+        operator.run("flag off f");
+        operator.run(&format!(
+            "rollout start f --for {SPAIN} --by-time --stages 40,100"
+        ));
+        assert_eq!(spaniards(operator), before);
+    });
+    with_flag(|_, operator| {
+        operator.run(&format!("flag on f --for {SPAIN} --share 40% --by account"));
+        let before = spaniards(operator);
+        operator.run(&format!("flag on f --for {SPAIN}"));
+        operator.run(r#"flag on f --for 'country in ["ES","IT"]' --share 40%"#);
+        assert_eq!(spaniards(operator), before);
+    });
+}
