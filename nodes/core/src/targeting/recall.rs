@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_evaluation::lint::covers;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::internal::targeting::variant_of_rest;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag, Rule, Split};
+use featureops_proto::v1::{Condition, Flag, Hashing, Rule, Split};
 
 use super::exclusion::excludes;
 use super::share::{ALL, Target, is_partial, parts, same_conditions, serves};
@@ -63,7 +64,16 @@ fn last_split<'a>(flag: &'a Flag, past: &'a [Flag], audience: &[Condition]) -> O
 
 /// What an edit that asks for `given` splits the audience by. Empty: as its present split does, or else by the targeting key.
 pub fn attribute(flag: &Flag, past: &[Flag], audience: &[Condition], given: &str) -> String {
+    let keeps_hashing = !starts_split(flag, audience) || last_division(past, audience).is_some();
+    let hashes_given = |hashing: &Hashing| {
+        let first = hashing.attributes.first();
+        first.map_or(TARGETING_KEY_ATTRIBUTE, String::as_str) == given
+    };
     match last_split(flag, past, audience) {
+        // A split with an attribute has no other product's hashing.
+        Some(split) if keeps_hashing && split.hashing.as_deref().is_some_and(hashes_given) => {
+            String::new()
+        }
         Some(split) if given.is_empty() && starts_split(flag, audience) => split.attribute.clone(),
         _ => given.to_owned(),
     }

@@ -111,3 +111,20 @@ fn a_share_of_accounts_stays_one_in_a_list_and_in_a_rollout_of_a_flag_that_is_of
         assert_eq!(spaniards(operator), before);
     });
 }
+
+#[test]
+fn naming_what_another_product_hashes_keeps_its_buckets() {
+    with_flag(|_, operator| {
+        operator.run(
+            r#"flag set f --update --rule 'always -> split on=40%,off=60% hashed unleash "f" by account'"#,
+        );
+        let imported = crowd(operator);
+        for detour in [70, 100] {
+            operator.run(&format!("flag on f --share {detour}% --by account"));
+            operator.run("flag on f --share 40% --by account");
+            assert_eq!(crowd(operator), imported, "after {detour}%");
+        }
+        operator.run("rollout start f --by-time --by account --stages 100");
+        assert_eq!(crowd(operator), imported);
+    });
+}
