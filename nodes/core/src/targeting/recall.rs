@@ -30,7 +30,8 @@ fn serving_rule<'a>(flag: &'a Flag, audience: &[Condition]) -> Option<&'a Rule> 
 /// Whether a share of the audience has no present split to go on from.
 pub(super) fn starts_split(flag: &Flag, audience: &[Condition]) -> bool {
     // Turning on a flag that is off drops the wider rules that divided the audience.
-    !serving_rule(flag, audience).is_some_and(is_partial) || flag.disabled && own_place(flag, audience).is_none()
+    !serving_rule(flag, audience).is_some_and(is_partial)
+        || flag.disabled && own_place(flag, audience).is_none()
 }
 
 /// The rules ahead of the audience's last own split or ramp, and that rule.
@@ -285,4 +286,56 @@ pub fn replaced_by_release(
     };
     let lost: Vec<Rule> = before.rules.iter().filter(is_lost).cloned().collect();
     (!before.disabled && !lost.is_empty()).then_some((version, lost))
+}
+
+/// Whether the rule places users in another way than the split that it replaces, so that the same share means other users.
+fn redraws(old: &Split, rule: &Rule) -> bool {
+    let new_attribute = match &rule.serve {
+        Some(Serve::Split(split)) => split.attribute.as_str(),
+        _ => "",
+    };
+    let is_key = |attribute: &str| attribute.is_empty() || attribute == TARGETING_KEY_ATTRIBUTE;
+    let has_other_attribute =
+        old.attribute != new_attribute && !(is_key(&old.attribute) && is_key(new_attribute));
+
+    match &rule.serve {
+        // A split that names no attribute keeps another product's hashing.
+        Some(Serve::Split(_)) if old.hashing.is_some() => !new_attribute.is_empty(),
+        Some(Serve::Split(_)) => has_other_attribute,
+        Some(Serve::Ramp(ramp)) => {
+            let mut served = old
+                .variants
+                .iter()
+                .filter(|entry| entry.weight_basis_points > 0);
+            let has_variant = served.clone().any(|entry| entry.variant == ramp.variant);
+            let first = match old.runs.first() {
+                Some(run) => old.variants.get(run.arm as usize),
+                None => served.next(),
+            };
+            let has_other_order = first.is_some_and(|entry| entry.variant != ramp.variant);
+            has_variant && (has_other_attribute || old.hashing.is_some() || has_other_order)
+        }
+        _ => false,
+    }
+}
+
+/// A warning for each rule of `new` that gives the variants of a split of `old` to other users.
+pub fn redrawn_rules(key: &str, old: &Flag, new: &Flag) -> Vec<String> {
+    let is_redrawn = |rule: &&Rule| {
+        let namesake = || old.rules.iter().find(|known| known.id == rule.id);
+        let before = serving_rule(old, &rule.conditions).or_else(namesake);
+        match before.and_then(|known| known.serve.as_ref()) {
+            Some(serve @ Serve::Split(split)) => {
+                !old.rules.contains(rule) && weights(serve).len() > 1 && redraws(split, rule)
+            }
+            _ => false,
+        }
+    };
+    let warning = |rule: &Rule| {
+        format!(
+            "{key}: the rule {} splits users in another way now, so other users get its variants.",
+            rule.id
+        )
+    };
+    new.rules.iter().filter(is_redrawn).map(warning).collect()
 }

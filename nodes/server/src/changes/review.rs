@@ -807,28 +807,9 @@ fn conflicts(
         }));
     }
 
-    for rule in &new.rules {
-        let attribute = |rule: &Rule| match &rule.serve {
-            Some(featureops_proto::v1::rule::Serve::Split(split)) => Some(split.attribute.clone()),
-            _ => None,
-        };
-
-        let before = old
-            .rules
-            .iter()
-            .find(|old_rule| old_rule.id == rule.id)
-            .and_then(attribute);
-
-        if before
-            .zip(attribute(rule))
-            .is_some_and(|(before, after)| before != after)
-        {
-            warnings.push(format!(
-                "{key}: the rule {} splits by something else now, so other users get its variants.",
-                rule.id
-            ));
-        }
-    }
+    warnings.extend(featureops_core::targeting::recall::redrawn_rules(
+        key, old, new,
+    ));
 
     // Turning on what is on changes nothing, but its author must still learn of a trip.
     let is_switched = change.operations.iter().any(

@@ -1,6 +1,8 @@
 //! Shares of three variants, of narrower audiences and of imported flags keep their users.
 
-use super::*;
+use featureops_simulation::story::{Person, Story};
+
+use super::{SPAIN, crowd, with_flag};
 
 const RAMP: &str =
     r#"always -> ramp on from 40% at "2090-03-01T08:00:00Z" to 100% at "2090-03-08T08:00:00Z""#;
@@ -127,4 +129,23 @@ fn naming_what_another_product_hashes_keeps_its_buckets() {
         operator.run("rollout start f --by-time --by account --stages 100");
         assert_eq!(crowd(operator), imported);
     });
+}
+
+#[test]
+fn a_rule_that_draws_a_share_anew_says_so() {
+    let ramp = format!("{RAMP} else off");
+    for (by, rule, is_redrawn) in [
+        ("", ramp.as_str(), false),
+        ("--by account", ramp.as_str(), true),
+        ("--by account", "always -> split on=40%,off=60%", true),
+    ] {
+        with_flag(|_, operator| {
+            operator.run(&format!("flag on f --share 40% {by}"));
+            let before = crowd(operator);
+            let answer = operator.attempt(&format!("flag set f --update --rule '{rule}'"));
+            let says_so = answer.stderr.contains("other users get its variants");
+            assert_eq!(says_so, is_redrawn, "{by} {rule}");
+            assert_eq!(crowd(operator) != before, is_redrawn, "{by} {rule}");
+        });
+    }
 }
