@@ -14,6 +14,7 @@ mod connection;
 mod network;
 mod peer;
 mod person;
+mod restore;
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ pub use connection::Connection;
 use featureops_cli::internal::{CommandLine, load_console, mount_console};
 use featureops_cluster::Environment;
 use featureops_cluster::storage::memory::MemoryDisk;
-use featureops_server::backup::restore::{Options, Order, restore_as};
+use featureops_core::replication::unit_key::{KeyFile, UnitKeyStore};
 use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
 use featureops_serving::host::Host;
@@ -56,7 +57,7 @@ pub struct Story {
     environment: Environment,
     /// After a restore, the node's new disk and data folder.
     restored: RefCell<Option<(Environment, PathBuf)>>,
-    /// Holds the node's keys.
+    /// Holds the node's keys, until a restore.
     machine: Machine,
     network: Network,
     channel: Channel,
@@ -142,14 +143,19 @@ impl Story {
     }
 
     fn start_node(&self) -> Node {
+        let restored = self.restored.borrow().clone();
+        let keys: Arc<dyn UnitKeyStore> = match &restored {
+            Some((_, folder)) => Arc::new(KeyFile::new(folder)),
+            None => Arc::new(self.machine.clone()),
+        };
         let original = || (self.environment.clone(), self.folder.path().to_owned());
-        let (environment, data) = self.restored.borrow().clone().unwrap_or_else(original);
+        let (environment, data) = restored.unwrap_or_else(original);
         let config = NodeConfig {
             data,
             ..self.config.clone()
         };
         let console = load_console(&config).expect("the default settings are valid");
-        let starting = Node::start_with(environment, config, Arc::new(self.machine.clone()));
+        let starting = Node::start_with(environment, config, keys);
         let node = self.block_on(starting).expect("the node should start");
         mount_console(&node, console);
         node
@@ -165,39 +171,6 @@ impl Story {
     pub fn restart_after(&self, downtime: Duration) {
         self.stop_node();
         self.skip(downtime);
-        self.node.replace(Some(self.start_node()));
-    }
-
-    /// Backs the cluster up, and replaces its node by one that `restore --hold` has made of the backup. Once in a story.
-    #[doc(hidden)]
-    pub fn restore_with_hold(&self, admin: &Person<'_>) {
-        let file = self.folder.path().join("story.fobackup");
-        let path = file.to_string_lossy().into_owned();
-        let path = shlex::try_quote(&path).expect("a path has no null byte");
-        admin.run(&format!(
-            "backup create {path} --with-unit-key --with-history"
-        ));
-        self.stop_node();
-
-        let environment = Environment {
-            storage: Arc::new(MemoryDisk::default()),
-            ..self.environment.clone()
-        };
-        let folder = self.folder.path().join("restored");
-        let order = Order {
-            file,
-            folder: folder.clone(),
-            node: 1,
-            address: network::address_of(1).to_string(),
-            unit_key: None,
-        };
-        let options = Options {
-            holds_automation: true,
-            ..Options::default()
-        };
-        self.block_on(restore_as(&environment, order, None, options))
-            .expect("the backup should be restored");
-        self.restored.replace(Some((environment, folder)));
         self.node.replace(Some(self.start_node()));
     }
 
