@@ -347,6 +347,21 @@ impl State {
         number
     }
 
+    /// Whether the kill switch would give an experiment's harmful variant to users who did not have it before the experiment.
+    fn trip_would_spread(&self, flag: &Key, experiment: u32, harmful: &str) -> bool {
+        let definition = self
+            .flags
+            .get(flag)
+            .filter(|record| experiment != 0 && record.experiment == experiment)
+            .and_then(|record| record.definition.as_ref());
+
+        self.feature_level() >= levels::LASTING_GUARDS
+            && definition.is_some_and(|definition| {
+                definition.safe_variant.as_deref() == Some(harmful)
+                    && definition.default_variant() != harmful
+            })
+    }
+
     /// Executes a stored decision.
     pub(super) fn carry_out(
         &mut self,
@@ -397,7 +412,10 @@ impl State {
                 effects.push(flag_changed(flag));
             }
             Action::Trip => {
-                if !self.undo_for_alarm(ctx, flag, number, effects) {
+                if self.trip_would_spread(flag, experiment, &variant) {
+                    self.end_experiment(ctx, experiment, flag, None, effects);
+                    effects.push(Effect::ExperimentChanged { number: experiment });
+                } else if !self.undo_for_alarm(ctx, flag, number, effects) {
                     self.trip(ctx, flag, &reason, &name, effects);
                 }
                 if let Some(optimizer) = self.optimizer_mut(experiment) {

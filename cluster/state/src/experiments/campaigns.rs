@@ -202,6 +202,15 @@ impl State {
         protective.map(|made| made.variant.clone()).collect()
     }
 
+    /// Whether the flag's safe variant has done harm in the open round. Its rollback ends the round's experiment, and trips nothing.
+    fn has_harmful_safe_variant(&self, environment: &str, campaign: &Campaign) -> bool {
+        let safe = self
+            .campaign_flag(environment, campaign)
+            .and_then(|flag| flag.safe_variant.as_ref());
+        self.feature_level() >= levels::LASTING_GUARDS
+            && safe.is_some_and(|safe| self.harmful_variants(environment, campaign).contains(safe))
+    }
+
     /// The outcome of the open round, if its experiment or a person has already decided it.
     #[must_use]
     pub fn campaign_round_outcome(
@@ -218,6 +227,9 @@ impl State {
         match experiment.state() {
             Phase::Stopped if !shipped.is_empty() && *shipped != round.control => {
                 Some(Outcome::Shipped)
+            }
+            Phase::Stopped if self.has_harmful_safe_variant(environment, campaign) => {
+                Some(Outcome::Harm)
             }
             Phase::Stopped => Some(Outcome::Canceled),
             Phase::Tripped => Some(Outcome::Harm),

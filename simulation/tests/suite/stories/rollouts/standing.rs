@@ -156,6 +156,28 @@ fn harm_that_a_guardrail_may_only_record_is_in_the_inbox() {
 }
 
 #[test]
+fn a_harmful_safe_variant_is_not_given_to_everyone() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("metric set purchase --kind proportion --window 1h");
+        operator.run("metric set refund --kind proportion --direction lower --window 1h");
+        operator.run("flag create cart");
+        operator.run("flag on cart");
+        operator.run("experiment run cart --metric purchase --guardrail refund");
+
+        visit(story, "refund", [50, 2]);
+        story.wait_until(5 * MINUTE, || !inbox_of(&operator).items.is_empty());
+        assert_eq!(users_with(&operator, "cart", 20), 20);
+        assert_eq!(inbox_of(&operator).under_way, []);
+        assert_eq!(operator.json("decision replay 1")["same"], true);
+
+        // A person's kill switch still serves the safe variant.
+        operator.run("trip cart --reason Outage");
+        assert_eq!(users_with(&operator, "cart", 20), 0);
+    });
+}
+
+#[test]
 fn an_experiment_that_may_not_climb_says_so() {
     Story::play(1, |story| {
         let operator = story.operator();
