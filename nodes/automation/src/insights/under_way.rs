@@ -124,7 +124,8 @@ fn is_listed_elsewhere(standing: &Standing, reason: &Reason) -> bool {
     }
 }
 
-/// The worst reason, and among equals one that asks for a step of its own. A proposal that the result rules out is none.
+/// The worst reason. Among equals, harm comes first, and then one that asks for a step of its own.
+/// A proposal that the result rules out is none.
 fn leading_reason<'a>(state: &State, standing: &'a Standing) -> Option<&'a Reason> {
     let stands = |reason: &&Reason| match reason {
         Reason::Proposal { .. } => state
@@ -141,6 +142,7 @@ fn leading_reason<'a>(state: &State, standing: &'a Standing) -> Option<&'a Reaso
     standing.reasons.iter().filter(stands).min_by_key(|reason| {
         (
             std::cmp::Reverse(reason.progress()),
+            !matches!(reason, Reason::HarmRecorded { .. }),
             is_listed_elsewhere(standing, reason),
         )
     })
@@ -354,12 +356,22 @@ fn concern(
     };
 
     let other = computed.or_else(|| Some(of_reason(state, standing, reason?)));
+
+    // The item of a pause says that guardrails keep acting, so it must tell of one that cannot see.
+    let blindness = standing
+        .reasons
+        .iter()
+        .filter(|_| standing.subject == Subject::Experiment && reason == Some(&Reason::Paused))
+        .find(|found| **found == Reason::GuardrailsBlind)
+        .map(|found| of_reason(state, standing, found));
+
     standing
         .reasons
         .iter()
         .filter(|reason| reason.is_about_history())
         .map(|reason| of_reason(state, standing, reason))
         .chain(other)
+        .chain(blindness)
         .reduce(joined)
 }
 

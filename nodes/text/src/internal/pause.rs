@@ -40,7 +40,7 @@ pub fn who_is_served(
     };
 
     let guardrails = if feature_level >= levels::LASTING_GUARDS {
-        "Guardrails keep acting."
+        "Guardrails keep acting, as far as the flag's protection level allows."
     } else {
         "Until the cluster's upgrade is finished, only guardrails on recent events keep acting."
     };

@@ -150,6 +150,10 @@ fn harm_that_a_guardrail_may_only_record_is_in_the_inbox() {
 
         // The variant is still served after its incident was closed.
         operator.run("incident resolve 1 --resolution Seen");
+        only_item(&operator, "harm_recorded");
+
+        // A pause takes no variant away.
+        operator.run("experiment pause cart-test");
         follow(&operator, &only_item(&operator, "harm_recorded"));
         assert_eq!(users_with(&operator, "cart", 20), 0);
     });
