@@ -32,12 +32,16 @@ pub async fn show(
     experiments: &[v1::Experiment],
     shown: &Shown,
 ) -> Result<Option<Markup>> {
-    // Kill switches and requests are always in the inbox, to which the first card links.
     let parent = format!("{}/", cx.parent());
+
+    // An item that links to the same page, such as a failed schedule, cannot stand for something that goes on.
+    let is_shown =
+        |thing: &UnderWay| thing.progress() >= Progress::Waits && shown.contains(&path_of(thing));
     let things: Vec<&UnderWay> = inbox
         .under_way
         .iter()
-        .filter(|thing| thing.name.starts_with(&parent) && !shown.contains(&path_of(thing)))
+        .filter(|thing| thing.name.starts_with(&parent) && !is_shown(thing))
+        // Kill switches and requests are always in the inbox, to which the first card links.
         .filter(|thing| !matches!(thing.kind(), Kind::KillSwitch | Kind::Request))
         .collect();
 

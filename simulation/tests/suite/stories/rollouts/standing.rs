@@ -1,5 +1,6 @@
 //! Whatever is under way is listed, and is in the inbox with a step that works once it waits or cannot finish.
 
+use axum::http::Request;
 use featureops_proto::v1::under_way::{Kind, Progress};
 use featureops_proto::v1::{self, inbox};
 use featureops_simulation::story::{DAY, HOUR, MINUTE, Person, SECOND, Story};
@@ -178,6 +179,24 @@ fn a_harmful_safe_variant_is_not_given_to_everyone() {
         // A person's kill switch still serves the safe variant.
         operator.run("trip cart --reason Outage");
         assert_eq!(users_with(&operator, "cart", 20), 0);
+    });
+}
+
+#[test]
+fn home_lists_a_rollout_beside_a_failed_schedule_of_its_flag() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create wallet");
+        operator.run("rollout start wallet --by-time --stages 10:1d,100");
+        operator.run("flag create cart");
+        operator.run("flag set cart --update --prerequisite wallet=on");
+        operator.run("schedule create wallet --archive --at +1m");
+        story.wait(2 * MINUTE);
+
+        let request = Request::get("/console/").body(Vec::new()).unwrap();
+        let home = story.block_on(operator.connection().http(request));
+        assert_says(home.body(), "A scheduled change of wallet failed");
+        assert_says(home.body(), "It goes to 100%");
     });
 }
 
