@@ -475,7 +475,8 @@ pub(crate) fn holding_incident(state: &State, environment: &str, flag: &str) -> 
 
     let plan = state.guard_plan(environment, flag)?;
     if plan.rules.is_empty() {
-        return None;
+        let stage = state.rollout_stage(environment, flag)?;
+        return for_completion(state, &plan, &stage).map(|waiting| waiting.subject);
     }
     incidents::open_about(state, &plan, course.overruled_ms)
 }

@@ -85,6 +85,7 @@ fn a_rollout_waits_for_the_answer_to_an_alarm() {
         let status = operator.run("rollout status r");
         assert_says(&status, "for 100% of users");
         assert_says(&status, "It completes once incident 1 is resolved");
+        assert_says(&operator.run("status"), "waits: incident 1 is open");
     });
 }
 
