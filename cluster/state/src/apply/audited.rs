@@ -63,10 +63,23 @@ impl State {
     /// What a command does. The write of a stored record is named after its kind, as in `webhook.set`.
     pub(super) fn act_of(&self, command: &entry::Command) -> Act {
         let (action, resource) = described(command);
+        let resource = self.flag_of_decision(command).unwrap_or(resource);
         let action = self
             .record_action(command)
             .unwrap_or_else(|| action.to_string());
         Act { action, resource }
+    }
+
+    /// The full name of a submitted decision's flag. An experiment's owner gives only the key.
+    fn flag_of_decision(&self, command: &entry::Command) -> Option<String> {
+        let C::SubmitDecision(submit) = command else {
+            return None;
+        };
+        let decision = submit.decision.as_ref()?;
+        let experiment = Name::parse(&decision.experiment, Collection::Experiments).ok()?;
+        let is_key = featureops_proto::check_id(&decision.flag).is_ok();
+        (is_key && self.feature_level() >= levels::CHANGES_TOLD)
+            .then(|| Name::format(experiment.environment, Collection::Flags, &decision.flag))
     }
 
     /// Appends to the audit chain.
