@@ -178,6 +178,14 @@ class Told(NodeTest):
         self.assertIn("Not this week", cancelled["detail"])
         self.assertEqual(self.kinds("chat", 1), [("change.cancelled", "banner")])
 
+    def test_an_automatic_change_has_its_reason(self):
+        self.listen("versions", "--event change.flag")
+        self.node.run("rollout start cart --by-time --stages 50:2s,100:1h")
+
+        self.assertIn("its time has passed", self.heard("versions", 2)[1]["summary"])
+        self.assertIn("its time has passed", self.newest_version("cart")["description"])
+        self.assertIn("its time has passed", self.records("cart")[0]["title"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

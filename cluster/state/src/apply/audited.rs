@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_proto::internal::audit::{AuditAction, MAX_REASON_CHARS, detail, kept_reason};
 use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{ChangeRecord, NoteRefusal, Refusal, entry};
 use featureops_proto::v1::{AuditRecord, ChangeRequest, FlagVersionRecord, principal, schedule};
@@ -125,6 +126,10 @@ impl State {
             detail
         };
 
+        if refused.is_empty() && about.reason.is_empty() {
+            self.explain_own_versions(ctx, &act, &about.flags, &detail);
+        }
+
         let number = self.audit.append(AuditRecord {
             position: ctx.position,
             time: Some(timestamp(ctx.now_ms)),
@@ -144,6 +149,49 @@ impl State {
         });
 
         effects.push(Effect::AuditAppended { number });
+    }
+
+    /// A version that the clock, a freeze or a campaign has made takes its record's detail as its reason.
+    fn explain_own_versions(
+        &mut self,
+        ctx: &Context,
+        act: &Act,
+        flags: &BTreeSet<String>,
+        given: &str,
+    ) {
+        let is_explained = |action: &AuditAction| {
+            matches!(action, AuditAction::FlagSet | AuditAction::ExperimentClose)
+                || action.is_campaign_step()
+        };
+        if ctx.principal.kind() != principal::Kind::System
+            || self.feature_level() < levels::CHANGES_TOLD
+            || !detail::gives_reason(given)
+            || !AuditAction::ALL
+                .iter()
+                .any(|action| action.as_str() == act.action && is_explained(action))
+        {
+            return;
+        }
+
+        let credit = FlagVersionRecord {
+            description: kept_reason(given),
+            ..FlagVersionRecord::default()
+        };
+        for flag in flags {
+            self.credit_versions(&key(part(&act.resource, 1), flag), ctx.position, &credit);
+        }
+    }
+
+    /// Why the decision that a command submits or approves was made.
+    fn reason_of_decision(&self, command: &entry::Command) -> Option<String> {
+        match command {
+            C::SubmitDecision(submit) => Some(kept_reason(&submit.decision.as_ref()?.reason)),
+            C::ResolveDecision(resolve) if resolve.resolution() == Resolution::Approve => {
+                let (_, decision) = self.decisions.get(part(&resolve.name, 3).parse().ok()?)?;
+                Some(kept_reason(&decision.reason))
+            }
+            _ => None,
+        }
     }
 
     /// A command's detail with its reason, and with the variant that it shipped.
@@ -228,8 +276,17 @@ impl State {
             return;
         }
 
+        // Programs read the detail of a decision's record, so its reason is the record's title.
+        let mut description = about.reason.clone();
+        if let Some(reason) = self.reason_of_decision(command) {
+            if description.is_empty() {
+                description.clone_from(&reason);
+            }
+            about.title = reason;
+        }
+
         let credit = FlagVersionRecord {
-            description: about.reason.clone(),
+            description,
             approver: matches!(command, C::ReviewChange(_)).then(|| ctx.principal.clone()),
             ..FlagVersionRecord::default()
         };
