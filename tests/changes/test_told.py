@@ -186,6 +186,42 @@ class Told(NodeTest):
         self.assertIn("its time has passed", self.newest_version("cart")["description"])
         self.assertIn("its time has passed", self.records("cart")[0]["title"])
 
+    def test_a_ramps_step_and_a_removed_variant_are_told(self):
+        node = self.node
+        node.run("flag set offer --type string --variant a=a --variant b=b --variant c=c --default a")
+        node.run("experiment run offer --metric buy --autopilot --guardrail crash")
+        node.run(
+            "experiment create climb --flag cart --arm off --arm on --primary-metric buy"
+            " --policy ramp --step 5%:2s --step 20%:1h"
+        )
+        node.run("autonomy set cart --growth A4")
+        node.run("experiment start climb")
+        self.listen("offer", "--flag offer")
+        self.listen("cart", "--flag cart --event change.flag")
+
+        users = range(3000)
+        ramp = [f"r{user},{'off' if user % 20 else 'on'}" for user in range(2000)]
+        offer = [f"u{user},{'abc'[user % 3]}" for user in users]
+        outcomes = [f"u{user},buy" for user in users if user % 5 == 0]
+        outcomes += [f"u{user},crash" for user in users if user % (2 if user % 3 == 2 else 20) == 0]
+        for command, rows in (
+            ("exposure send --experiment climb", ["unit,variant", *ramp]),
+            ("exposure send --experiment offer-test", ["unit,variant", *offer]),
+            ("outcome send", ["unit,metric,value", *(f"{row},1" for row in outcomes)]),
+        ):
+            path = node.folder / "events.csv"
+            path.write_text("\n".join(rows))
+            node.run(f"{command} --file {path}")
+
+        for key in ("offer", "cart"):
+            with self.subTest(key):
+                self.assertEqual(self.kinds(key, 1)[0], ("change.flag", key))
+                version = self.newest_version(key)
+                self.assertEqual(version["change"], "reallocate")
+                self.assertIn(version["description"], self.heard(key, 1)[0]["summary"])
+                records = node.read(f"audit list --flag {key} --in production --action decision.submit")["records"]
+                self.assertIn(version["description"], [record["title"] for record in records])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

@@ -27,10 +27,12 @@ use featureops_proto::{Collection, ErrorCode, Name, timestamp, timestamp_if_set}
 use prost::Message as _;
 
 use crate::State;
+use crate::access::changes::part;
 use crate::access::oversight::default_levels;
 use crate::apply::{Context, wrong_state};
 use crate::experiments::DEFAULT_COOL_DOWN_SECONDS;
 use crate::experiments::allocation::weights_of;
+use crate::experiments::exclusions::removed_by;
 use crate::state::{Key, key};
 
 /// The rules that a flag may have, the same limit as in evaluation.
@@ -121,8 +123,10 @@ impl State {
             None
         };
 
-        // Reallocations are many and have their own record, the decision.
-        if change != Change::Other(ChangeKind::Reallocate.as_str()) {
+        // Routine reallocations are many and have their own record, the decision.
+        if change != Change::Other(ChangeKind::Reallocate.as_str())
+            || self.is_notable_move(ctx, held, decision)
+        {
             let is_told = self.feature_level() >= featureops_proto::internal::levels::CHANGES_TOLD;
             let history = self.histories.entry(key.clone()).or_insert_with(|| {
                 let (environment, flag) = key.clone();
@@ -157,6 +161,21 @@ impl State {
             ledger.dirty = true;
         }
         version
+    }
+
+    /// Whether a reallocation is a ramp's step, removes a harmful variant, or was approved by a person.
+    fn is_notable_move(&self, ctx: &Context, experiment: u32, decision: &str) -> bool {
+        let number = part(decision, 3).parse().ok();
+        let Some((_, decision)) = number.and_then(|number| self.decisions.get(number)) else {
+            return false;
+        };
+        let removes = self
+            .experiments
+            .get(&experiment)
+            .is_some_and(|record| !removed_by(record, decision).is_empty());
+
+        self.feature_level() >= featureops_proto::internal::levels::CHANGES_TOLD
+            && (removes || decision.policy.starts_with("ramp/") || ctx.is_human())
     }
 
     /// Flags whose histories had too many bytes for as many versions as are kept, and how many versions went for it.
