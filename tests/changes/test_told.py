@@ -222,6 +222,18 @@ class Told(NodeTest):
                 records = node.read(f"audit list --flag {key} --in production --action decision.submit")["records"]
                 self.assertIn(version["description"], [record["title"] for record in records])
 
+    def test_a_shared_rule_is_told_to_the_flags_that_use_it(self):
+        node = self.node
+        rule = self.file("rule.json", {"==": [{"var": "country"}, "DE"]})
+        node.run(f"environment set production --evaluator eu={rule}")
+        node.run("""flag set cart --update --targeting '{"if":[{"$ref":"eu"},"on","off"]}'""")
+        self.listen("all")
+        rule = self.file("rule.json", {"==": [{"var": "country"}, "FR"]})
+        node.run(f"environment set production --evaluator eu={rule}")
+
+        self.assertEqual(self.kinds("all", 1), [("change.flag", "cart")])
+        self.assertIn("shared rules", self.heard("all", 1)[0]["summary"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

@@ -26,6 +26,8 @@ enum Cause<'a> {
     Version(Box<FlagVersionRecord>),
     /// The record of an edit of a segment.
     Segment(&'a AuditRecord),
+    /// The record of an edit of the environment's shared rules or hashing.
+    Settings(&'a AuditRecord),
 }
 
 /// Adds `change.flag` to the events of one log entry, for the webhooks that get none of those for the same flag.
@@ -87,6 +89,8 @@ fn causes<'a>(
                 causes.insert(flag.as_str(), Cause::Version(Box::new(version)));
             } else if edits_segment(record) {
                 causes.insert(flag.as_str(), Cause::Segment(record));
+            } else if AuditAction::EnvironmentSet.is_in(record) {
+                causes.insert(flag.as_str(), Cause::Settings(record));
             }
         }
     }
@@ -199,6 +203,10 @@ impl Entry<'_> {
                 id_of(record.principal.as_ref()),
                 key_of(&record.resource),
                 record.detail
+            ),
+            Cause::Settings(record) => format!(
+                "{} changed the environment's shared rules or hashing, which {flag} uses.",
+                id_of(record.principal.as_ref())
             ),
         };
 
