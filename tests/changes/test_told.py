@@ -234,6 +234,22 @@ class Told(NodeTest):
         self.assertEqual(self.kinds("all", 1), [("change.flag", "cart")])
         self.assertIn("shared rules", self.heard("all", 1)[0]["summary"])
 
+    def test_a_prerequisites_change_is_told_to_the_flags_that_require_it(self):
+        node = self.node
+        node.run("flag on search")
+        node.run("flag set cart --update --prerequisite search=on")
+        node.run("flag set banner --update --prerequisite cart=on")
+        self.listen("banner", "--flag banner")
+        self.listen("all")
+        node.run("flag set search --update --description Search")
+        node.run("trip search --reason 'The index is down'")
+        node.run("flag set banner --update --description Banner")
+
+        last = ("change.flag", "banner")
+        self.assertEqual(self.kinds("banner", 2), [last, last])
+        self.assertRegex(self.heard("banner", 2)[0]["summary"], "banner requires search.*The index is down")
+        self.assertEqual(self.kinds("all", 3), [("change.flag", "search"), ("flag.trip", "search"), last])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

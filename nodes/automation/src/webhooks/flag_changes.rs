@@ -1,8 +1,10 @@
-//! The event `change.flag`, which follows a flag's versions and the edits of its segments, whichever command made them.
+//! The event `change.flag`, which follows a flag's versions and the edits of what it uses, whichever command made them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::flag::serving;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Principal, Webhook, WebhookEvent};
 use featureops_proto::{Collection, Name};
@@ -15,7 +17,7 @@ use super::events::{CHANGE_CANCELLED, event, of_decision};
 use super::{flags_of, wants_type};
 use crate::learning::record_id;
 
-/// A flag has a new version, or a segment that it uses was edited.
+/// A flag has a new version, or something that it uses has changed.
 pub const CHANGE_FLAG: &str = "change.flag";
 /// For one webhook and one change. A further event counts the other flags.
 const MAX_EVENTS: usize = 50;
@@ -49,11 +51,13 @@ pub(super) fn add(
             continue;
         };
 
+        let causes = causes(state, environment, &records);
         let entry = Entry {
             state,
             environment,
             last,
-            causes: causes(state, environment, &records),
+            dependents: dependents(state, environment, &causes),
+            causes,
         };
         events.extend(entry.decision_events());
         let added = entry.events(webhooks, events);
@@ -97,6 +101,57 @@ fn causes<'a>(
     causes
 }
 
+/// The flags that an entry changes only through a prerequisite, each with that prerequisite.
+fn dependents<'a>(
+    state: &State,
+    environment: &str,
+    causes: &BTreeMap<&'a str, Cause<'a>>,
+) -> BTreeMap<String, &'a str> {
+    let mut dependents = BTreeMap::new();
+    for (&flag, cause) in causes {
+        let mut resting = state.resting_on(environment, flag);
+        resting.retain(|dependent| !causes.contains_key(dependent.as_str()));
+        if resting.is_empty() {
+            continue;
+        }
+        if let Cause::Version(version) = cause
+            && !moves_users(state, environment, flag, version.position)
+        {
+            continue;
+        }
+        dependents.extend(resting.into_iter().map(|dependent| (dependent, flag)));
+    }
+    dependents
+}
+
+/// Whether a flag's versions of one log position can give users another variant.
+fn moves_users(state: &State, environment: &str, flag: &str, position: u64) -> bool {
+    let Some(history) = state.flag_history(environment, flag) else {
+        return false;
+    };
+    let before = history
+        .newest_first()
+        .skip_while(|earlier| earlier.position >= position)
+        .find_map(|earlier| earlier.definition);
+
+    let moves_nobody = |version: &FlagVersionRecord| match (&before, &version.definition) {
+        (Some(before), Some(after)) => before != after && serving(before) == serving(after),
+        _ => matches!(
+            ChangeKind::of(&version.change),
+            Some(
+                ChangeKind::CompleteRollout
+                    | ChangeKind::Pause
+                    | ChangeKind::RecountUsers
+                    | ChangeKind::Rollout
+                    | ChangeKind::SetAutonomy
+            )
+        ),
+    };
+    history
+        .newest_first()
+        .any(|version| version.position == position && !moves_nobody(&version))
+}
+
 fn version_made(
     state: &State,
     environment: &str,
@@ -121,6 +176,8 @@ struct Entry<'a> {
     /// The command's own record.
     last: &'a AuditRecord,
     causes: BTreeMap<&'a str, Cause<'a>>,
+    /// For each flag that requires a changed flag, directly or indirectly, that flag.
+    dependents: BTreeMap<String, &'a str>,
 }
 
 impl Entry<'_> {
@@ -157,10 +214,17 @@ impl Entry<'_> {
                     flags.contains(flag) && wants_type(&webhook.value, event_type)
                 })
             };
+            // A webhook that listens to the prerequisite hears of the change there.
+            let dependents = self
+                .dependents
+                .iter()
+                .filter(|(_, prerequisite)| !self.listens_to(&webhook.value, prerequisite))
+                .map(|(dependent, _)| dependent.as_str());
             let mut flags = self
                 .causes
                 .keys()
                 .copied()
+                .chain(dependents)
                 .filter(|flag| self.listens_to(&webhook.value, flag) && !is_told(flag));
 
             for flag in flags.by_ref().take(MAX_EVENTS) {
@@ -195,8 +259,8 @@ impl Entry<'_> {
         is_named && is_of_team
     }
 
-    fn of_flag(&self, flag: &str, webhooks: Vec<String>) -> Option<WebhookEvent> {
-        let summary = match self.causes.get(flag)? {
+    fn summary(&self, flag: &str) -> Option<String> {
+        Some(match self.causes.get(flag)? {
             Cause::Version(version) => self.version_summary(flag, version),
             Cause::Segment(record) => format!(
                 "{} edited the segment {}, which {flag} uses: {}.",
@@ -208,6 +272,16 @@ impl Entry<'_> {
                 "{} changed the environment's shared rules or hashing, which {flag} uses.",
                 id_of(record.principal.as_ref())
             ),
+        })
+    }
+
+    fn of_flag(&self, flag: &str, webhooks: Vec<String>) -> Option<WebhookEvent> {
+        let summary = match self.dependents.get(flag) {
+            Some(prerequisite) => format!(
+                "{flag} requires {prerequisite}. {}",
+                self.summary(prerequisite)?
+            ),
+            None => self.summary(flag)?,
         };
 
         let id = format!("flag-{}", record_id(flag, self.last.number));
