@@ -250,6 +250,14 @@ class Told(NodeTest):
         self.assertRegex(self.heard("banner", 2)[0]["summary"], "banner requires search.*The index is down")
         self.assertEqual(self.kinds("all", 3), [("change.flag", "search"), ("flag.trip", "search"), last])
 
+    def test_a_persons_last_advance_completes_the_rollout(self):
+        self.node.run("rollout start cart --by-time --stages 50:1h,100")
+        self.listen("releases", "--event rollout.stage,rollout.completed")
+        self.node.run("rollout advance cart --reason 'Looks fine'")
+        self.node.run("rollout advance cart --reason 'Still fine'")
+
+        self.assertEqual(self.kinds("releases", 2), [("rollout.stage", "cart"), ("rollout.completed", "cart")])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use featureops_core::{Core, offload, store};
 use featureops_proto::internal::audit::{AuditAction, detail};
 use featureops_proto::internal::units::{DAY_MS, WEEK_MS};
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::internal::{levels, names};
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
@@ -251,6 +252,7 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
             audited.change_request(state)
         }
         action if action.is_campaign_step() => audited.campaign_step(state),
+        AuditAction::RolloutAdvance => Some(audited.advanced_rollout(state, record.position)),
         _ => audited.flag_action(),
     }?;
 
@@ -278,14 +280,6 @@ impl Audited<'_> {
                 "rollout.started",
                 format!("{author} started a rollout of {id}: {detail}."),
             ),
-            AuditAction::RolloutAdvance => {
-                let event_type = if detail::completes_rollout(detail) {
-                    "rollout.completed"
-                } else {
-                    "rollout.stage"
-                };
-                (event_type, format!("The rollout of {id} is now {detail}."))
-            }
             AuditAction::RolloutPause => (
                 "rollout.paused",
                 format!("The rollout of {id} is paused: {detail}."),
@@ -306,6 +300,31 @@ impl Audited<'_> {
             flag: id.to_owned(),
             summary,
         })
+    }
+
+    fn advanced_rollout(&self, state: &State, position: u64) -> Notice {
+        let Self {
+            id, author, detail, ..
+        } = *self;
+        let has_completed = state
+            .flag_history(self.environment, id)
+            .is_some_and(|history| {
+                history.newest_first().any(|version| {
+                    version.position == position && version.change == ChangeKind::CompleteRollout
+                })
+            });
+
+        // Below feature level 10, a version has no position.
+        let (event_type, verb) = if has_completed || detail::completes_rollout(detail) {
+            ("rollout.completed", "completed")
+        } else {
+            ("rollout.stage", "advanced")
+        };
+        Notice {
+            event_type,
+            flag: id.to_owned(),
+            summary: format!("{author} {verb} the rollout of {id}: {detail}."),
+        }
     }
 
     /// An experiment that never started has no notice.
