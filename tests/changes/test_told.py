@@ -258,6 +258,18 @@ class Told(NodeTest):
 
         self.assertEqual(self.kinds("releases", 2), [("rollout.stage", "cart"), ("rollout.completed", "cart")])
 
+    def test_a_review_names_the_author_and_the_objection(self):
+        node = self.node
+        self.listen("chat", "--event change.applied,change.rejected")
+        for key in ("cart", "banner"):
+            node.run(f"change submit --id {key} --request-approval --reason Go --principal human:ann -- flag on {key}")
+        node.run("change approve cart --principal human:ben")
+        node.run("change reject banner --comment 'Not on a Friday' --principal human:ben")
+
+        approved, rejected = self.heard("chat", 2)
+        self.assertIn("requested by ann", approved["summary"])
+        self.assertIn("Not on a Friday", rejected["summary"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

@@ -358,10 +358,14 @@ impl Audited<'_> {
 
         let flag = Name::parse(&decision.flag, Collection::Flags).ok()?.id;
         let status = decision.status().as_str_name().to_lowercase();
+        let mut summary = format!("{} {status} decision {} on {flag}.", self.author, self.id);
+        if !decision.resolve_note.is_empty() {
+            summary += &format!(" Reason: {:.500}", decision.resolve_note);
+        }
         Some(Notice {
             event_type: "decision.resolved",
             flag: flag.to_owned(),
-            summary: format!("{} {status} decision {} on {flag}.", self.author, self.id),
+            summary,
         })
     }
 
@@ -437,7 +441,13 @@ impl Audited<'_> {
         } else {
             verb
         };
-        let summary = format!("{author} {verb} change {id}: {text}");
+        let mut summary = format!("{author} {verb} change {id}: {text}");
+        if let Some(requester) = change.author.filter(|requester| requester.id != author) {
+            summary += &format!(" (requested by {})", requester.id);
+        }
+        if self.action == AuditAction::ChangeReject && !change.comment.is_empty() {
+            summary += &format!(" Comment: {:.500}", change.comment);
+        }
         Some(Notice {
             event_type,
             flag,
