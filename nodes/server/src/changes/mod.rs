@@ -458,7 +458,7 @@ fn check_shape(given: &ChangeRequest) -> Result<(), Status> {
         ));
     }
 
-    Ok(())
+    operation::check_no_dry_run("change.operations", &given.operations)
 }
 
 /// Remembers what an operation's target looks like now, so that a later edit of it makes the request outdated.

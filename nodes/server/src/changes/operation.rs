@@ -20,8 +20,8 @@ use featureops_core::refusal;
 use featureops_core::refusal::Hinted as _;
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::levels;
-use featureops_proto::v1::ChangeCampaignRequest;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::{AskStep, ChangeCampaignRequest};
 use tonic::Status;
 
 use crate::caller::Caller;
@@ -97,8 +97,29 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
     Ok(())
 }
 
+/// Refuses a step that asks for a dry run of its own, because its change or plan would apply it for real.
+pub fn check_no_dry_run(field: &str, steps: &[AskStep]) -> Result<(), Status> {
+    let asks = |step: &AskStep| step.request.as_ref().is_some_and(is_dry_run);
+    match steps.iter().position(asks) {
+        None => Ok(()),
+        Some(at) => Err(refusal::invalid(
+            &format!("{field}[{at}].validate_only"),
+            "",
+            "cannot be set on one operation; preview the whole change, or set it on the whole request",
+        )),
+    }
+}
+
 macro_rules! operations {
     ($($variant:ident $kind:ident, $handler:ident.$method:ident, |$request:ident| $name:expr;)*) => {
+        const fn is_dry_run(operation: &Operation) -> bool {
+            match operation {
+                $(Operation::$variant(request) => request.validate_only,)*
+                Operation::ResumeCampaign(request) | Operation::StopCampaign(request) => request.validate_only,
+                Operation::EditFlag(_) | Operation::Announce(_) => false,
+            }
+        }
+
         /// Calls the operation's ordinary handler, which does not authorize it.
         pub fn call<'a>(caller: &'a Caller, operation: &Operation, request_id: String, validate_only: bool) -> BoxFuture<'a, Result<(), Status>> {
             if let Err(refused) = check_level(caller, operation) {

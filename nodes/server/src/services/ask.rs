@@ -13,6 +13,7 @@ use tonic::{Request, Response};
 
 use crate::ask;
 use crate::caller::Caller;
+use crate::changes::operation::check_no_dry_run;
 
 pub struct Asks(pub Arc<Host>);
 
@@ -29,6 +30,7 @@ impl AskService for Asks {
     async fn apply_plan(&self, request: Request<ApplyPlanRequest>) -> Reply<ApplyPlanResponse> {
         let (mut metadata, extensions, request) = request.into_parts();
         let plan = required(request.plan.clone(), "plan")?;
+        check_no_dry_run("plan.steps", &plan.steps)?;
 
         // Each step is a request of its own, and most of them have no field for a reason.
         let reason = audit::kept_reason(&plan.reason);

@@ -201,3 +201,43 @@ fn a_file_that_cannot_mean_what_it_says_is_refused() {
         operator.run(&format!("{load} --experiment-column test_name"));
     });
 }
+
+#[test]
+fn a_dry_run_of_one_operation_is_never_applied() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create checkout");
+        let archive = v1::ArchiveFlagRequest {
+            name: "environments/production/flags/checkout".into(),
+            validate_only: true,
+            ..Default::default()
+        };
+        let steps = vec![v1::AskStep {
+            request: Some(v1::ask_step::Request::ArchiveFlag(archive)),
+            ..Default::default()
+        }];
+
+        let submitted = operator.call(v1::SubmitChangeRequest {
+            change: Some(v1::ChangeRequest {
+                name: "environments/production/changes/tidy".into(),
+                reason: "Tidy".into(),
+                operations: steps.clone(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+        assert_says(submitted.unwrap_err().message(), "one operation");
+
+        let applied = operator.call(v1::ApplyPlanRequest {
+            parent: "environments/production".into(),
+            plan: Some(v1::AskPlan {
+                flag: "checkout".into(),
+                steps,
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+        assert_says(applied.unwrap_err().message(), "one operation");
+        assert_ne!(operator.json("flag get checkout")["archived"], true);
+    });
+}
