@@ -19,13 +19,22 @@ const MAX_SELECTOR_BYTES: usize = 256;
 const MAX_WARM_UP_SECONDS: u32 = 3_600;
 
 /// A filter's attribute, whether it must be equal, and the value.
+///
+/// It may be written like a rule's condition, with spaces, `==` and quotes.
 #[must_use]
 pub fn parse_filter(filter: &str) -> Option<(&str, bool, &str)> {
     let (name, value) = filter.split_once('=')?;
     let (name, is_equal) = name
         .strip_suffix('!')
         .map_or((name, true), |name| (name, false));
-    (!name.is_empty() && !value.is_empty()).then_some((name, is_equal, value))
+    let bare = value.strip_prefix('=').unwrap_or(value).trim();
+    let unquoted = ['"', '\'']
+        .into_iter()
+        .find_map(|quote| bare.strip_prefix(quote)?.strip_suffix(quote));
+
+    // The state machine accepts a filter by this test, so it reads the parts as they were written.
+    let is_complete = !name.is_empty() && !value.is_empty();
+    is_complete.then(|| (name.trim(), is_equal, unquoted.unwrap_or(bare)))
 }
 
 /// Whether a value matches a pattern that ends in `*`, a class of statuses such as `4xx`, or a plain value.
@@ -359,5 +368,19 @@ impl State {
                 "its safe variant",
             )
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_may_be_written_like_a_condition() {
+        for filter in ["shelf=old books", r#"shelf = "old books""#, "shelf == 'old books'"] {
+            assert_eq!(parse_filter(filter), Some(("shelf", true, "old books")));
+        }
+        assert_eq!(parse_filter("url != /a?b=c"), Some(("url", false, "/a?b=c")));
+        assert_eq!(parse_filter("shelf="), None);
     }
 }

@@ -7,6 +7,7 @@ use featureops_core::Core;
 use featureops_core::ingest::dimensions;
 use featureops_core::publish::publisher::Published;
 use featureops_core::store::AggregateWriter;
+use featureops_evaluation::events::nested;
 use featureops_evaluation::{CompiledFlag, Context, evaluate_flag, experiment_bucket, split_share};
 use featureops_guard::{ALL_TRAFFIC, Weighted};
 use featureops_proto::unix_ms;
@@ -455,10 +456,7 @@ impl Writers {
             for watch in &routes.watches.of(Source::Outcomes, metric) {
                 let passes = |event: &&Event<'_>| {
                     let attribute_text = |name: &str| {
-                        event
-                            .attributes
-                            .fields
-                            .get(name)
+                        nested(&event.attributes.fields, name)
                             .map(|value| dimensions::text(Some(value)))
                     };
 
