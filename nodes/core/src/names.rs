@@ -15,7 +15,7 @@ use featureops_proto::log::{Entry, PutRecord};
 use featureops_proto::v1::{self, Condition, GuardRule, SeenAttribute, metric, schedule};
 use featureops_state::State;
 use featureops_state::consequences::{Finding, Findings, Kind, NameKind};
-use featureops_state::guards::rules::matches;
+use featureops_state::guards::rules::{matches, parse_filter};
 use featureops_state::store::{CLUSTER, Resource};
 use featureops_state::telemetry::TOTALS;
 use featureops_text::format::key_of;
@@ -202,9 +202,11 @@ impl<'a> Reads<'a> {
         }
 
         let covariates = experiment.covariates.iter();
+        let bandit = experiment.bandit.iter();
         let attributes = covariates
             .map(|covariate| &covariate.attribute)
             .chain(&experiment.dimensions)
+            .chain(bandit.flat_map(|settings| &settings.attributes))
             .chain([&experiment.unit_attribute]);
         Self {
             conditions: Vec::new(),
@@ -730,6 +732,7 @@ impl<'a> Check<'a> {
         let environment = environment_of(subject);
         let added = rules.iter().filter(|rule| !old.contains(rule));
         for rule in added.filter(|rule| rule.query.is_empty()) {
+            self.filters(subject, rule);
             for name in [&rule.metric, &rule.per] {
                 if name.is_empty() || SPAN_SERIES.contains(&name.as_str()) {
                     continue;
@@ -751,6 +754,29 @@ impl<'a> Check<'a> {
                     self.compare(subject, NameKind::Metric, name, &known, is_in_use);
                 }
             }
+        }
+    }
+
+    /// The attributes of telemetry are not known, so only those of a defined metric's events can be slips.
+    fn filters(&mut self, subject: &str, rule: &GuardRule) {
+        if rule.filters.is_empty() {
+            return;
+        }
+
+        let environment = environment_of(subject);
+        let mut known = BTreeSet::new();
+        if rule.source() != v1::guard_rule::Source::Telemetry
+            && self.metric_keys(environment).contains(&rule.metric)
+        {
+            let read = |state: &State| state.received_events(environment);
+            let received = self.core.replica.read(read).events;
+            known.extend(received.iter().flat_map(properties_of).cloned());
+        }
+
+        for (name, ..) in rule.filters.iter().filter_map(|text| parse_filter(text)) {
+            // A filter has no `>=`, so `amount>=5` asks for the property `amount>`.
+            let is_comparison = name.ends_with(['<', '>']);
+            self.compare(subject, NameKind::Property, name, &known, is_comparison);
         }
     }
 

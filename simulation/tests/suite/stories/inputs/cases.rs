@@ -38,6 +38,18 @@ fn every_door_gets_the_same_note_about_a_slip() {
             &said("flag on checkout --for 'account = 7' --dry-run"),
             "clients send account as text",
         );
+
+        assert_says(
+            &said("guardrail set wallet --metric refund:where=amont=5 --dry-run"),
+            "No event has had the property 'amont'; did you mean 'amount'?",
+        );
+        assert_says(
+            &said(
+                "experiment create learner --flag footer --arm plain --arm green \
+                 --primary-metric purchase --policy linucb --attribute acount --dry-run",
+            ),
+            "No sampled user has the attribute 'acount'; did you mean 'account'?",
+        );
     });
 }
 
