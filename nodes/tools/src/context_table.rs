@@ -21,7 +21,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::{render, session};
 use featureops_text::format::value_of_json;
 use featureops_text::json;
-use featureops_text::nearest::suggestion;
+use featureops_text::nearest::{misspelt, suggestion};
 use prost_types::{Struct, Value};
 use serde_json::Value as Json;
 
@@ -136,7 +136,22 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
     for note in table.notes() {
         session::progress(&note);
     }
+    for (column, meant) in misspelt_columns(table.columns()) {
+        session::progress(&format!(
+            "warning: the column '{column}' is read as an attribute; did you mean '{meant}'? If it is an attribute, name it context.{column}"
+        ));
+    }
     Ok(cases)
+}
+
+/// The columns that are a slip away from a field that the table lacks, each with that field.
+fn misspelt_columns(columns: &[String]) -> Vec<(&str, &'static str)> {
+    let mut lacking = vec!["unit", "variant", "value", "reason", "error"];
+    lacking.retain(|field| columns.iter().all(|column| own_name(column) != *field));
+    columns
+        .iter()
+        .filter_map(|column| Some((column.as_str(), misspelt(column, lacking.iter().copied())?)))
+        .collect()
 }
 
 /// A cell as an attribute or an expected value.
@@ -313,6 +328,13 @@ mod tests {
             (first[1].variant.clone(), first[0].reason),
             (Some(None), Some(Reason::TargetingMatch))
         );
+    }
+
+    #[test]
+    fn a_column_that_nearly_names_an_expectation_is_found() {
+        let slips = ["flag", "Variant", "variants", "reson", "region", "context.values"];
+        let columns = slips.map(str::to_owned);
+        assert_eq!(misspelt_columns(&columns), [("reson", "reason")]);
     }
 
     #[test]
