@@ -361,6 +361,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
                 let command =
                     rollout::start_command(&after, required(start.rollout.as_ref(), "rollout")?)?;
                 warnings.extend(Box::pin(rollout::check_queries(&caller.host, &command)).await?);
+                warnings.extend(unused_warm_ups(&command));
                 Entry {
                     command: Some(command),
                     ..Entry::default()
@@ -440,7 +441,24 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
     Ok(record)
 }
 
-/// Refuses a file with a time, and too few or too many operations.
+/// A comparison per user counts every user from the rollout's start.
+fn unused_warm_ups(command: &Command) -> Vec<String> {
+    let Command::StartRollout(start) = command else {
+        return Vec::new();
+    };
+    let rules = start.rollout.iter().flat_map(|given| &given.guardrails);
+    rules
+        .filter(|rule| rule.per_user && rule.warm_up_seconds > 0)
+        .map(|rule| {
+            format!(
+                "The warm-up has no effect on the comparison of {} per user, which counts users from the rollout's start.",
+                rule.metric
+            )
+        })
+        .collect()
+}
+
+/// Refuses a file with a time, too few or too many operations, and a dry run of one of them.
 fn check_shape(given: &ChangeRequest) -> Result<(), Status> {
     if given.file.is_some() && given.apply_time.is_some() {
         return Err(refusal::invalid(

@@ -253,3 +253,25 @@ fn a_dry_run_of_one_operation_is_never_applied() {
         assert_ne!(operator.json("flag get checkout")["archived"], true);
     });
 }
+
+#[test]
+fn a_rollout_names_the_options_that_it_does_not_use() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create checkout");
+        operator.run("metric set signup --kind proportion --direction higher");
+        let said = |line: &str| {
+            let output = operator.attempt(line);
+            assert_eq!(output.exit_code, 0, "{line}: {output:?}");
+            output.stdout + &output.stderr
+        };
+
+        let start = "rollout start checkout --dry-run";
+        assert_says(
+            &said(&format!("{start} --guardrail signup:warm-up=10m")),
+            "The warm-up has no effect on the comparison of signup per user",
+        );
+        let plain = said(&format!("{start} --guardrail signup --stages 10,100 --watch 2h"));
+        assert!(!plain.contains("no effect"), "{plain}");
+    });
+}
