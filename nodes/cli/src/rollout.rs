@@ -17,7 +17,7 @@ use featureops_proto::v1::{self, ChangeRequest, OnHarm, Rollout};
 use featureops_terminal::calls;
 use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::page::Tone;
-use featureops_terminal::session::{Session, WriteArgs};
+use featureops_terminal::session::{Session, WriteArgs, progress};
 use featureops_text::format::key_of;
 use featureops_text::internal::review::{parse_stages, rollouts_cut_note, stages};
 use featureops_text::span::parse_moment;
@@ -330,10 +330,23 @@ async fn planned(session: &Session, args: &StartArgs) -> Result<Vec<Stage>, Fail
         None => effective_stages(&guardrail::settings::get(session).await?),
     };
 
-    for (at, stage) in stages.iter_mut().rev().enumerate() {
-        let option = if at == 0 { args.watch } else { args.stage_time };
-        if stage.seconds == 0 || args.stages.is_none() {
-            stage.seconds = option.unwrap_or(stage.seconds);
+    let last_at = stages.len().saturating_sub(1);
+    let (earlier, last) = stages.split_at_mut(last_at);
+    for (option, given, part) in [
+        ("--stage-time", args.stage_time, earlier),
+        ("--watch", args.watch, last),
+    ] {
+        let Some(seconds) = given else {
+            continue;
+        };
+        let is_open = |stage: &Stage| stage.seconds == 0 || args.stages.is_none();
+        if !part.iter().any(is_open) {
+            progress(&format!(
+                "warning: {option} has no effect, because the stages leave no time for it to set"
+            ));
+        }
+        for stage in part.iter_mut().filter(|stage| is_open(stage)) {
+            stage.seconds = seconds;
         }
     }
 

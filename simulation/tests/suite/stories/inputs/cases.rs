@@ -273,5 +273,11 @@ fn a_rollout_names_the_options_that_it_does_not_use() {
         );
         let plain = said(&format!("{start} --guardrail signup --stages 10,100 --watch 2h"));
         assert!(!plain.contains("no effect"), "{plain}");
+
+        let timed = said(&format!(
+            "{start} --by-time --stages 10:1d,100:2h --stage-time 3h --watch 5h"
+        ));
+        assert_says(&timed, "--stage-time has no effect");
+        assert_says(&timed, "--watch has no effect");
     });
 }
