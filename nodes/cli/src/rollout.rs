@@ -376,6 +376,10 @@ async fn start(session: &Session, args: StartArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
+    if is_collected && !args.reason.is_empty() && !args.after_rollback {
+        progress("note: --reason has no effect after the --; the change's own reason is kept");
+    }
+
     let mut operations = Vec::new();
     let rolled_back = last.filter(|last| last.state() == v1::rollout::State::RolledBack);
     if let Some(rolled_back) = &rolled_back

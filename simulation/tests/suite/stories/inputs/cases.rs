@@ -279,5 +279,11 @@ fn a_rollout_names_the_options_that_it_does_not_use() {
         ));
         assert_says(&timed, "--stage-time has no effect");
         assert_says(&timed, "--watch has no effect");
+
+        let submit = "change submit --reason Launch --dry-run --";
+        assert_says(
+            &said(&format!("{submit} rollout start checkout --by-time --reason Ready")),
+            "--reason has no effect",
+        );
     });
 }
