@@ -200,6 +200,7 @@ async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup>
             .collect::<Vec<_>>()
     };
 
+    let layer_keys: Vec<&str> = layers.iter().map(|layer| key_of(&layer.name)).collect();
     let share = if draft.layer.is_empty() {
         NO_CAP / 2
     } else {
@@ -216,7 +217,9 @@ async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup>
         @if !layers.is_empty() {
             div.fields {
                 (cx.field("layer", "Layer").initial(&draft.layer).select(choices("None", layers.iter().map(|layer| &layer.name).collect())))
-                (cx.field("layer_share", "Share of the layer (%)").kind("number").initial(text::percent_field(share)))
+                div data-when="layer" data-is=(layer_keys.join(" ")) {
+                    (cx.field("layer_share", "Share of the layer (%)").kind("number").initial(text::percent_field(share)))
+                }
             }
         }
         @if !segments.is_empty() {
