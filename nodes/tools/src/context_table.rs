@@ -332,7 +332,14 @@ mod tests {
 
     #[test]
     fn a_column_that_nearly_names_an_expectation_is_found() {
-        let slips = ["flag", "Variant", "variants", "reson", "region", "context.values"];
+        let slips = [
+            "flag",
+            "Variant",
+            "variants",
+            "reson",
+            "region",
+            "context.values",
+        ];
         let columns = slips.map(str::to_owned);
         assert_eq!(misspelt_columns(&columns), [("reson", "reason")]);
     }

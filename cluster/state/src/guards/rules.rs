@@ -377,10 +377,17 @@ mod tests {
 
     #[test]
     fn a_filter_may_be_written_like_a_condition() {
-        for filter in ["shelf=old books", r#"shelf = "old books""#, "shelf == 'old books'"] {
+        for filter in [
+            "shelf=old books",
+            r#"shelf = "old books""#,
+            "shelf == 'old books'",
+        ] {
             assert_eq!(parse_filter(filter), Some(("shelf", true, "old books")));
         }
-        assert_eq!(parse_filter("url != /a?b=c"), Some(("url", false, "/a?b=c")));
+        assert_eq!(
+            parse_filter("url != /a?b=c"),
+            Some(("url", false, "/a?b=c"))
+        );
         assert_eq!(parse_filter("shelf="), None);
     }
 }

@@ -308,6 +308,13 @@ fn share(text: &str) -> Result<u32, String> {
 }
 
 pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
+    if args.team.is_some() && session.client.recording().is_some() {
+        return Err(
+            Failure::usage("a change request cannot give a flag its team")
+                .note("leave out --team, and run 'featureops team assign' once the flag exists"),
+        );
+    }
+
     let flag = new_flag(&args)?;
     let key = key_of(&args.key);
     let id = args.write.id()?;

@@ -271,7 +271,9 @@ fn a_rollout_names_the_options_that_it_does_not_use() {
             &said(&format!("{start} --guardrail signup:warm-up=10m")),
             "The warm-up has no effect on the comparison of signup per user",
         );
-        let plain = said(&format!("{start} --guardrail signup --stages 10,100 --watch 2h"));
+        let plain = said(&format!(
+            "{start} --guardrail signup --stages 10,100 --watch 2h"
+        ));
         assert!(!plain.contains("no effect"), "{plain}");
 
         let timed = said(&format!(
@@ -282,8 +284,20 @@ fn a_rollout_names_the_options_that_it_does_not_use() {
 
         let submit = "change submit --reason Launch --dry-run --";
         assert_says(
-            &said(&format!("{submit} rollout start checkout --by-time --reason Ready")),
+            &said(&format!(
+                "{submit} rollout start checkout --by-time --reason Ready"
+            )),
             "--reason has no effect",
         );
+    });
+}
+
+#[test]
+fn a_requested_flag_cannot_name_its_team() {
+    Story::play(1, |story| {
+        let line = "change submit --reason New -- flag create checkout --team payments";
+        let output = story.operator().attempt(line);
+        assert_eq!(output.exit_code, 2);
+        assert_says(&output.stderr, "leave out --team");
     });
 }
