@@ -20,7 +20,7 @@ from connectors.servers import (
     start_node,
     wait_healthy,
 )
-from harness import Node
+from harness import Node, free_port
 
 USERS = 1_000
 
@@ -118,6 +118,26 @@ class Tracking(unittest.TestCase):
             return guard()["state"]
 
         eventually(harm, "rolled_back")
+
+    def assert_held(self, node: Node, cause: str) -> None:
+        """The events that still arrive show no harm."""
+
+        def names_the_cause() -> bool:
+            report(node, outcomes=[{"metric": "errors", "unit": str(user), "value": 0} for user in range(200)])
+            return cause in node.run("rollout status menu")
+
+        eventually(names_the_cause)
+
+    def start_rollout(self, node: Node, options: str = "") -> None:
+        node.run("telemetry configure --period 1s")
+        node.run("metric set errors --kind proportion --direction lower")
+        node.run("flag create menu")
+        node.run(f"rollout start menu --guardrail errors:missing=ignore --no-default-guardrails {options}")
+
+    def test_a_rollout_is_held_while_kafka_cannot_be_read(self) -> None:
+        node = self.start({"kafka.brokers": f"127.0.0.1:{free_port()}", "kafka.topics": "events"})
+        self.start_rollout(node)
+        self.assert_held(node, "events wait in Kafka")
 
     def test_an_in_process_evaluation_is_judged_without_redis(self) -> None:
         node = self.start({"context_values": "zone=eu"})

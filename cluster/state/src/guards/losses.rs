@@ -98,6 +98,8 @@ pub enum Loss {
     Handover,
     /// A node ended, or was cut off, before it had stored its sums.
     Crash,
+    /// Kafka cannot be read, or its reader is far behind.
+    Kafka,
 }
 
 /// How much of a loss leaves a guardrail blind.
@@ -139,6 +141,7 @@ impl Loss {
         Self::EventQueue,
         Self::Handover,
         Self::Crash,
+        Self::Kafka,
     ];
 
     #[must_use]
@@ -149,7 +152,17 @@ impl Loss {
 
     #[must_use]
     pub const fn describe(self) -> Description {
-        let (name, threshold, cause, fix) = match self {
+        let (name, threshold, cause, fix) = self.row();
+        Description {
+            name,
+            threshold,
+            cause,
+            fix,
+        }
+    }
+
+    const fn row(self) -> (&'static str, Threshold, &'static str, &'static str) {
+        match self {
             Self::TracesForgotten => (
                 "traces_forgotten",
                 Threshold::Any,
@@ -252,13 +265,12 @@ impl Loss {
                 "a node crashed or was cut off before it had stored what it received, which left a gap",
                 "Check that all nodes are up",
             ),
-        };
-
-        Description {
-            name,
-            threshold,
-            cause,
-            fix,
+            Self::Kafka => (
+                "kafka",
+                Threshold::Lasting,
+                "events wait in Kafka, which cannot be read or is read too slowly",
+                "Check the connector kafka-in and its brokers",
+            ),
         }
     }
 }
@@ -421,6 +433,11 @@ impl Tally {
         if count > 0 {
             *self.0.entry(key).or_default() += count;
         }
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub fn into_counts(self) -> impl Iterator<Item = ([String; 6], u64)> {

@@ -294,6 +294,17 @@ impl GuardQueue {
         }
     }
 
+    /// Notes that events of an environment wait in Kafka. Their metrics are unknown, so it concerns every guardrail on events.
+    #[doc(hidden)]
+    pub fn miss_kafka(&self, core: &Core, environment: &str) {
+        self.refresh(core);
+        if self.routes.load().contains_key(environment) {
+            self.losses
+                .lock()
+                .add(environment, Loss::Kafka, Affected::EVENTS, 1);
+        }
+    }
+
     /// Waits until the sums of all queued events are stored. Call it when the node takes no more events.
     #[doc(hidden)]
     pub async fn close(&self) {
@@ -374,6 +385,11 @@ pub(super) async fn run(automation: Arc<crate::Automation>, enricher: Arc<dyn En
             if lost > 0 {
                 queue.lose(lost, core.log_time_ms());
             }
+        }
+
+        // A node may have a loss to report before it has summed anything.
+        if writers.is_none() && !queue.losses.lock().is_empty() {
+            writers = Some(Writers::new(core));
         }
 
         let now_ms = core.clock.monotonic_ms();

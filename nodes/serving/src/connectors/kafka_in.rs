@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use featureops_actors::supervisor;
 use featureops_connectors::Result;
 use featureops_connectors::kafka::{Consumer, Message, Offsets, Outgoing, Producer, Settings};
 use featureops_core::limits::EVENTS_MAX;
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, POLL_INTERVAL, note_error};
 use super::translate::{Translated, translate};
+use super::{Job, job_status};
 use crate::host::Host;
 
 /// Bounds a log entry when one record feeds many metrics.
@@ -29,6 +31,9 @@ const DEAD_LETTER_BYTES: usize = 256 << 10;
 const DEAD_LETTER_PAUSE: Duration = Duration::from_secs(30);
 /// Further behind, as just after a restart, the state machine would reject current events as too early.
 const MAX_LOG_TIME_LAG_MS: i64 = 60_000;
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// A reader that is further behind keeps the newest events from the guardrails.
+const MAX_LAG_SECONDS: f64 = 60.0;
 
 type Parsing = JoinHandle<Result<Translated>>;
 
@@ -41,6 +46,23 @@ pub async fn run(host: &Arc<Host>, checkpoint: &mut Checkpoint) -> Result<()> {
         write(host, checkpoint, receiver)
     );
     written.and(read)
+}
+
+/// Tells the guardrails while events wait in Kafka. It is a task of its own, because a failing read blocks for seconds.
+pub(super) async fn watch(host: Arc<Host>) {
+    let settings = &host.connectors.settings;
+    loop {
+        supervisor::sleep(WATCH_INTERVAL).await;
+        let is_waiting = host.replica.health().leads
+            && host
+                .replica
+                .read(|state| job_status(state, Job::KafkaIn, settings))
+                .is_some_and(|status| !status.healthy || status.lag_seconds > MAX_LAG_SECONDS);
+
+        if is_waiting {
+            host.guards.miss_kafka(&host, &settings.kafka.environment);
+        }
+    }
 }
 
 async fn read(host: &Arc<Host>, offsets: Offsets, sender: mpsc::Sender<Parsing>) -> Result<()> {

@@ -143,7 +143,9 @@ pub fn tasks(host: &Arc<Host>) -> Vec<Task> {
         .features
         .iter()
         .map(|store| Task::with(REDIS, store, features::keep_connected));
-    jobs.chain(redis).collect()
+    let reads_kafka = !host.connectors.settings.kafka.topics.is_empty();
+    let kafka = reads_kafka.then(|| Task::with("kafka watch", host, kafka_in::watch));
+    jobs.chain(redis).chain(kafka).collect()
 }
 
 /// The connectors that are configured here or have run in this cluster.

@@ -69,6 +69,7 @@ fn every_kind_of_loss_blinds_while_it_lasts_and_no_longer() {
         Loss::NotForwarded,
         Loss::Undecodable,
         Loss::Handover,
+        Loss::Kafka,
     ];
     for &loss in Loss::ALL {
         let mut driver = upgraded();
