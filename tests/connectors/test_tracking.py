@@ -139,6 +139,11 @@ class Tracking(unittest.TestCase):
         self.start_rollout(node)
         self.assert_held(node, "events wait in Kafka")
 
+    def test_a_rollout_is_held_while_its_audience_cannot_be_looked_up(self) -> None:
+        node = start_node(self.sandbox, {"redis.url": f"redis://127.0.0.1:{free_port()}", "redis.attributes": "plan"})
+        self.start_rollout(node, "--for 'plan = \"pro\"'")
+        self.assert_held(node, "lookups in Redis fail")
+
     def test_an_in_process_evaluation_is_judged_without_redis(self) -> None:
         node = self.start({"context_values": "zone=eu"})
         start_experiment(node, "--dimension plan --dimension zone", """--rule 'plan = "pro" -> a'""")

@@ -100,6 +100,8 @@ pub enum Loss {
     Crash,
     /// Kafka cannot be read, or its reader is far behind.
     Kafka,
+    /// The attributes that decide a user's variant could not be looked up.
+    Lookups,
 }
 
 /// How much of a loss leaves a guardrail blind.
@@ -142,6 +144,7 @@ impl Loss {
         Self::Handover,
         Self::Crash,
         Self::Kafka,
+        Self::Lookups,
     ];
 
     #[must_use]
@@ -270,6 +273,12 @@ impl Loss {
                 Threshold::Lasting,
                 "events wait in Kafka, which cannot be read or is read too slowly",
                 "Check the connector kafka-in and its brokers",
+            ),
+            Self::Lookups => (
+                "lookups",
+                Threshold::Lasting,
+                "lookups in Redis fail, so the variants of some events are unknown",
+                "Check Redis, or send its attributes with the events",
             ),
         }
     }

@@ -305,6 +305,27 @@ impl GuardQueue {
         }
     }
 
+    /// Notes that some events lack the attributes that `unknown` accepts. It concerns the flags whose variant depends on one.
+    #[doc(hidden)]
+    pub fn miss_lookups(&self, batch: &Guarded, unknown: &dyn Fn(&str) -> bool, events: u64) {
+        let snapshot = &batch.published.snapshot;
+        for plan in batch.routes.flags.values().map(|route| &route.plan) {
+            // An experiment knows its users' variants from their exposures.
+            let is_affected = plan.experiment == 0
+                && !plan.rules.is_empty()
+                && snapshot
+                    .get(&plan.environment, &plan.flag)
+                    .is_some_and(|flag| snapshot.depends_on(flag, unknown, &|_| false));
+
+            if is_affected {
+                let affected = Affected::EVENTS.of_flag(&plan.flag);
+                self.losses
+                    .lock()
+                    .add(&batch.environment, Loss::Lookups, affected, events);
+            }
+        }
+    }
+
     /// Waits until the sums of all queued events are stored. Call it when the node takes no more events.
     #[doc(hidden)]
     pub async fn close(&self) {

@@ -5,6 +5,7 @@
 //!
 //! After a failed lookup the context names the attributes that are unknown, and a flag that reads one enrolls nobody.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -166,28 +167,51 @@ async fn enrich_guarded(host: &Host, batches: &mut [Guarded]) {
     let Some(store) = &host.connectors.features else {
         return;
     };
-    let mut outcomes: Vec<&mut Outcome> = Vec::new();
-    for batch in batches {
-        if batch.reads(host, &|name| store.provides(name)) {
-            outcomes.extend(batch.outcomes_mut().map(|(_, outcome)| outcome));
+    let mut reading: Vec<&mut Guarded> = batches.iter_mut().collect();
+    reading.retain(|batch| batch.reads(host, &|name| store.provides(name)));
+
+    let mut users: Vec<&str> = Vec::new();
+    for batch in &mut reading {
+        for outcome in with_usable_ids(batch) {
+            users.push(outcome.unit.as_str());
         }
     }
-
-    outcomes.retain(|outcome| outcome.unit.len() <= MAX_UNIT_BYTES);
-    let users: Vec<&str> = outcomes
-        .iter()
-        .map(|outcome| outcome.unit.as_str())
-        .collect();
-
     store.prefetch(&users).await;
-    for outcome in outcomes {
+
+    for batch in reading {
         tokio::task::coop::consume_budget().await;
-        for (name, value) in store.cached(&outcome.unit).unwrap_or_default().iter() {
+        complete(host, store, batch);
+    }
+}
+
+fn with_usable_ids(batch: &mut Guarded) -> impl Iterator<Item = &mut Outcome> {
+    let outcomes = batch.outcomes_mut().map(|(_, outcome)| outcome);
+    outcomes.filter(|outcome| outcome.unit.len() <= MAX_UNIT_BYTES)
+}
+
+/// Adds the cached attributes. A user without a cache entry had no answer from Redis, which the guardrails must know.
+fn complete(host: &Host, store: &FeatureStore, batch: &mut Guarded) {
+    let mut unknown = BTreeSet::<&str>::new();
+    let mut unchecked = 0;
+    for outcome in with_usable_ids(batch) {
+        let Some(features) = store.cached(&outcome.unit) else {
+            let names = store.attribute_names();
+            unknown.extend(names.filter(|name| !outcome.attributes.contains_key(*name)));
+            unchecked += 1;
+            continue;
+        };
+
+        for (name, value) in features.iter() {
             outcome
                 .attributes
                 .entry(name.clone())
                 .or_insert_with(|| json::value(value.clone()));
         }
+    }
+
+    if !unknown.is_empty() {
+        host.guards
+            .miss_lookups(batch, &|name| unknown.contains(name), unchecked);
     }
 }
 

@@ -70,6 +70,7 @@ fn every_kind_of_loss_blinds_while_it_lasts_and_no_longer() {
         Loss::Undecodable,
         Loss::Handover,
         Loss::Kafka,
+        Loss::Lookups,
     ];
     for &loss in Loss::ALL {
         let mut driver = upgraded();
