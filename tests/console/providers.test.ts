@@ -15,6 +15,7 @@ const { publicKey, privateKey } = generateKeyPairSync("rsa", { modulusLength: 20
 let [claims, nonce, daysAhead] = [{}, "", 0];
 /** Sent only if the console asks for the scope `profile`. */
 let profileClaims = {};
+let userInfoStatus = 200;
 
 function idToken(): string {
   const iat = Math.floor(Date.now() / 1000) + daysAhead * 86_400;
@@ -46,7 +47,8 @@ const server = createServer((request, response) => {
     "/token": { access_token: "a", token_type: "Bearer", id_token: idToken() },
     "/userinfo": { sub: "Qx7" },
   }[url.pathname];
-  return response.writeHead(200, { "content-type": "application/json" }).end(JSON.stringify(body));
+  const status = url.pathname === "/userinfo" ? userInfoStatus : 200;
+  return response.writeHead(status, { "content-type": "application/json" }).end(JSON.stringify(body));
 }).listen(port, "127.0.0.1");
 
 const node = await new Node().start();
@@ -100,6 +102,17 @@ test("authentik: an unverified address, and groups only with the scope profile",
   await configure("scopes=profile");
   assert.equal(await signIn(token, profile), "sso-id:Qx7 EDIT");
   assert.equal(await signIn({ ...token, email_verified: true }, profile), "sso:max:corp.example VIEW,EDIT");
+});
+
+test("an outage of the user info endpoint takes nobody's token", async () => {
+  await configure();
+  const token = { email: "ada@other.example", email_verified: true };
+  assert.equal(await signIn({ ...token, groups: ["Owners"] }), "sso:ada:other.example EDIT");
+  userInfoStatus = 503;
+  const refusal = await signIn(token);
+  userInfoStatus = 200;
+  assert.match(refusal, /could not send your user info \(503/);
+  assert.deepEqual((await node.call("TokenService/GetToken", { name: "tokens/sso:ada:other.example" })).roles, ["EDIT"]);
 });
 
 test("Zitadel: the project as a second audience, and roles as keys", async () => {

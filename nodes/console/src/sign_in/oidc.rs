@@ -365,6 +365,14 @@ impl Provider {
                 .await
                 .map_err(failed)?;
 
+            // An outage says nothing about the person, and missing claims would cost them their roles and their token.
+            if matches!(response.status().as_u16(), 408 | 429 | 500..) {
+                return Err(Status::unavailable(format!(
+                    "The identity provider could not send your user info ({}). Try again.",
+                    response.status()
+                )));
+            }
+
             // Without the profile scope some providers refuse; the ID token may still be enough.
             if !response.status().is_success() {
                 return Ok(claims);
