@@ -49,7 +49,8 @@ pub fn write_patched_copy(
         }
     }
 
-    for path in crate::git::tracked_but_ignored(project) {
+    // The scan has already said so if Git fails.
+    for path in crate::git::tracked_but_ignored(project).unwrap_or_default() {
         let from = project.join(&path);
         let to = target.join(&path);
         if from.is_file() && !path.iter().any(|part| part == "node_modules") {

@@ -24,6 +24,7 @@ const MINIFIED_LINE_BYTES: usize = 1_000;
 const GENERATED: &str = "the file is generated; regenerate it without the flag";
 const TOO_LARGE: &str = "more than 2 GiB of text; name a subfolder or use --exclude";
 const SNIFFED_BYTES: u64 = 8 << 10;
+const GIT_FOLDER: &str = ".git";
 const TOOL_FOLDERS: &str = ".git .hg .svn __pycache__";
 const DEPENDENCY_FOLDERS: &str = "node_modules site-packages";
 /// Files by which a package manager marks a `vendor` or `.yarn` folder as its own.
@@ -381,10 +382,11 @@ impl Repository {
                 })
         };
 
-        for path in git::tracked_but_ignored(&root)
-            .iter()
-            .filter(|path| is_wanted(path))
-        {
+        let ignored = git::tracked_but_ignored(&root).unwrap_or_else(|cause| {
+            repository.fail_git(&cause);
+            Vec::new()
+        });
+        for path in ignored.iter().filter(|path| is_wanted(path)) {
             let file = root.join(path);
             let path = path.to_string_lossy();
             if total <= MAX_TOTAL_BYTES && file.is_file() && !file.is_symlink() && !is_media(&path)
@@ -393,21 +395,36 @@ impl Repository {
             }
         }
 
-        for path in git::missing_submodules(&root)
-            .iter()
-            .filter(|path| is_wanted(Path::new(path)))
-        {
-            repository.fail(
-                path,
-                "not searched: the submodule is not checked out; check it out, or exclude it"
-                    .into(),
-            );
+        if let Err(cause) = repository.name_absent(&root, &is_wanted) {
+            repository.fail_git(&cause);
         }
 
         if total > MAX_TOTAL_BYTES {
             return Err(TOO_LARGE.into());
         }
         Ok(repository)
+    }
+
+    /// Names what the repository has and the folder lacks.
+    fn name_absent(&mut self, root: &Path, is_wanted: &dyn Fn(&Path) -> bool) -> Result<(), String> {
+        for path in git::missing_submodules(root)? {
+            if is_wanted(Path::new(&path)) {
+                const MESSAGE: &str =
+                    "not searched: the submodule is not checked out; check it out, or exclude it";
+                self.fail(&path, MESSAGE.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Says once that Git could not tell which files a walk misses.
+    fn fail_git(&mut self, cause: &str) {
+        if !self.unread.iter().any(|path| path == GIT_FOLDER) {
+            self.fail(
+                GIT_FOLDER,
+                format!("some tracked files may not have been searched, because {cause}"),
+            );
+        }
     }
 
     fn fail(&mut self, path: &str, message: String) {

@@ -227,6 +227,26 @@ fn reads_tracked_files_that_are_ignored_and_names_missing_submodules() {
     assert_eq!(survey.scan.unreferenced, ["a-2"]);
 }
 
+/// A repository in which only `api/a.js` reads the flag `a-1`, after a further command.
+fn repository_after(command: &str) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let script = format!(
+        "git init -q && mkdir api && echo \"f('a-1')\" > api/a.js && touch api/b.js web.js && git add . && {command}"
+    );
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", &script]).current_dir(folder.path());
+    assert!(shell.status().unwrap().success());
+    folder
+}
+
+#[test]
+fn no_flag_is_absent_when_git_fails() {
+    let folder = repository_after("echo api > .gitignore && echo damaged > .git/index");
+    let survey = scanned(&Repository::read(folder.path(), &[]).unwrap(), &["a-1"]);
+    assert_eq!(survey.unread, [".git"]);
+    assert_eq!(survey.uncertain, ["a-1"]);
+}
+
 #[test]
 fn a_patched_copy_resolves_workspace_packages_to_itself() {
     let project = tempfile::tempdir().unwrap();
