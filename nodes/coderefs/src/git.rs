@@ -49,3 +49,13 @@ pub fn missing_submodules(folder: &Path) -> Result<Vec<String>, String> {
     };
     Ok(submodules.filter(is_empty).map(str::to_owned).collect())
 }
+
+/// Files that a sparse checkout leaves out, relative to the folder.
+pub fn left_out(folder: &Path) -> Result<Vec<PathBuf>, String> {
+    let tagged = listed_files(folder, &["-t"])?;
+    let skipped = tagged.iter().filter_map(|entry| entry.strip_prefix("S "));
+    Ok(skipped
+        .filter(|path| !folder.join(path).exists())
+        .map(PathBuf::from)
+        .collect())
+}

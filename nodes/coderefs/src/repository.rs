@@ -1,9 +1,10 @@
 //! Reads the text files of a folder.
 //!
 //! Installed dependencies and binary files are named, but not searched. Generated, minified and very large files are
-//! searched as text, and never patched. After an unreadable file, a link to outside the folder or a missing submodule, no
-//! flag counts as absent.
+//! searched as text, and never patched. After an unreadable file, a link to outside the folder, a missing submodule, a
+//! sparse checkout or a failure of Git, no flag counts as absent.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -414,6 +415,21 @@ impl Repository {
                 self.fail(&path, MESSAGE.into());
             }
         }
+
+        // One note stands for all files of a folder that is absent.
+        let mut absent = BTreeSet::new();
+        for file in git::left_out(root)? {
+            if is_wanted(&file) && !is_media(&file.to_string_lossy()) {
+                let missing = file.ancestors().filter(|path| !root.join(path).exists());
+                absent.extend(missing.last().map(|top| top.to_string_lossy().into_owned()));
+            }
+        }
+        for path in absent {
+            const MESSAGE: &str =
+                "not searched: the sparse checkout leaves it out; check it out, or exclude it";
+            self.fail(&path, MESSAGE.into());
+        }
+
         Ok(())
     }
 

@@ -248,6 +248,17 @@ fn no_flag_is_absent_when_git_fails() {
 }
 
 #[test]
+fn names_what_a_sparse_checkout_leaves_out() {
+    let folder = repository_after("git update-index --skip-worktree api/a.js api/b.js && rm -r api");
+    let survey = scanned(&Repository::read(folder.path(), &[]).unwrap(), &["a-1"]);
+    assert_eq!(survey.unread, ["api"]);
+    assert_eq!(survey.uncertain, ["a-1"]);
+
+    let excluded = Repository::read(folder.path(), &["api".into()]).unwrap();
+    assert_eq!(scanned(&excluded, &["a-1"]).scan.unreferenced, ["a-1"]);
+}
+
+#[test]
 fn a_patched_copy_resolves_workspace_packages_to_itself() {
     let project = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
