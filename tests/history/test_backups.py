@@ -221,6 +221,17 @@ class Export(NodeTest):
         path.write_text("id,user_id,time\n" + "".join(f"{own},{own},{int(time.time()) - 9000}\n" for own in gone))
         self.assertEqual(node.read(f"event load {path} --event '{ORDER}' --backfill")["erased"], len(gone))
 
+    def test_an_empty_mount_point_takes_no_rows_and_ends_no_erasure(self) -> None:
+        volume = self.folder.rename(self.folder.with_name("volume"))
+        self.folder.mkdir()
+        self.node.run("unit erase --key u")
+        send_events(self.node, [exposure("w", "a")])
+        wait_for("the error", lambda: "cannot export: export no longer holds" in json.dumps(self.status()))
+        self.assertEqual((list(self.folder.iterdir()), self.status()["pendingErasures"]), ([], "1"))
+        volume.replace(self.folder)
+        self.settle()
+        self.assertEqual((self.count("exposures"), len(self.rows("true")[0][2])), (0, 2))
+
     def test_events_after_the_erasure_stay(self) -> None:
         self.node.run("unit erase --key u")
         send_events(self.node, [exposure("u", "b")])

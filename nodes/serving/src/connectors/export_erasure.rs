@@ -84,6 +84,11 @@ impl Eraser {
             }
         }
 
+        // An empty mount point has no rows to erase.
+        if let Err(error) = super::export_volume::verify(host, destination).await {
+            pass.error.get_or_insert(error);
+        }
+
         let least = if pass.error.is_some() {
             MIN_RETRY_INTERVAL
         } else {

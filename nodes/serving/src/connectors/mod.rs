@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod export_erasure;
+mod export_volume;
 pub mod features;
 mod kafka_in;
 mod kafka_out;
