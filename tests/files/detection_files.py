@@ -91,6 +91,9 @@ class DetectionFiles(unittest.TestCase):
         }
         (self.folder / "a.json").write_text(json.dumps({"data": {"resultType": "matrix", "result": [series]}}))
         self.assertEqual(flagged("a.json")[0], 150)
+        partial = {"data": {"resultType": "matrix", "result": [series]}, "warnings": ["store eu-1 is down"]}
+        (self.folder / "a.json").write_text(json.dumps(partial))
+        self.assertIn("incomplete (store eu-1 is down)", Client(cwd=self.folder).attempt("detect a.json").stderr)
         self.write("a.csv", "time,p95", [(1, "3 ms"), (2, "4 MiB")])
         self.assertIn("mixes units", self.call("detect a.csv", 2))
 

@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use featureops_datafile::{Options, Table, reading};
+use featureops_terminal::session::progress;
 use serde_json::{Map, Value};
 
 /// The bytes in which an answer shows its `data` field.
@@ -35,6 +36,16 @@ fn to_csv(bytes: &[u8]) -> Option<Result<String, String>> {
     if data.get("resultType")? != "matrix" {
         return Some(Err(
             "is the answer to an instant query; save one from /api/v1/query_range".to_owned(),
+        ));
+    }
+
+    // Thanos and VictoriaMetrics answer with the data of the stores that they could reach.
+    let warning = answer.pointer("/warnings/0").and_then(Value::as_str);
+    if warning.is_some() || answer.get("isPartial") == Some(&Value::Bool(true)) {
+        let said = warning.map(|text| format!(" ({text:.300})"));
+        progress(&format!(
+            "warning: the server marked this answer as possibly incomplete{}",
+            said.unwrap_or_default()
         ));
     }
 
