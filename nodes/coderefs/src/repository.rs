@@ -407,7 +407,11 @@ impl Repository {
     }
 
     /// Names what the repository has and the folder lacks.
-    fn name_absent(&mut self, root: &Path, is_wanted: &dyn Fn(&Path) -> bool) -> Result<(), String> {
+    fn name_absent(
+        &mut self,
+        root: &Path,
+        is_wanted: &dyn Fn(&Path) -> bool,
+    ) -> Result<(), String> {
         for path in git::missing_submodules(root)? {
             if is_wanted(Path::new(&path)) {
                 const MESSAGE: &str =

@@ -295,16 +295,36 @@ pub async fn closest(
     texts: Vec<String>,
     min_cosine: f64,
 ) -> Vec<usize> {
-    if !is_available(automation) {
-        return Vec::new();
-    }
-    let (ranking, _) = rank(automation, query, texts).await.unwrap_or_default();
-    ranking
+    closest_with_note(automation, query, texts, min_cosine)
+        .await
+        .0
+}
+
+/// As [`closest`], with a note if some or all texts were not compared by meaning.
+#[doc(hidden)]
+pub async fn closest_with_note(
+    automation: &Arc<Automation>,
+    query: &str,
+    texts: Vec<String>,
+    min_cosine: f64,
+) -> (Vec<usize>, Option<String>) {
+    let ranked = match why_unavailable(automation) {
+        Some(reason) => Err(reason),
+        None => rank(automation, query, texts)
+            .await
+            .map_err(|error| format!("The embedding model failed: {error}.")),
+    };
+    let (ranking, note) = ranked.unwrap_or_else(|reason| {
+        (
+            Vec::new(),
+            Some(format!("Only words were compared. {reason}")),
+        )
+    });
+
+    let close = ranking
         .into_iter()
-        .filter(|(_, cosine)| *cosine >= min_cosine)
-        .map(|(at, _)| at)
-        .take(5)
-        .collect()
+        .filter(|(_, cosine)| *cosine >= min_cosine);
+    (close.map(|(at, _)| at).take(5).collect(), note)
 }
 
 /// Lets each forecast read its text, with embeddings if all that are needed are ready. If they are not, a note says why.

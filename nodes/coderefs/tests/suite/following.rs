@@ -249,7 +249,8 @@ fn no_flag_is_absent_when_git_fails() {
 
 #[test]
 fn names_what_a_sparse_checkout_leaves_out() {
-    let folder = repository_after("git update-index --skip-worktree api/a.js api/b.js && rm -r api");
+    let folder =
+        repository_after("git update-index --skip-worktree api/a.js api/b.js && rm -r api");
     let survey = scanned(&Repository::read(folder.path(), &[]).unwrap(), &["a-1"]);
     assert_eq!(survey.unread, ["api"]);
     assert_eq!(survey.uncertain, ["a-1"]);

@@ -217,7 +217,13 @@ Without those words: {}",
 
     if !candidates.is_empty() {
         let (keys, texts): (Vec<String>, _) = candidates.into_iter().unzip();
-        let closest = Box::pin(embeddings::closest(&caller.host, &query, texts, 0.3)).await;
+        let (closest, note) = Box::pin(embeddings::closest_with_note(
+            &caller.host,
+            &query,
+            texts,
+            0.3,
+        ))
+        .await;
 
         response.flags = closest
             .into_iter()
@@ -232,10 +238,7 @@ Closest in meaning: {}",
             );
         }
 
-        response.notes.extend(
-            embeddings::why_unavailable(&caller.host)
-                .map(|reason| format!("Only words were compared. {reason}")),
-        );
+        response.notes.extend(note);
     }
 
     Ok(response)

@@ -55,9 +55,13 @@ pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
         let blamed = |error| format!("node {node} cannot export: {error}");
 
         // Checked first, so that the retries of a full volume encode nothing.
-        export_volume::verify(host, destination).await.map_err(blamed)?;
+        export_volume::verify(host, destination)
+            .await
+            .map_err(blamed)?;
         destination.check_room(0).await.map_err(blamed)?;
-        export_volume::mark(host, destination).await.map_err(blamed)?;
+        export_volume::mark(host, destination)
+            .await
+            .map_err(blamed)?;
         for (path, bytes) in super::compute(move || rows::files(&replica, &input)).await? {
             destination.put(&path, bytes).await.map_err(blamed)?;
         }
