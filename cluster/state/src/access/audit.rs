@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::unix_ms;
 use featureops_proto::v1::{AuditRecord, VerifyAuditResponse};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
@@ -72,6 +74,19 @@ impl Audit {
         newest_first
             .take_while(|record| record.position == position)
             .any(|record| record.resource == resource)
+    }
+
+    /// Whether an action was accepted at or after a time, or the kept records do not reach back far enough to tell.
+    pub(crate) fn may_have_since(&self, action: AuditAction, since_ms: i64) -> bool {
+        for record in self.kept.iter().rev() {
+            if record.time.is_some_and(|time| unix_ms(&time) < since_ms) {
+                return false;
+            }
+            if action.is_in(record) && record.refused.is_empty() {
+                return true;
+            }
+        }
+        self.kept.front().is_some_and(|oldest| oldest.number > 1)
     }
 
     /// Oldest first, from a number on.

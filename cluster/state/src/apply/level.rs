@@ -79,6 +79,14 @@ impl State {
         })
     }
 
+    /// Whether the cluster has certainly had a feature level since a time. Any later raise makes that uncertain.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_had_level_since(&self, level: u32, since_ms: i64) -> bool {
+        let raise = featureops_proto::internal::audit::AuditAction::ClusterRaiseLevel;
+        self.feature_level() >= level && !self.audit.may_have_since(raise, since_ms)
+    }
+
     pub(super) fn note_backup(
         &mut self,
         ctx: &Context,

@@ -8,6 +8,7 @@ use featureops_evaluation::UnitKey;
 use featureops_history::audience::{Audience, Segments};
 use featureops_history::plan::Subject;
 use featureops_history::query::note;
+use featureops_proto::internal::levels::EXCLUDED_SEGMENTS;
 use featureops_proto::v1::{
     ExcludedSegment, Experiment, HistorySettings, QueryExperimentRequest, QueryNote, Segment,
 };
@@ -92,21 +93,26 @@ impl Segments for KnownSegments<'_> {
     }
 
     fn was_recorded(&self, segment: &Segment) -> bool {
-        let all = self
-            .state
-            .segments(&self.subject.environment, "", usize::MAX);
-        let mut recorded = all
-            .iter()
-            .filter(|stored_segment| !stored_segment.clauses.is_empty())
-            .take(MAX_SEGMENTS);
+        let opened_ms = self.subject.span.opened_ms;
+        // A node of an earlier release may have recorded some of the exposures.
+        let is_among_first = || {
+            let all = self
+                .state
+                .segments(&self.subject.environment, "", usize::MAX);
+            all.iter()
+                .filter(|stored_segment| !stored_segment.clauses.is_empty())
+                .take(MAX_SEGMENTS)
+                .any(|recorded_segment| recorded_segment.name == segment.name)
+        };
         let defined = if self.allows_edits {
             &segment.create_time
         } else {
             &segment.update_time
         };
 
-        defined.is_some_and(|time| unix_ms(&time) <= self.subject.span.opened_ms)
-            && recorded.any(|recorded_segment| recorded_segment.name == segment.name)
+        !segment.clauses.is_empty()
+            && defined.is_some_and(|time| unix_ms(&time) <= opened_ms)
+            && (is_among_first() || self.state.has_had_level_since(EXCLUDED_SEGMENTS, opened_ms))
     }
 
     fn was_edited(&self, segment: &Segment) -> bool {

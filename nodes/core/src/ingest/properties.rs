@@ -62,7 +62,7 @@ pub const ALL_DROPPED: &str = r#"{"*":null}"#;
 pub const OWN_PREFIX: char = '#';
 /// Lists the segments that a user was in at their exposure.
 pub const SEGMENTS: &str = "#segments";
-/// The segments with conditions that are looked at for that.
+/// Earlier releases looked only at this many segments with conditions, the first by key.
 pub const MAX_SEGMENTS: usize = 100;
 const MAX_DEPTH: usize = 4;
 const MAX_NAME_BYTES: usize = 200;
@@ -203,6 +203,21 @@ impl<'o> Object<'o> {
                 &serde_json::to_string(&Json(value)).unwrap_or_else(|_| "null".to_owned()),
             ),
         }
+    }
+
+    /// A list that the node makes, which is kept whole at any length. An empty one is left out.
+    pub fn add_list<'t>(&mut self, name: &str, items: impl Iterator<Item = &'t str>) {
+        let mut items = items.peekable();
+        if items.peek().is_none() {
+            return;
+        }
+
+        self.name(name);
+        for (at, item) in items.enumerate() {
+            self.out.push(if at == 0 { '[' } else { ',' });
+            self.text(item);
+        }
+        self.out.push(']');
     }
 
     /// The hash of an attribute that an experiment is randomized by. It is text, because JSON readers round large numbers.

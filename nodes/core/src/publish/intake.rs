@@ -10,12 +10,11 @@ use featureops_proto::log::LinkFact;
 use featureops_proto::v1::{HistorySettings, Metric};
 use featureops_state::{Identities, State, history};
 use prost_types::value::Kind;
-use prost_types::{ListValue, Value};
 
 use super::publisher::Published;
 use super::registry::{ExperimentEntry, MetricEntry};
 use crate::concurrent::RecentHashes;
-use crate::ingest::properties::{DEFAULT_KEEP, Keep, MAX_SEGMENTS, Object, SEGMENTS};
+use crate::ingest::properties::{DEFAULT_KEEP, Keep, Object, SEGMENTS};
 
 /// A metric, as one of the readers of an event.
 #[derive(Debug)]
@@ -322,17 +321,8 @@ impl Published {
                 .for_each(|value| object.add(name, value));
         }
 
-        let segments = segments_of(
-            &self.snapshot,
-            &experiment.environment,
-            context,
-            MAX_SEGMENTS,
-        );
-
-        let values: Vec<Value> = segments.map(Value::from).collect();
-        if !values.is_empty() {
-            object.add(SEGMENTS, &Kind::ListValue(ListValue { values }).into());
-        }
+        let segments = segments_of(&self.snapshot, &experiment.environment, context, usize::MAX);
+        object.add_list(SEGMENTS, segments);
         object.finish();
         out
     }

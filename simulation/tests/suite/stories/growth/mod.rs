@@ -3,6 +3,7 @@
 //! A small company asks its questions, grows by items that have nothing to do with them, and asks again.
 //! `FEATUREOPS_LONG=1` plays the full size.
 
+mod caps;
 mod company;
 mod questions;
 

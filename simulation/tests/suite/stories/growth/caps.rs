@@ -1,0 +1,54 @@
+//! Answers that depend on how many segments, experiments or keys there are, each in a small story of its own.
+
+use featureops_proto::v1;
+use featureops_simulation::story::{HOUR, Person, SECOND, Story};
+use serde_json::{Map, Value, json};
+
+use crate::stories::assert_says;
+
+/// Creates flags or segments from one definition. Their keys are the prefix and a number.
+fn add(story: &Story, kind: &str, prefix: &str, count: usize, definition: &Value) {
+    let entries = (0..count).map(|number| (format!("{prefix}{number:03}"), definition.clone()));
+    let mut document = json!({"flags": {}});
+    document[kind] = entries.collect::<Map<_, _>>().into();
+    let file = story.file("flags.json", document.to_string());
+    story.operator().run(&format!("apply {file}"));
+    story.wait(2 * SECOND);
+}
+
+/// Returns whether the node accepted the request.
+fn evaluate(person: &Person<'_>, flag: &str, user: usize) -> bool {
+    let team = if user.is_multiple_of(4) { "core" } else { "none" };
+    let context = json!({"targetingKey": format!("user-{user}"), "team": team, "build": 7});
+    let request = v1::EvaluateRequest {
+        environment: "production".into(),
+        flag: flag.into(),
+        context: Some(featureops_text::json::object(
+            context.as_object().unwrap().clone(),
+        )),
+        ..Default::default()
+    };
+    person.call(request).is_ok()
+}
+
+#[test]
+fn other_segments_leave_an_excluded_segment_excluded() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create checkout");
+        operator.run(r#"segment set staff --clause 'team = "core"'"#);
+        story.wait(2 * SECOND);
+        operator.run("experiment run checkout --name test --metric buy --exclude-segment staff");
+        story.wait(2 * SECOND);
+        assert!((0..40).all(|user| evaluate(&operator, "checkout", user)));
+
+        // They sort before `staff`, and every user is in all of them.
+        add(story, "segments", "app-", 101, &json!({"clauses": ["build >= 1"]}));
+        assert!((40..80).all(|user| evaluate(&operator, "checkout", user)));
+        story.skip(2 * HOUR);
+        story.wait(10 * SECOND);
+
+        let result = operator.run("experiment analyze test");
+        assert_says(&result, "leaves out 20 users of the segment staff");
+    });
+}
