@@ -45,7 +45,9 @@ const USER_BUDGET: usize = 16 * MAX_USERS;
 const USERS_BETWEEN_DIVISIONS: usize = 1_024;
 const MAX_CONTEXT_BYTES: usize = 1_024;
 /// A user who requests more flags counts as a user of all flags.
-const MAX_FLAGS_PER_USER: usize = 128;
+const MAX_FLAGS_PER_USER: usize = 1_024;
+/// A user's further flags share one context.
+const MAX_FLAGS_WITH_CONTEXT: usize = 128;
 const MAX_RULE_ATTRIBUTES: usize = 32;
 const KEYLESS_FIRST: u64 = 4_096;
 const KEYLESS_ONE_IN: u64 = 64;
@@ -160,11 +162,11 @@ impl Day {
         let count = self.rule_attribute_count.load(Relaxed);
         let requested_flag = flag.unwrap_or(0);
         if !user.requests.has(requested_flag, count) {
-            // A user of all flags has one context for those that have none of their own.
+            // A user of many flags has one context for those that have none of their own.
             let is_listed = user
                 .flags
                 .as_ref()
-                .is_some_and(|flags| flags.len() < MAX_FLAGS_PER_USER);
+                .is_some_and(|flags| flags.len() < MAX_FLAGS_WITH_CONTEXT);
 
             let recorded_flag = if is_listed || user.requests.has(requested_flag, 0) {
                 requested_flag
@@ -650,6 +652,21 @@ mod tests {
             kept,
             object(&json!({"targetingKey": "u", "os": "linux", "org": {"plan": "pro"}}))
         );
+    }
+
+    #[test]
+    fn a_user_of_many_flags_is_no_user_of_the_others() {
+        let day = Day::new(0, Vec::new(), 1);
+        for number in 0..300 {
+            let flag = format!("flag-{number}");
+            day.offer(1, Some(&flag), &Context::empty(), || 1);
+        }
+
+        let user = |flag| day.answer(&Question::replay("production", flag)).users.remove(0);
+        assert!(!user("other").has_requested);
+        let last = user("flag-299");
+        assert!(last.has_requested);
+        assert_eq!(last.sent.len(), 1);
     }
 
     #[test]
