@@ -27,6 +27,8 @@ use super::action::{action, guardrails, segment_of};
 use crate::caller::Caller;
 
 const CONTEXT_LINES: usize = 2;
+/// Leaves room in a warning for the number of the others.
+const MAX_SEGMENT_USERS: usize = 20;
 /// Bounds a review, which is stored. What is left out is counted in a warning.
 pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
@@ -252,7 +254,7 @@ fn add_segments(
         .collect();
 
     for key in segments {
-        let [old, new] = [before, after].map(|state| state.segment(environment, key));
+        let [old, new] = [before, after].map(|state| state.segment_with_users(environment, key));
         add_diff(
             review,
             &format!("Segment {key}"),
@@ -277,7 +279,7 @@ fn add_segments(
         if !users.is_empty() {
             review.warnings.push(format!(
                 "The segment {key} is used by {}.",
-                users.join(", ")
+                Cut::new(users, MAX_SEGMENT_USERS).joined(", ")
             ));
         }
     }

@@ -39,7 +39,7 @@ impl SegmentService for Segments {
             &self.0,
             &request.get_ref().name,
             Collection::Segments,
-            State::segment,
+            State::segment_with_users,
         )
     }
 
@@ -56,9 +56,14 @@ impl SegmentService for Segments {
         )?;
 
         let read = |after: &str, limit| {
-            self.0
-                .replica
-                .read(|state| state.segments(environment, after, limit))
+            self.0.replica.read(|state| {
+                let listed = state.segments(environment, after, limit);
+                let with_users = |segment: &Segment| {
+                    let id = id_of(&segment.name, Collection::Segments);
+                    state.segment_with_users(environment, id)
+                };
+                listed.iter().filter_map(with_users).collect::<Vec<_>>()
+            })
         };
 
         let (segments, next_page_token) = page.read(read, |segment| {
@@ -86,7 +91,7 @@ impl SegmentService for Segments {
         });
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
-            .write(write, written(Collection::Segments, State::segment))
+            .write(write, written(Collection::Segments, State::segment_with_users))
             .await
             .map(Response::new)
     }

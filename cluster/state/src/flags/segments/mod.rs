@@ -44,7 +44,7 @@ pub const MAX_UNITS: u64 = 4 << 20;
 pub const MAX_UNITS_OVER_ALL: u64 = 16 << 20;
 /// Units of one change of a list.
 pub const MAX_CHANGED: usize = 10_000;
-/// Maximum referrers of a segment listed in the API.
+/// Maximum referrers listed with a segment, except by [`State::segment_with_users`].
 const MAX_USERS_TOLD: usize = 100;
 
 /// A referrer of a segment.
@@ -358,7 +358,16 @@ impl State {
     pub fn segment(&self, environment: &str, segment: &str) -> Option<Segment> {
         self.segments
             .get(&key(environment, segment))
-            .map(|record| self.segment_message(record))
+            .map(|record| self.segment_message(record, MAX_USERS_TOLD))
+    }
+
+    /// Like [`Self::segment`], with all flags and segments that use it. For answers to people.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_with_users(&self, environment: &str, segment: &str) -> Option<Segment> {
+        self.segments
+            .get(&key(environment, segment))
+            .map(|record| self.segment_message(record, usize::MAX))
     }
 
     /// Segments of an environment whose id is above `after`, by id.
@@ -367,7 +376,7 @@ impl State {
         let records = above(&self.segments, environment, after);
         records
             .take(limit)
-            .map(|record| self.segment_message(record))
+            .map(|record| self.segment_message(record, MAX_USERS_TOLD))
             .collect()
     }
 
@@ -391,7 +400,7 @@ impl State {
         Some((units.shards(), version))
     }
 
-    fn segment_message(&self, record: &SegmentRecord) -> Segment {
+    fn segment_message(&self, record: &SegmentRecord, most_users: usize) -> Segment {
         let mut segment = record.definition.clone().unwrap_or_default();
         segment.name = Name::format(&record.environment, Collection::Segments, &record.segment);
         segment.segment_version = record.version;
@@ -409,14 +418,14 @@ impl State {
                 User::Segment(id) => (&mut segment.used_by_segments, id),
             };
 
-            if told.len() < MAX_USERS_TOLD {
+            if told.len() < most_users {
                 told.push(id.clone());
             }
         }
 
         let mut flags = self.flags_excluding(&record.environment, &record.segment);
         flags.extend(std::mem::take(&mut segment.used_by_flags));
-        segment.used_by_flags = flags.into_iter().take(MAX_USERS_TOLD).collect();
+        segment.used_by_flags = flags.into_iter().take(most_users).collect();
 
         segment
     }

@@ -52,3 +52,29 @@ fn other_segments_leave_an_excluded_segment_excluded() {
         assert_says(&result, "leaves out 20 users of the segment staff");
     });
 }
+
+fn switch(rules: &[&str]) -> Value {
+    json!({
+        "variants": {"on": true, "off": false},
+        "defaultVariant": "off",
+        "safeVariant": "off",
+        "rules": rules,
+    })
+}
+
+#[test]
+fn a_segment_counts_all_flags_that_use_it() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run(r#"segment set staff --clause 'team = "core"'"#);
+        add(story, "flags", "f", 130, &switch(&["in-segment(staff) -> on"]));
+
+        let listed = operator.json("segment list");
+        let users = listed["segments"][0]["usedByFlags"].as_array().unwrap();
+        assert_eq!(users.len(), 130);
+        assert_says(&operator.run("segment get staff"), "f129");
+        let edit = r#"segment set staff --clause 'team = "x"'"#;
+        let review = operator.run(&format!("change submit --reason Move --dry-run -- {edit}"));
+        assert_says(&review, "f019, and 110 more");
+    });
+}
