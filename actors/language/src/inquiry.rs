@@ -3,6 +3,9 @@
 //! The answer about a flag, experiment or segment is complete, so the kind only has to be roughly right.
 //! [`crate::coverage`] then reports the words that the answer does not cover.
 
+use featureops_text::format::plural;
+use featureops_text::internal::cut::Cut;
+
 use crate::chat::{parts, sentence};
 use crate::grammar::{ASKED_SPELLING, Match, VOCABULARY, remove, take};
 use crate::lookup::{is_slip, runs};
@@ -516,21 +519,22 @@ impl Parser {
             );
 
             if keys.len() > 1 {
-                keys.truncate(MAX_EXPERIMENTS);
                 return Err(format!(
                     "Which experiment do you mean: {}?",
-                    keys.join(", ")
+                    Cut::new(keys, MAX_EXPERIMENTS).joined(", ")
                 ));
             }
         }
 
+        let mut left_out = 0;
         if keys.is_empty() && about.has_user() && about.has("task_plural_tests") {
             let running = names
                 .experiments
                 .iter()
                 .filter(|(_, experiment)| experiment.is_running);
 
-            keys.extend(running.map(|(key, _)| key.clone()).take(MAX_EXPERIMENTS));
+            let running = running.map(|(key, _)| key.clone());
+            (keys, left_out) = Cut::new(running, MAX_EXPERIMENTS).into_parts();
         }
 
         let by = about.tokens.locate("ask_breakdown", 0).and_then(|range| {
@@ -592,7 +596,14 @@ impl Parser {
             step
         };
 
-        Ok(Some(keys.iter().map(step).collect::<Vec<_>>()).filter(|steps| !steps.is_empty()))
+        let mut steps: Vec<Step> = keys.iter().map(step).collect();
+        if let Some(first) = steps.first_mut().filter(|_| left_out > 0) {
+            first.intent.notes.push(format!(
+                "This leaves out {}. Ask about one by its name.",
+                plural(left_out as u64, "more running experiment")
+            ));
+        }
+        Ok(Some(steps).filter(|steps| !steps.is_empty()))
     }
 
     fn about_flags(about: &Subjects, is_dated: bool) -> Option<Step> {

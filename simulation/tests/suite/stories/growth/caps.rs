@@ -78,3 +78,22 @@ fn a_segment_counts_all_flags_that_use_it() {
         assert_says(&review, "f019, and 110 more");
     });
 }
+
+#[test]
+fn ask_counts_the_running_experiments_that_it_leaves_out() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        add(story, "flags", "f", 22, &switch(&[]));
+        for number in 0..22 {
+            operator.run(&format!("experiment run f{number:03} --metric buy"));
+        }
+
+        let ask = |text: &str| {
+            let output = operator.attempt(&format!("ask '{text}'"));
+            format!("{}{}", output.stdout, output.stderr)
+        };
+        let answer = ask("which experiments is user u7 in?");
+        assert_says(&answer, "leaves out 2 more running experiments");
+        assert_says(&ask("how is the test doing?"), "f019-test, and 2 more");
+    });
+}
