@@ -10,6 +10,7 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;
 use featureops_terminal::settings::Output;
 use featureops_text::format::count_text;
+use featureops_text::internal::pages::unknown_keys_note;
 use featureops_text::span::moment_text;
 use prost_types::Timestamp;
 
@@ -171,6 +172,10 @@ pub fn unknown_keys(page: &mut Page, keys: &[v1::UnknownKey]) {
             ]
         },
     );
+
+    if let Some(note) = unknown_keys_note(keys) {
+        page.line(Tone::Plain, note);
+    }
 }
 
 pub fn date_text(time: Option<Timestamp>) -> String {

@@ -1,5 +1,7 @@
 //! Flags that can be removed, and why.
 
+use featureops_text::internal::pages::unknown_keys_note;
+
 use super::flags;
 use crate::pages::prelude::*;
 
@@ -163,6 +165,9 @@ pub async fn list(cx: &Context) -> Result<Page> {
         (cx.pager(&report.next_page_token))
         @if !report.unknown_keys.is_empty() {
             (card("Requested by clients, but missing", table(&["Key", "Status", "Last request", "#Requests"], unknown, "")))
+        }
+        @if let Some(note) = unknown_keys_note(&report.unknown_keys) {
+            p.muted { (note) }
         }
         div.muted { (ui::bullets(&report.notes)) }
     };

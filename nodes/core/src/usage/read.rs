@@ -8,11 +8,11 @@ use featureops_proto::v1::{DailyUsage, FlagUsage, UnknownKey};
 use featureops_proto::{timestamp, timestamp_if_set, unix_ms};
 use featureops_state::State;
 use featureops_state::learning::{FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE};
+use featureops_text::internal::pages::MAX_UNKNOWN_KEYS;
 
 use super::{BULK, IN_PROCESS, SINGLE, day_of};
 
 pub const DEFAULT_DAYS: i64 = 30;
-const MAX_UNKNOWN_KEYS: usize = 100;
 
 /// A flag's usage over the last `days` days, without `hidden_clients`.
 pub fn flag_usage(state: &State, environment: &str, flag: &str, days: i64) -> FlagUsage {

@@ -662,7 +662,11 @@ mod tests {
             day.offer(1, Some(&flag), &Context::empty(), || 1);
         }
 
-        let user = |flag| day.answer(&Question::replay("production", flag)).users.remove(0);
+        let user = |flag| {
+            day.answer(&Question::replay("production", flag))
+                .users
+                .remove(0)
+        };
         assert!(!user("other").has_requested);
         let last = user("flag-299");
         assert!(last.has_requested);

@@ -91,7 +91,10 @@ impl SegmentService for Segments {
         });
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
-            .write(write, written(Collection::Segments, State::segment_with_users))
+            .write(
+                write,
+                written(Collection::Segments, State::segment_with_users),
+            )
             .await
             .map(Response::new)
     }

@@ -58,6 +58,17 @@ pub fn dropped_changes_note(list: &v1::ListChangesResponse) -> Option<&'static s
     (list.drops_oldest && list.next_page_token.is_empty()).then_some(note)
 }
 
+/// The unknown keys that a node lists.
+pub const MAX_UNKNOWN_KEYS: usize = 100;
+
+/// What to say below the unknown keys, if the list is full.
+#[must_use]
+pub fn unknown_keys_note(keys: &[v1::UnknownKey]) -> Option<String> {
+    (keys.len() >= MAX_UNKNOWN_KEYS).then(|| {
+        format!("These are the {MAX_UNKNOWN_KEYS} most requested keys. Any others are not shown.")
+    })
+}
+
 /// The whole list. Its other fields are those of the first page.
 pub async fn all<R, E, F>(request: R, fetch: impl FnMut(R) -> F) -> Result<R::Response, E>
 where

@@ -18,7 +18,11 @@ fn add(story: &Story, kind: &str, prefix: &str, count: usize, definition: &Value
 
 /// Returns whether the node accepted the request.
 fn evaluate(person: &Person<'_>, flag: &str, user: usize) -> bool {
-    let team = if user.is_multiple_of(4) { "core" } else { "none" };
+    let team = if user.is_multiple_of(4) {
+        "core"
+    } else {
+        "none"
+    };
     let context = json!({"targetingKey": format!("user-{user}"), "team": team, "build": 7});
     let request = v1::EvaluateRequest {
         environment: "production".into(),
@@ -43,7 +47,13 @@ fn other_segments_leave_an_excluded_segment_excluded() {
         assert!((0..40).all(|user| evaluate(&operator, "checkout", user)));
 
         // They sort before `staff`, and every user is in all of them.
-        add(story, "segments", "app-", 101, &json!({"clauses": ["build >= 1"]}));
+        add(
+            story,
+            "segments",
+            "app-",
+            101,
+            &json!({"clauses": ["build >= 1"]}),
+        );
         assert!((40..80).all(|user| evaluate(&operator, "checkout", user)));
         story.skip(2 * HOUR);
         story.wait(10 * SECOND);
@@ -67,7 +77,13 @@ fn a_segment_counts_all_flags_that_use_it() {
     Story::play(1, |story| {
         let operator = story.operator();
         operator.run(r#"segment set staff --clause 'team = "core"'"#);
-        add(story, "flags", "f", 130, &switch(&["in-segment(staff) -> on"]));
+        add(
+            story,
+            "flags",
+            "f",
+            130,
+            &switch(&["in-segment(staff) -> on"]),
+        );
 
         let listed = operator.json("segment list");
         let users = listed["segments"][0]["usedByFlags"].as_array().unwrap();
