@@ -116,6 +116,7 @@ pub fn is_kept_by_service(rule: &GuardRule) -> bool {
 }
 
 /// The chosen guardrails, then the defaults that they do not replace. A relative limit replaces one on the same statistic.
+/// One that is no tighter keeps the default's minimum change, so that a higher limit never tolerates less.
 #[doc(hidden)]
 #[must_use]
 pub fn with_defaults(mut chosen: Vec<GuardRule>, defaults: Vec<GuardRule>) -> Vec<GuardRule> {
@@ -140,7 +141,14 @@ pub fn with_defaults(mut chosen: Vec<GuardRule>, defaults: Vec<GuardRule>) -> Ve
             .iter_mut()
             .find(|chosen_rule| subject(chosen_rule) == subject(&default))
         {
-            Some(chosen_rule) => chosen_rule.by_route |= default.by_route,
+            Some(chosen_rule) => {
+                chosen_rule.by_route |= default.by_route;
+                let is_no_tighter = chosen_rule.limit_basis_points > 0
+                    && chosen_rule.limit_basis_points >= default.limit_basis_points;
+                if is_no_tighter && chosen_rule.minimum_change == 0.0 {
+                    chosen_rule.minimum_change = default.minimum_change;
+                }
+            }
             None => chosen.push(default),
         }
     }
@@ -197,6 +205,25 @@ pub fn guardrails(series: &[(String, f64)]) -> Vec<GuardRule> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_higher_limit_keeps_the_minimum_change_of_its_default() {
+        let minimum_changes = |limit_basis_points: u32, minimum_change: f64| {
+            let chosen = GuardRule {
+                metric: "server_spans.duration".to_owned(),
+                source: Source::Telemetry.into(),
+                limit_basis_points,
+                minimum_change,
+                ..GuardRule::default()
+            };
+            let rules = with_defaults(vec![chosen], requests());
+            rules.iter().map(|rule| rule.minimum_change).collect::<Vec<_>>()
+        };
+
+        assert_eq!(minimum_changes(5_000, 0.0), vec![20.0, 0.005, 50.0]);
+        assert_eq!(minimum_changes(5_000, 3.0), vec![3.0, 0.005, 50.0]);
+        assert_eq!(minimum_changes(1_000, 0.0), vec![0.0, 0.005, 50.0]);
+    }
 
     #[test]
     fn errors_and_latency_are_proposed_in_their_own_unit() {

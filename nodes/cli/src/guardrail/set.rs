@@ -130,7 +130,7 @@ fn covers(chosen: &v1::GuardRule, proposed: &v1::GuardRule) -> bool {
 }
 
 /// Whether a new rule takes an old one's place. An absolute limit stands beside a relative one on the same metric.
-fn replaces(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
+pub(super) fn replaces(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
     let overlaps =
         (!is_absolute(new) && !is_absolute(old)) || (new.bound.is_some() && old.bound.is_some());
     text::rule(new) == text::rule(old) && overlaps
@@ -158,23 +158,28 @@ fn with_kept_options(new: &v1::GuardRule, old: &v1::GuardRule) -> v1::GuardRule 
     }
 }
 
+/// Whether the old rule has options that the new one lacks.
+pub(super) fn loses_options(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
+    let kept = with_kept_options(new, old);
+
+    // The node fills in these two.
+    let filled = v1::GuardRule {
+        source: kept.source,
+        higher_is_better: kept.higher_is_better,
+        ..new.clone()
+    };
+    kept != filled
+}
+
 /// Gives the rules that take another's place its options, or else says that those are lost.
 fn keep_or_name_options(rules: &mut [v1::GuardRule], stored: &[v1::GuardRule], keeps: bool) {
     for rule in rules {
         let Some(old) = stored.iter().find(|old| replaces(rule, old)) else {
             continue;
         };
-        let kept = with_kept_options(rule, old);
-
-        // The node fills in these two.
-        let filled = v1::GuardRule {
-            source: kept.source,
-            higher_is_better: kept.higher_is_better,
-            ..rule.clone()
-        };
         if keeps {
-            *rule = kept;
-        } else if kept != filled {
+            *rule = with_kept_options(rule, old);
+        } else if loses_options(rule, old) {
             progress(&format!(
                 "note: this replaces the guardrail {} with all its options; --update keeps those that you do not give",
                 option_text(old)

@@ -7,9 +7,10 @@ use featureops_proto::v1::{self, GuardSettings};
 use featureops_state::guards::rules::option_text;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::Tone;
-use featureops_terminal::session::{Session, WriteArgs, rehearsed};
+use featureops_terminal::session::{Session, WriteArgs, progress, rehearsed};
 use featureops_text::internal::review::parse_stages;
 
+use super::set::{loses_options, replaces};
 use super::{RuleArg, parse_rule};
 use crate::rollout::OnHarmArg;
 
@@ -107,6 +108,19 @@ fn parsed_stages(text: &str) -> Result<Stages, Failure> {
     })
 }
 
+/// Names each earlier default whose successor lacks some of its options.
+fn name_lost_options(rules: &[v1::GuardRule], earlier: &[v1::GuardRule]) {
+    for old in earlier.iter().filter(|old| !rules.contains(old)) {
+        let successor = rules.iter().find(|rule| replaces(rule, old));
+        if successor.is_some_and(|rule| loses_options(rule, old)) {
+            progress(&format!(
+                "note: this replaces the default guardrail {} with all its options; repeat those that should stay",
+                option_text(old)
+            ));
+        }
+    }
+}
+
 pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failure> {
     let default_stages = match &args.stages {
         Some(text) => Some(parsed_stages(text)?),
@@ -118,12 +132,11 @@ pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failu
         let others = now
             .defaults
             .map(|defaults| defaults.rules)
-            .or(Some(now.effective_rules).filter(|rules| !rules.is_empty()));
+            .or(Some(now.effective_rules).filter(|rules| !rules.is_empty()))
+            .unwrap_or_else(featureops_guard::suggest::requests);
 
-        rules = featureops_guard::suggest::with_defaults(
-            rules,
-            others.unwrap_or_else(featureops_guard::suggest::requests),
-        );
+        rules = featureops_guard::suggest::with_defaults(rules, others.clone());
+        name_lost_options(&rules, &others);
     }
 
     let defaults = (args.reset || !rules.is_empty()).then_some(Defaults { rules });

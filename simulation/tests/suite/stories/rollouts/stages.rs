@@ -2,7 +2,7 @@
 
 use featureops_proto::v1::rollout::State;
 use featureops_proto::v1::rollout_status::Wait;
-use featureops_simulation::story::SECOND;
+use featureops_simulation::story::{SECOND, Story};
 
 use super::application::{Application, Request};
 use super::shop::Shop;
@@ -243,5 +243,20 @@ fn a_small_excess_of_errors_is_not_left_watching() {
         app.serve(150, |app, request| {
             request.failed = app.happens(if request.is_on { 0.03 } else { 0.002 })
         });
+    });
+}
+
+#[test]
+fn a_changed_default_keeps_its_minimum_change_and_names_lost_options() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let change = |options: &str| {
+            operator.attempt(&format!("guardrail defaults --metric server_spans.error:{options}"))
+        };
+
+        let looser = change("limit=30%,warm-up=2m");
+        assert_says(&looser.stdout, "limit=30%,min-change=0.005");
+        assert!(!looser.stderr.contains("replaces"), "{}", looser.stderr);
+        assert_says(&change("limit=40%").stderr, "warm-up=120s");
     });
 }
