@@ -104,14 +104,16 @@ impl Segments for KnownSegments<'_> {
                 .take(MAX_SEGMENTS)
                 .any(|recorded_segment| recorded_segment.name == segment.name)
         };
-        let defined = if self.allows_edits {
-            &segment.create_time
+        let defined_ms = if self.allows_edits {
+            segment.create_time.as_ref().map(unix_ms)
         } else {
-            &segment.update_time
+            Name::parse(&segment.name, Collection::Segments)
+                .ok()
+                .and_then(|name| self.state.segment_defined_ms(name.environment, name.id))
         };
 
         !segment.clauses.is_empty()
-            && defined.is_some_and(|time| unix_ms(&time) <= opened_ms)
+            && defined_ms.is_some_and(|ms| ms <= opened_ms)
             && (is_among_first() || self.state.has_had_level_since(EXCLUDED_SEGMENTS, opened_ms))
     }
 

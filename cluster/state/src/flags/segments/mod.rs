@@ -370,6 +370,18 @@ impl State {
             .map(|record| self.segment_message(record, usize::MAX))
     }
 
+    /// A time after which a segment's definition has not changed. Its list may have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_defined_ms(&self, environment: &str, segment: &str) -> Option<i64> {
+        let record = self.segments.get(&key(environment, segment))?;
+        Some(if record.definition_version == 1 {
+            record.create_ms
+        } else {
+            record.update_ms
+        })
+    }
+
     /// Segments of an environment whose id is above `after`, by id.
     #[must_use]
     pub fn segments(&self, environment: &str, after: &str, limit: usize) -> Vec<Segment> {

@@ -385,3 +385,24 @@ fn an_exclusion_that_cannot_be_computed_is_refused_or_blocks() {
         assert_says(&refusal(story, &exclude("staff")), "result is final");
     });
 }
+
+#[test]
+fn a_segment_whose_list_has_grown_since_the_start_can_be_excluded() {
+    Story::play(6, |story| {
+        let story = &Team::new(story);
+        let operator = &story.admin;
+        prepare(story);
+        start(story, "");
+        shop(story, 0..USERS);
+
+        let query = "experiment query test --exclude-segment mailed";
+        operator.run("segment add mailed --unit 1");
+        let answer = operator.json(query);
+        let rows = answer["rows"].as_array().unwrap().iter();
+        let users: u64 = rows.map(|row| row["users"].as_u64().unwrap()).sum();
+        assert_eq!(users, 1_799);
+
+        operator.run(r#"segment set mailed --clause 'email ends_with "@other.example"'"#);
+        assert_says(&refusal(story, query), "created or edited after the start");
+    });
+}
