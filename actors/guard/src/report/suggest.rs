@@ -217,7 +217,10 @@ mod tests {
                 ..GuardRule::default()
             };
             let rules = with_defaults(vec![chosen], requests());
-            rules.iter().map(|rule| rule.minimum_change).collect::<Vec<_>>()
+            rules
+                .iter()
+                .map(|rule| rule.minimum_change)
+                .collect::<Vec<_>>()
         };
 
         assert_eq!(minimum_changes(5_000, 0.0), vec![20.0, 0.005, 50.0]);

@@ -251,7 +251,9 @@ fn a_changed_default_keeps_its_minimum_change_and_names_lost_options() {
     Story::play(1, |story| {
         let operator = story.operator();
         let change = |options: &str| {
-            operator.attempt(&format!("guardrail defaults --metric server_spans.error:{options}"))
+            operator.attempt(&format!(
+                "guardrail defaults --metric server_spans.error:{options}"
+            ))
         };
 
         let looser = change("limit=30%,warm-up=2m");
