@@ -53,7 +53,7 @@ fn copy_of(original: &v1::Flag, key: &str, feature_level: u32) -> v1::Flag {
     // Another product's hash does not read the flag's key.
     for rule in &mut flag.rules {
         let of_split = match &mut rule.serve {
-            Some(Serve::Split(split)) => split.hashing.as_mut(),
+            Some(Serve::Split(split)) => split.hashing.as_deref_mut(),
             _ => None,
         };
         let of_conditions = rule
