@@ -3,9 +3,6 @@
 //! The answer about a flag, experiment or segment is complete, so the kind only has to be roughly right.
 //! [`crate::coverage`] then reports the words that the answer does not cover.
 
-use featureops_text::format::plural;
-use featureops_text::internal::cut::Cut;
-
 use crate::chat::{parts, sentence};
 use crate::grammar::{ASKED_SPELLING, Match, VOCABULARY, remove, take};
 use crate::lookup::{is_slip, runs};
@@ -519,9 +516,13 @@ impl Parser {
             );
 
             if keys.len() > 1 {
+                if keys.len() > MAX_EXPERIMENTS {
+                    let left_out = keys.split_off(MAX_EXPERIMENTS).len();
+                    keys.push(format!("and {left_out} more"));
+                }
                 return Err(format!(
                     "Which experiment do you mean: {}?",
-                    Cut::new(keys, MAX_EXPERIMENTS).joined(", ")
+                    keys.join(", ")
                 ));
             }
         }
@@ -533,8 +534,9 @@ impl Parser {
                 .iter()
                 .filter(|(_, experiment)| experiment.is_running);
 
-            let running = running.map(|(key, _)| key.clone());
-            (keys, left_out) = Cut::new(running, MAX_EXPERIMENTS).into_parts();
+            keys.extend(running.map(|(key, _)| key.clone()));
+            left_out = keys.len().saturating_sub(MAX_EXPERIMENTS);
+            keys.truncate(MAX_EXPERIMENTS);
         }
 
         let by = about.tokens.locate("ask_breakdown", 0).and_then(|range| {
@@ -598,9 +600,9 @@ impl Parser {
 
         let mut steps: Vec<Step> = keys.iter().map(step).collect();
         if let Some(first) = steps.first_mut().filter(|_| left_out > 0) {
+            let ending = if left_out == 1 { "" } else { "s" };
             first.intent.notes.push(format!(
-                "This leaves out {}. Ask about one by its name.",
-                plural(left_out as u64, "more running experiment")
+                "This leaves out {left_out} more running experiment{ending}. Ask about one by its name."
             ));
         }
         Ok(Some(steps).filter(|steps| !steps.is_empty()))
