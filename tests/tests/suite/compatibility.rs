@@ -271,8 +271,20 @@ fn assert_one_interval(status: &Value, line: Line<'_>, id: &str) {
         }
 
         for field in ["lower", "upper", "standardError"] {
-            assert_eq!(contrast[field], result["absolute"][field], "{id}: {field}");
+            let [in_status, in_analysis] = [&contrast[field], &result["absolute"][field]];
+            assert!(
+                is_same_number(in_status, in_analysis),
+                "{id}: {field} is {in_status} in the status and {in_analysis} in the analysis"
+            );
         }
+    }
+}
+
+/// The node keeps working between two reads. Sums that it adds in another order can differ in their last digit.
+fn is_same_number(first: &Value, second: &Value) -> bool {
+    match (first.as_f64(), second.as_f64()) {
+        (Some(first), Some(second)) => (first - second).abs() <= 1e-12 * first.abs(),
+        _ => first == second,
     }
 }
 
