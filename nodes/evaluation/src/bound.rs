@@ -28,7 +28,9 @@ impl Bound {
     /// `None` for anything else, so that a number in quotes is still a mistake.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        if let Some(digits) = day_digits(text).filter(|_| text.len() == 10) {
+        if text.len() == 10
+            && let Some(digits) = day_digits(text)
+        {
             let midnight: prost_types::Timestamp = format!("{text}T00:00:00Z").parse().ok()?;
             return Some(Self::Date(digits, midnight.seconds));
         }

@@ -253,8 +253,9 @@ impl Test {
             | Self::Contains(Scalar::Text(_))
             | Self::Ordered(_, Bound::Version(_)) => Some(ScalarType::Text),
             Self::Any(tests) => {
-                let first = tests.first()?.compared_type();
-                first.filter(|_| tests.iter().all(|test| test.compared_type() == first))
+                let first = tests.first()?.compared_type()?;
+                let all_agree = tests.iter().all(|test| test.compared_type() == Some(first));
+                all_agree.then_some(first)
             }
             Self::Extended(extended) => extended.compared_type(),
             _ => None,

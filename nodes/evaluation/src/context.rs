@@ -209,8 +209,11 @@ impl<'c> Context<'c> {
                 Seen::Number(_)
             )
         };
-        self.unit()
-            .filter(|_| self.targeting_key.is_some() || !is_number())
+        let unit = self.unit()?;
+        if self.targeting_key.is_none() && is_number() {
+            return None;
+        }
+        Some(unit)
     }
 
     /// The unit: a non-empty string. A number is one only after [`crate::accept_numeric_key`].

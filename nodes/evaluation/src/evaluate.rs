@@ -168,9 +168,10 @@ pub fn split_share<'s>(
     control: &str,
 ) -> Option<(&'s str, f64)> {
     let evaluation = evaluate_flag(snapshot, flag, context, now_ms);
-    let variant = evaluation
-        .variant
-        .filter(|_| evaluation.reason == Reason::Split)?;
+    if evaluation.reason != Reason::Split {
+        return None;
+    }
+    let variant = evaluation.variant?;
     let Matching::Rule(rule) =
         matching_asking(flag, context, Now::of(snapshot, now_ms), &mut Untraced)
     else {
@@ -479,13 +480,14 @@ pub(crate) fn after_prerequisites<'s>(
     if let Some(held) = serve_held(flag, None, context, trace) {
         return held;
     }
-    match flag.allocation.as_ref().filter(|_| counts(context, trace)) {
-        Some(allocation) if is_unchecked(now.snapshot, flag, context) => {
-            allocate_unchecked(flag, allocation, context, trace)
-        }
-        Some(allocation) => allocate(flag, allocation, context, trace),
-        None => serve_default(flag, trace),
+    let allocation = match flag.allocation.as_ref() {
+        Some(allocation) if counts(context, trace) => allocation,
+        _ => return serve_default(flag, trace),
+    };
+    if is_unchecked(now.snapshot, flag, context) {
+        return allocate_unchecked(flag, allocation, context, trace);
     }
+    allocate(flag, allocation, context, trace)
 }
 
 /// What a user gets who does not meet the flag's prerequisites.

@@ -143,11 +143,9 @@ impl Extended {
         let (mut plain, negate) = positive(given);
         let values = format!("{path}.values");
         within(&values, given.values.len(), limits::MAX_VALUES, "values")?;
-        let check = match (
-            plain.operator(),
-            time_bound(given).filter(|_| given.values.len() == 1),
-        ) {
-            (operator, Some(time)) => Check::Time(operator, unix_ms(&time)),
+        let has_one_value = given.values.len() == 1;
+        let check = match (plain.operator(), time_bound(given)) {
+            (operator, Some(time)) if has_one_value => Check::Time(operator, unix_ms(&time)),
             (Operator::Matches, _) => {
                 Check::Pattern(pattern(&texts(given, &values)?, ignore_case, &values)?)
             }
@@ -185,9 +183,11 @@ impl Extended {
                 }
             }
             _ => {
-                for value in plain.values.iter_mut().filter(|_| ignore_case) {
-                    if let Some(Kind::StringValue(text)) = &mut value.kind {
-                        *text = text.to_lowercase();
+                if ignore_case {
+                    for value in &mut plain.values {
+                        if let Some(Kind::StringValue(text)) = &mut value.kind {
+                            *text = text.to_lowercase();
+                        }
                     }
                 }
 

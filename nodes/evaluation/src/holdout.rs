@@ -262,7 +262,10 @@ pub fn held_out_by<'s>(
         .experiment_holdouts()
         .iter()
         .filter(|holdout| holdout.holds(flag, context, &mut Untraced));
-    let sole = holding.next().filter(|_| holding.next().is_none())?;
+    let sole = holding.next()?;
+    if holding.next().is_some() {
+        return None;
+    }
     hear(snapshot, flag, context, now_ms)
         .held_out
         .then_some(&sole.id)

@@ -61,9 +61,8 @@ fn lists<'s>(
     let mut seen = BTreeSet::new();
     let mut waiting: Vec<&str> = flags.iter().flat_map(|flag| flag.segments()).collect();
     while let Some(id) = waiting.pop() {
-        if let Some(segment) = snapshot
-            .segment(environment, id)
-            .filter(|_| seen.insert(id))
+        if let Some(segment) = snapshot.segment(environment, id)
+            && seen.insert(id)
         {
             waiting.extend(segment.segments());
             found.extend(segment.has_list().then_some(id));
@@ -122,8 +121,9 @@ pub fn evaluate_alone<'s>(
     }
 
     let has_reached = evaluation.assignment.is_some() || evaluation.reason == Reason::Default;
-    let need = match flag.allocation.as_ref().filter(|_| has_reached) {
+    let need = match flag.allocation.as_ref() {
         _ if is_entangled => Need::Context,
+        _ if !has_reached => Need::Nothing,
         None => Need::Nothing,
         Some(allocation)
             if allocation.model.is_some()
@@ -169,9 +169,11 @@ pub fn audience(flag: &CompiledFlag, evaluation: &Evaluation<'_>) -> Option<Audi
     }
     let has_exceptions =
         !flag.forced.is_empty() || !flag.prerequisites.is_empty() || !flag.held_variants.is_empty();
-    let served = find(&flag.variants, evaluation.variant?).filter(|_| {
-        !has_exceptions && flag.targeting.is_none() && evaluation.reason != Reason::Stale
-    })?;
+    if has_exceptions || flag.targeting.is_some() || evaluation.reason == Reason::Stale {
+        return None;
+    }
+
+    let served = find(&flag.variants, evaluation.variant?)?;
     let mut audience = Audience::Everyone;
     for rule in &flag.rules {
         match &rule.serve {
@@ -224,10 +226,10 @@ pub fn stale_limit<'s>(snapshot: &'s Snapshot, flag: &'s CompiledFlag) -> Option
         .min()?;
 
     let is_inherited = flag.stale_after_ms != Some(after_ms);
-    let safe = flag
-        .safe
-        .filter(|_| !is_inherited)
-        .and_then(|at| flag.variants.get(usize::from(at)));
+    let safe = match flag.safe {
+        Some(at) if !is_inherited => flag.variants.get(usize::from(at)),
+        _ => None,
+    };
 
     Some(StaleLimit {
         after_ms,

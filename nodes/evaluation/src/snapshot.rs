@@ -235,8 +235,8 @@ impl Snapshot {
         let new = self.environments.get(environment);
         let old = before.environments.get(environment);
         let same = matches!((new, old), (Some(new), Some(old)) if Arc::ptr_eq(new, old));
-        let blocks = new
-            .filter(|_| !same)
+        let changed = if same { None } else { new };
+        let blocks = changed
             .into_iter()
             .flat_map(|new| new.blocks.iter().enumerate());
 

@@ -8,17 +8,20 @@ use crate::refusal::{Outcome, refused, within};
 
 /// Variants and lengths in the order of their buckets.
 pub(crate) fn stretches(split: &v1::Split) -> impl Iterator<Item = (&str, u32)> {
-    let keeps = split.sticky && !split.runs.is_empty();
-    let cut = split
-        .variants
+    let has_stored_map = split.sticky && !split.runs.is_empty();
+    let (weights, runs) = if has_stored_map {
+        (&[][..], split.runs.as_slice())
+    } else {
+        (split.variants.as_slice(), &[][..])
+    };
+    let cut = weights
         .iter()
         .map(|entry| (entry.variant.as_str(), entry.weight_basis_points));
-    let kept = split.runs.iter().map(|run| {
+    let kept = runs.iter().map(|run| {
         let entry = split.variants.get(run.arm as usize);
         (entry.map_or("", |entry| entry.variant.as_str()), run.length)
     });
-    cut.filter(move |_| !keeps)
-        .chain(kept.filter(move |_| keeps))
+    cut.chain(kept)
 }
 
 /// A sticky split's stored map, given the ranges from its weights alone. `None` if it has no map yet.

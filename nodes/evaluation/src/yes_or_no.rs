@@ -57,6 +57,10 @@ impl Literal {
             condition.operator(),
             Operator::Equals | Operator::NotEquals | Operator::In | Operator::NotIn
         );
+        if !tests_equality {
+            return Vec::new();
+        }
+
         let literal = |value: &Value| {
             Some(Self {
                 is_yes: of_value(value)?,
@@ -64,12 +68,7 @@ impl Literal {
             })
         };
 
-        condition
-            .values
-            .iter()
-            .filter(|_| tests_equality)
-            .filter_map(literal)
-            .collect()
+        condition.values.iter().filter_map(literal).collect()
     }
 
     /// Two texts never match in this way, because the country `NO` is not the grade `F`.

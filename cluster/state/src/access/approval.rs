@@ -281,13 +281,14 @@ impl State {
     /// Whether it takes back a trip, a guardrail's step, a cut of a variant's traffic, or a promotion that replaced an
     /// unsafe default.
     fn undoes_protection(&self, resolve: &ResolveDecision, environment: &str, id: &str) -> bool {
+        if resolve.resolution() != Resolution::Revert {
+            return false;
+        }
         let found = id
             .parse()
             .ok()
             .and_then(|number| self.decisions.get(number));
-
-        let Some((flag, decision)) = found.filter(|_| resolve.resolution() == Resolution::Revert)
-        else {
+        let Some((flag, decision)) = found else {
             return false;
         };
 

@@ -245,11 +245,10 @@ fn sufficient_roles(command: &C, resource: &str, feature_level: u32) -> &'static
 
 impl State {
     fn token_of(&self, who: &Principal) -> Option<&Token> {
-        self.tokens
-            .get(&who.id)
-            .filter(|_| who.verified)?
-            .definition
-            .as_ref()
+        if !who.verified {
+            return None;
+        }
+        self.tokens.get(&who.id)?.definition.as_ref()
     }
 
     /// Whether a member's name stands for someone. An address is that of a person whom the console or single sign-on let in.
@@ -398,9 +397,12 @@ impl State {
 
     /// Whether someone may give a command only about what their teams own.
     pub(crate) fn is_limited_in(&self, who: &Principal, command: &C) -> bool {
-        let Some(token) = self.token_of(who).filter(|_| self.is_limited(who)) else {
+        let Some(token) = self.token_of(who) else {
             return false;
         };
+        if !self.is_limited(who) {
+            return false;
+        }
         let (_, resource) = described(command);
         let environment = if part(&resource, 0) == "environments" {
             part(&resource, 1)

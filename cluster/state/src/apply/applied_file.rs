@@ -48,9 +48,13 @@ impl State {
         environments: &[&str],
         ids: &[u64],
     ) -> Result<(), Refusal> {
+        if !self.unifies_ids() {
+            return Ok(());
+        }
+
         let is_gone = |_: &str, user: u64| ids.binary_search(&user).is_ok();
         let mut rewritten = Vec::new();
-        for environment in environments.iter().filter(|_| self.unifies_ids()) {
+        for environment in environments {
             for mut file in self.stored_in::<AppliedFile>(environment, "") {
                 if drop_users(&mut file.value, is_gone) {
                     let name = record_name::<AppliedFile>(environment, &file.id);

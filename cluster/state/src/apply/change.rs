@@ -484,7 +484,7 @@ impl State {
                     &step.flag,
                 ));
 
-                if let Some(command) = entry.command.as_mut().filter(|_| is_pinned) {
+                if is_pinned && let Some(command) = entry.command.as_mut() {
                     self.over_new_labels(environment, step, command);
                 }
                 commands.extend(entry.command.map(|command| (command, entry.title, step)));
@@ -666,8 +666,10 @@ impl State {
         update
             .add
             .retain(|user| self.erased_ms(environment, *user) < created_ms);
-        if let Some(review) = request.review.as_mut().filter(|_| update.add.len() < asked) {
-            let skipped = asked - update.add.len();
+        let skipped = asked - update.add.len();
+        if skipped > 0
+            && let Some(review) = request.review.as_mut()
+        {
             review.warnings.push(format!(
                 "Erased {when}, and therefore not added: {skipped} of {asked}."
             ));
@@ -733,11 +735,11 @@ impl State {
         if !is_full && self.stored_count::<ChangeRecord>() < ChangeRecord::MAX_RECORDS {
             return Ok(());
         }
-        let most = counts
-            .values()
-            .copied()
-            .max()
-            .filter(|_| has_pools && is_protected);
+        let most = if has_pools && is_protected {
+            counts.values().copied().max()
+        } else {
+            None
+        };
 
         let is_candidate = |record_environment: &str| match is_full {
             true => counts

@@ -68,11 +68,11 @@ impl State {
         };
 
         let completed = || {
-            let record = self
-                .flags
-                .get(flag)
-                .filter(|_| decision.guard.iter().any(|guard| guard.undo))?;
-
+            let is_undo = decision.guard.iter().any(|guard| guard.undo);
+            if !is_undo {
+                return None;
+            }
+            let record = self.flags.get(flag)?;
             self.in_day_after(record).zip(record.definition.as_ref())
         };
 
@@ -210,10 +210,11 @@ impl State {
         let flag = flag.clone();
         let name = name.clone();
         let reason = reason.clone();
-        let before = self
-            .flag(&flag.0, &flag.1)
-            .filter(|_| definition.is_some())
-            .map(|definition| definition.rules);
+        let before = if definition.is_some() {
+            self.flag(&flag.0, &flag.1).map(|current| current.rules)
+        } else {
+            None
+        };
 
         self.reopen_completed(&flag);
         self.note_turn(ctx.now_ms, &flag, &guard);
@@ -246,10 +247,11 @@ impl State {
             .guard
             .as_ref()
             .and_then(|guard| guard.inputs.as_ref());
-        let scope = inputs
-            .and_then(|inputs| inputs.scope.as_ref())
-            .filter(|_| self.feature_level() >= RELEASE_LEVEL);
-        if let Some((scope, course)) = scope.zip(self.course_mut(flag)) {
+        let scope = inputs.and_then(|inputs| inputs.scope.as_ref());
+        let stores_routes = self.feature_level() >= RELEASE_LEVEL;
+        if let Some((scope, course)) = scope.zip(self.course_mut(flag))
+            && stores_routes
+        {
             course.unjudged_routes.clone_from(&scope.unjudged_routes);
         }
     }
@@ -317,12 +319,10 @@ impl State {
         source: &str,
         now_ms: i64,
     ) -> Option<String> {
-        let undone = self
-            .active_rollout(flag)?
-            .0
-            .undone
-            .as_ref()
-            .filter(|_| self.feature_level() >= RELEASE_LEVEL)?;
+        if self.feature_level() < RELEASE_LEVEL {
+            return None;
+        }
+        let undone = self.active_rollout(flag)?.0.undone.as_ref()?;
         let is_recent = now_ms - undone.time.as_ref().map_or(0, unix_ms) < HOUR_MS;
         (is_recent || super::trip::is_from(&undone.reason, source)).then(|| undone.decision.clone())
     }
@@ -363,11 +363,11 @@ impl State {
     /// Records that a person has advanced the rollout despite its guardrails' warnings, so that those warnings no
     /// longer hold it.
     pub(super) fn accept_problems(&mut self, flag: &Key) {
-        let health = self
-            .stored::<GuardHealth>(&flag.0, &flag.1)
-            .filter(|_| self.feature_level() >= PER_USER_LEVEL);
-
-        if let Some((health, course)) = health.zip(self.course_mut(flag)) {
+        let stores_problems = self.feature_level() >= PER_USER_LEVEL;
+        let health = self.stored::<GuardHealth>(&flag.0, &flag.1);
+        if let Some((health, course)) = health.zip(self.course_mut(flag))
+            && stores_problems
+        {
             let accepted = &mut course.accepted_problems;
             accepted.extend(
                 health

@@ -49,10 +49,8 @@ impl State {
         let Some(decision) = &c.decision else {
             return invalid("decision", "", "missing");
         };
-        if let Some(guard) = decision
-            .guard
-            .as_ref()
-            .filter(|_| self.feature_level() >= crate::guards::LEVEL)
+        if self.feature_level() >= crate::guards::LEVEL
+            && let Some(guard) = decision.guard.as_ref()
         {
             return self.submit_guard_decision(ctx, decision, guard, effects);
         }
@@ -205,7 +203,9 @@ impl State {
         };
 
         let growth = class != ActionClass::Trip && status != Status::Shadow;
-        if let Some((code, until)) = self.growth_held(&flag).filter(|_| growth) {
+        if let Some((code, until)) = self.growth_held(&flag)
+            && growth
+        {
             let message = format!("growth is held off until {until} ms of log time");
             return refuse(code, "decision", &decision.experiment, message);
         }

@@ -67,8 +67,10 @@ fn weights_with_arms_back(
     cap: u32,
 ) -> Vec<u32> {
     let earlier = |arm: u32| {
-        let weight = decision.weights_before.get(arm as usize);
-        weight.copied().filter(|_| arms.contains(&arm))
+        if !arms.contains(&arm) {
+            return None;
+        }
+        decision.weights_before.get(arm as usize).copied()
     };
     let returning: u32 = arms.iter().filter_map(|arm| earlier(*arm)).sum();
     let is_with_control =
@@ -165,9 +167,9 @@ impl State {
 
                 let undone = self
                     .active_rollout(flag)
-                    .and_then(|(rollout, _)| rollout.undone.as_ref())
-                    .filter(|_| trip.is_none() && self.feature_level() >= levels::SINGLE_REVERTS);
-                if undone.is_some_and(|undone| undone.decision != decision.name) {
+                    .and_then(|(rollout, _)| rollout.undone.as_ref());
+                let reverts_undo = trip.is_none() && self.feature_level() >= levels::SINGLE_REVERTS;
+                if reverts_undo && undone.is_some_and(|undone| undone.decision != decision.name) {
                     return stale(
                         decision,
                         "the rollout was undone again since, by another decision; revert that",
@@ -342,7 +344,10 @@ impl State {
             // So did one whose ramp needs it to stay without a default.
             let kept_default =
                 !definition.prerequisites.is_empty() || definition.default_variant.is_none();
-            if let Some(earlier) = earlier.filter(|_| may_have_rule && kept_default) {
+            if may_have_rule
+                && kept_default
+                && let Some(earlier) = earlier
+            {
                 definition.rules = earlier.rules;
                 definition.targeting = earlier.targeting;
             }

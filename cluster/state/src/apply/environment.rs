@@ -226,7 +226,7 @@ impl State {
             }
             let record = self.flags.get(&key);
             let held = record.and_then(|record| record.definition.as_ref());
-            let whole = completed(flag, held.filter(|_| !self.has_every_field(c)));
+            let whole = self.whole_flag(c, flag, held);
             let mut definition = checked_flag(&whole).map_err(|refusal| of_flag(&key, refusal))?;
             sticky::settle(&mut definition, held).map_err(|refusal| of_flag(&key, refusal))?;
             let origin = flag
@@ -308,6 +308,14 @@ impl State {
     /// Unlike a document, another environment can express every field of a flag.
     fn has_every_field(&self, c: &ImportFlags) -> bool {
         !c.promoted_from.is_empty() && self.feature_level() >= levels::REQUESTED_COPIES
+    }
+
+    /// A flag of an import, with the fields that the import cannot express taken from the stored flag.
+    fn whole_flag(&self, c: &ImportFlags, given: &Flag, stored: Option<&Flag>) -> Flag {
+        if self.has_every_field(c) {
+            return given.clone();
+        }
+        completed(given, stored)
     }
 
     /// Keeps flags that are prerequisites of others from being archived.
@@ -486,7 +494,10 @@ pub(super) fn environment_id<'a>(name: &'a str, field: &str) -> Result<&'a str, 
 /// variant, a reimported flag could neither trip nor run an experiment.
 fn completed(given: &Flag, present: Option<&Flag>) -> Flag {
     let mut flag = given.clone();
-    let Some(present) = present.filter(|_| given.imported) else {
+    if !given.imported {
+        return flag;
+    }
+    let Some(present) = present else {
         return flag;
     };
     if flag.safe_variant.is_none()

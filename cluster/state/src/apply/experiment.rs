@@ -566,8 +566,11 @@ impl State {
                 .and_then(|metric_record| metric_record.definition.as_ref());
             let until_end = definition
                 .is_some_and(|definition| definition.late_rule() == LateRule::CountUntilEnd);
-            let window_ms =
-                i64::from(definition.filter(|_| !has_phases).map_or(0, window_minutes)) * 60_000;
+            let window_ms = if has_phases {
+                0
+            } else {
+                i64::from(definition.map_or(0, window_minutes)) * 60_000
+            };
 
             // The last event that a unit's window holds may come as late as any other.
             let late_ms = definition.map_or(0, late_limit_ms);

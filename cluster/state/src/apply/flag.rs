@@ -132,9 +132,11 @@ impl State {
             let known = until
                 .peek()
                 .is_some_and(|version| version.flag_version == c.to_version);
-            until
-                .find_map(|version| version.definition)
-                .filter(|_| known)
+            if known {
+                until.find_map(|version| version.definition)
+            } else {
+                None
+            }
         };
 
         let Some(mut definition) = definition else {

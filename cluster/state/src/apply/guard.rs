@@ -223,9 +223,11 @@ impl State {
         }
 
         let step = self.check_advance(flag)?;
-        let before = self
-            .flag(&flag.0, &flag.1)
-            .filter(|_| step.definition.is_some());
+        let before = if step.definition.is_some() {
+            self.flag(&flag.0, &flag.1)
+        } else {
+            None
+        };
         let mut stored = Decision {
             action: Action::Reallocate.into(),
             status: Status::Applied.into(),
@@ -445,12 +447,10 @@ impl State {
         if step.action == GuardAction::StepDown {
             progress.step_down_ms.insert(variant, ctx.now_ms);
         }
-        let changed = record
-            .definition
-            .as_ref()
-            .filter(|_| step.definition.is_some());
-
-        let rules_before = changed.map(|old| old.rules.clone()).unwrap_or_default();
+        let rules_before = match &record.definition {
+            Some(old) if step.definition.is_some() => old.rules.clone(),
+            _ => Vec::new(),
+        };
         let change = if step.definition.is_some() {
             Change::Set
         } else {
@@ -469,11 +469,12 @@ impl State {
             return self.carry_out(ctx, &flag, plan.experiment, number, Vec::new(), effects);
         }
 
-        let experiment = self
-            .experiments
-            .get(&plan.experiment)
-            .filter(|_| step.action > GuardAction::Hold);
-
+        let moves_traffic = step.action > GuardAction::Hold;
+        let experiment = if moves_traffic {
+            self.experiments.get(&plan.experiment)
+        } else {
+            None
+        };
         let runs = experiment
             .map(|record| record.runs.clone())
             .unwrap_or_default();
@@ -498,12 +499,10 @@ impl State {
             decision.guard.get_or_insert_default().rules_before = rules_before;
         }
 
-        for older in self
-            .decisions
-            .proposed(&flag)
-            .into_iter()
-            .filter(|_| step.action != GuardAction::Unspecified)
-        {
+        if step.action == GuardAction::Unspecified {
+            return;
+        }
+        for older in self.decisions.proposed(&flag) {
             if self
                 .decisions
                 .get(older)
@@ -653,10 +652,8 @@ impl State {
             .map(|inverse| inverse.runs.clone())
             .unwrap_or_default();
 
-        if let Some(experiment) = self
-            .experiments
-            .get(&record.experiment)
-            .filter(|_| !runs.is_empty())
+        if !runs.is_empty()
+            && let Some(experiment) = self.experiments.get(&record.experiment)
         {
             let mut wanted = ExperimentRecord::clone(experiment);
             exclusions::lift(&mut wanted, &decision.name);
@@ -683,7 +680,9 @@ impl State {
             .unwrap_or_default();
 
         let mut change = Change::Other(ChangeKind::RevertDecision.as_str());
-        if let Some(current) = record.definition.as_ref().filter(|_| !rules.is_empty()) {
+        if !rules.is_empty()
+            && let Some(current) = record.definition.as_ref()
+        {
             self.define_with_maps(
                 flag,
                 Some(Flag {

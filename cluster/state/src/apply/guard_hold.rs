@@ -147,11 +147,11 @@ impl State {
         }
         let period_ms = self.telemetry_period_ms();
         let start_ms = ctx.now_ms.saturating_add(NOTICE_PERIODS * period_ms);
-        for flag in self
-            .guarded_flags()
-            .into_iter()
-            .filter(|_| gap_ms >= OUTAGE.0 * period_ms)
-        {
+        if gap_ms < OUTAGE.0 * period_ms {
+            return;
+        }
+
+        for flag in self.guarded_flags() {
             let has_rollout = self
                 .flags
                 .get(&flag)

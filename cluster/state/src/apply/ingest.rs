@@ -362,10 +362,8 @@ impl State {
                     Some(event),
                 );
 
-                if let Some(ledger) = self
-                    .ledgers
-                    .get_mut(&event.experiment)
-                    .filter(|_| unit == event.unit_hash)
+                if unit == event.unit_hash
+                    && let Some(ledger) = self.ledgers.get_mut(&event.experiment)
                 {
                     ledger.sample.describe(unit, &event.dimensions);
                     ledger.log_context(event);

@@ -317,11 +317,10 @@ impl State {
         let slot_of = |event: &Event| {
             let judged = || run.get(event.place as usize)?.judged;
             let is_done = has_judged && judged().is_some_and(|(judge, _)| judge == experiment);
-            slots
-                .get(event.metric as usize)
-                .copied()
-                .flatten()
-                .filter(|_| !is_done)
+            if is_done {
+                return None;
+            }
+            slots.get(event.metric as usize).copied().flatten()
         };
         let mut judge = |place: u32, verdict: Option<Verdict>| {
             if let Some(found) = found.get_mut(place as usize) {
@@ -380,11 +379,13 @@ impl State {
                 }
 
                 let Some(slot) = slot_of(event) else { continue };
-                let joining = (!is_plain || has_untrusted)
-                    .then(|| run.get(event.place as usize))
-                    .flatten();
+                let joining = if !is_plain || has_untrusted {
+                    run.get(event.place as usize)
+                } else {
+                    None
+                };
                 let mut unit = event.unit;
-                if let Some(joining) = joining.filter(|_| !is_plain) {
+                if !is_plain && let Some(joining) = joining {
                     let owner = ledger.unit_of(units.ids_of(joining.outcome, &joining.sent.groups));
                     unit = owner.hash;
                     if slot == 0 && !is_past_end(event) && !owner.is_named() {

@@ -182,6 +182,10 @@ impl State {
             .arms
             .iter()
             .position(|arm| arm.variant == design.shipped_variant);
+        let arm = match shipped {
+            Some(arm) if held.holdout.is_empty() => arm as u32,
+            _ => 0,
+        };
 
         let time_ms = Some(held.time_ms)
             .filter(|ms| *ms != 0)
@@ -194,7 +198,7 @@ impl State {
         };
 
         self.note_identity(|| HistoryIdentity {
-            arm: shipped.filter(|_| held.holdout.is_empty()).unwrap_or(0) as u32,
+            arm,
             time_ms,
             attributes: held.attributes.clone(),
             holdout: held.holdout.clone(),
@@ -232,7 +236,10 @@ impl State {
     /// Applies the sign-ins that arrived before an id had a unit, and then those of each id that they give one.
     pub(super) fn follow_sign_ins(&mut self, number: u32, id: u64) {
         let has_sign_ins = self.unifies_ids() && !self.devices.is_empty();
-        let record = self.experiments.get(&number).filter(|_| has_sign_ins);
+        if !has_sign_ins {
+            return;
+        }
+        let record = self.experiments.get(&number);
         let Some(record) = record.filter(|record| has_phases(record)).map(Arc::clone) else {
             return;
         };

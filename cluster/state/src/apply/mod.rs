@@ -364,7 +364,8 @@ impl State {
         };
 
         let is_mismatch = code == ErrorCode::EtagMismatch.as_str();
-        if let Some(mut about) = about.filter(|_| !(is_announced && code.is_empty())) {
+        let is_announced_success = is_announced && code.is_empty();
+        if !is_announced_success && let Some(mut about) = about {
             about.flags.extend(crate::access::concerns::changed_flags(
                 effects.get(first_effect..).unwrap_or_default(),
             ));

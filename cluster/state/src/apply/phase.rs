@@ -98,11 +98,13 @@ impl State {
 
             // With the old salt, the harm that caused the trip would be blamed on the fixed variant.
             let salt = matches!(opening, Opening::Resume).then(|| new_salt(record));
-            if let Some(optimizer) = record.optimizer.as_mut().filter(|_| is_phase) {
+            if is_phase && let Some(optimizer) = record.optimizer.as_mut() {
                 optimizer.override_runs = Vec::new();
                 optimizer.override_minute = 0;
                 optimizer.sticky = false;
-                if let Some(salt) = salt.filter(|_| !optimizer.salt.is_empty()) {
+                if !optimizer.salt.is_empty()
+                    && let Some(salt) = salt
+                {
                     optimizer.salt = salt;
                 }
             }

@@ -22,12 +22,14 @@ impl State {
         };
         let is_current = receipt.generation as usize == record.generations.len()
             && follow_up_end_ms(record).is_none();
+        if !is_current {
+            return;
+        }
+
         let slot = record
             .slots
             .iter()
-            .position(|slot| slot.metric == event.metric)
-            .filter(|_| is_current);
-
+            .position(|slot| slot.metric == event.metric);
         if let (Some(slot), Some(ledger)) = (slot, self.ledgers.get_mut(&receipt.experiment)) {
             let unit = ledger.unit_of(Units::of(record).ids_of(event, &[]));
             ledger.count_unmatched(unit.hash, slot, receipt.arm);

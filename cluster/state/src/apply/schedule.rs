@@ -262,8 +262,10 @@ impl State {
 
     /// The other pending schedules of the change request that made this one.
     pub(crate) fn rest_of_change(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
-        let change = change_of(&record.schedule).filter(|_| self.feature_level() >= STRICT_LEVEL);
-        let Some(change) = change else {
+        if self.feature_level() < STRICT_LEVEL {
+            return Vec::new();
+        }
+        let Some(change) = change_of(&record.schedule) else {
             return Vec::new();
         };
         let ids = (0..super::change::MAX_STEPS)
@@ -395,9 +397,8 @@ impl State {
             return wrong_state("name", &c.name, message);
         }
 
-        if let Some(until) = self
-            .frozen_until(&id.0)
-            .filter(|_| !self.is_withdrawal(&record))
+        if let Some(until) = self.frozen_until(&id.0)
+            && !self.is_withdrawal(&record)
         {
             let message = format!("a freeze window ends at {until} ms of log time");
             return refuse(ErrorCode::Frozen, "name", &c.name, message);
@@ -504,7 +505,10 @@ impl State {
 
     /// What keeps users from the default that a schedule of feature level 7 sets.
     fn hindrance(&self, record: &ScheduleRecord, c: &ExecuteSchedule) -> Option<&'static str> {
-        let schedule = record.definition.as_ref().filter(|_| record.was_on)?;
+        if !record.was_on {
+            return None;
+        }
+        let schedule = record.definition.as_ref()?;
         let Some(Action::Change(change)) = &schedule.action else {
             return None;
         };

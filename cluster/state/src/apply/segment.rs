@@ -120,16 +120,16 @@ impl State {
                 .map(|parent| names::child(parent, "segments", &promoted_segment.segment));
             let from = parse(&source, Collection::Segments)?;
             let to = parse(&name, Collection::Segments)?;
-            let Some(segment) = self
-                .segment(&from.0, &from.1)
-                .filter(|_| self.members_pin(&from.0, &from.1) == promoted_segment.pin)
-            else {
-                let message = format!(
-                    "the segment {} has changed in {} since it was read; promote again",
-                    from.1, from.0
-                );
-
-                return wrong_state("", "", message);
+            let is_unchanged = || self.members_pin(&from.0, &from.1) == promoted_segment.pin;
+            let segment = match self.segment(&from.0, &from.1) {
+                Some(segment) if is_unchanged() => segment,
+                _ => {
+                    let message = format!(
+                        "the segment {} has changed in {} since it was read; promote again",
+                        from.1, from.0
+                    );
+                    return wrong_state("", "", message);
+                }
             };
 
             self.check_asked_by_held(ctx, &to)?;

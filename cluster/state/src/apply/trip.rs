@@ -144,10 +144,8 @@ impl State {
         flag.disabled |= disables;
         let serves = self.define(key, Some(flag));
         let detail = format!("disabled, because it has no safe variant: {reason}");
-        Ok(
-            Some(self.flag_written(ctx, key, Change::Set, serves, detail, effects))
-                .filter(|_| disables),
-        )
+        let outcome = self.flag_written(ctx, key, Change::Set, serves, detail, effects);
+        Ok(disables.then_some(outcome))
     }
 
     pub(super) fn can_trip(&self, key: &Key, name: &str) -> Result<(), Refusal> {

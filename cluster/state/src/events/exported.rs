@@ -16,9 +16,10 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn export_erasures(&self) -> Option<&[ExportErasure]> {
-        let outbox = self
-            .outbox(WAREHOUSE)
-            .filter(|_| self.feature_level() >= levels::ERASED_EXPORTS)?;
+        if self.feature_level() < levels::ERASED_EXPORTS {
+            return None;
+        }
+        let outbox = self.outbox(WAREHOUSE)?;
         Some(&outbox.header.erasures)
     }
 
@@ -38,7 +39,7 @@ impl State {
         let position = self.position;
         let time_ms = self.log_time_ms();
         let reaches = self.feature_level() >= levels::ERASED_EXPORTS;
-        if let Some(outbox) = self.store.outboxes.get_mut(WAREHOUSE).filter(|_| reaches) {
+        if reaches && let Some(outbox) = self.store.outboxes.get_mut(WAREHOUSE) {
             outbox.header.erasures.push(ExportErasure {
                 environment: environment.unwrap_or_default().to_owned(),
                 user_hashes: ids.iter().copied().collect(),

@@ -296,12 +296,7 @@ impl State {
             .filter(|part| part.pending)
             .map_or(0, |part| part.last_sequence);
 
-        if let Some(outbox) = self
-            .store
-            .outboxes
-            .get_mut(HISTORY)
-            .filter(|_| is_recording)
-        {
+        if is_recording && let Some(outbox) = self.store.outboxes.get_mut(HISTORY) {
             let kind = Kind::Gap.into();
             let end_ms = now_ms.max(time_ms + 1);
             let value = b"restore".to_vec();
@@ -345,10 +340,10 @@ impl State {
 
         let mut records = entry.identities.len();
         for (batch, reply) in batches.into_iter().zip(&ingested.batches) {
-            let Some(log) = batch
-                .events
-                .filter(|_| !reply.duplicate && reply.refusal.is_none())
-            else {
+            if reply.duplicate || reply.refusal.is_some() {
+                continue;
+            }
+            let Some(log) = batch.events else {
                 continue;
             };
 

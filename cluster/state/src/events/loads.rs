@@ -148,6 +148,10 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn lately_stopped(&self, environment: &str) -> Vec<StoppedExperiment> {
+        if self.feature_level() < REPLACING_LEVEL {
+            return Vec::new();
+        }
+
         let mut numbers: Vec<u32> = self.ended.iter().map(|(_, _, number)| *number).collect();
         let tripped = self
             .unarchived_experiments()
@@ -187,11 +191,7 @@ impl State {
             })
         };
 
-        numbers
-            .into_iter()
-            .filter(|_| self.feature_level() >= REPLACING_LEVEL)
-            .filter_map(describe)
-            .collect()
+        numbers.into_iter().filter_map(describe).collect()
     }
 
     /// The log time of an event's first replacing load.
@@ -211,9 +211,11 @@ impl State {
             LoadedEvent::COLLECTION,
             &key(environment, &record_id(event)),
         );
-        let plain = plain
-            .filter(|_| complete_ms(self, environment, event).is_some())
-            .map(|record| record.create_ms);
+        let is_complete = || complete_ms(self, environment, event).is_some();
+        let plain = match plain {
+            Some(record) if is_complete() => Some(record.create_ms),
+            _ => None,
+        };
         plain
             .into_iter()
             .chain(self.replaced_since_ms(environment, event))

@@ -74,8 +74,12 @@ pub fn inputs(record: &ExperimentRecord) -> Vec<CovariateInput> {
 
 /// The products that the moments hold. Empty without covariates, because a ratio declares its own.
 pub fn pair_inputs(record: &ExperimentRecord) -> Vec<PairInput> {
-    let pairs = record.pairs.iter().filter(|_| !declared(record).is_empty());
-    pairs
+    if declared(record).is_empty() {
+        return Vec::new();
+    }
+    record
+        .pairs
+        .iter()
         .map(|pair| PairInput {
             first: pair.numerator,
             second: pair.denominator,

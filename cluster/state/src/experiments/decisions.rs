@@ -200,7 +200,10 @@ impl Decisions {
     pub fn drop_inputs(&mut self, bytes: u64) -> usize {
         let mut stripped = 0;
         for (number, flag) in &self.flag_of {
-            let Some(records) = self.by_flag.get_mut(flag).filter(|_| self.bytes > bytes) else {
+            if self.bytes <= bytes {
+                break;
+            }
+            let Some(records) = self.by_flag.get_mut(flag) else {
                 break;
             };
             let at = records

@@ -77,13 +77,11 @@ fn have_equal_totals(earlier: &MetricSums, later: &MetricSums) -> bool {
 impl State {
     /// The last look with the present rows, if replacing loads have changed those of its users.
     fn repeated_look(&self, record: &ExperimentRecord) -> Option<LastLook> {
-        let look = record
-            .optimizer
-            .as_ref()?
-            .last_look
-            .as_ref()
-            .filter(|_| self.feature_level() >= TABLES_LEVEL)?;
+        if self.feature_level() < TABLES_LEVEL {
+            return None;
+        }
 
+        let look = record.optimizer.as_ref()?.last_look.as_ref()?;
         let earlier = look.sums.as_ref()?;
         let history = self
             .result_inputs(record.number, record.generations.len() as u32)?
@@ -106,7 +104,11 @@ impl State {
 
     /// The last look, if it is due and the phase's source has followed every user to the end of their window.
     fn last_look(&self, record: &ExperimentRecord) -> Option<LastLook> {
-        planned_close_ms(record).filter(|_| is_under_way(record) && !is_closed_early(record))?;
+        let runs_to_planned_close =
+            planned_close_ms(record).is_some() && is_under_way(record) && !is_closed_early(record);
+        if !runs_to_planned_close {
+            return None;
+        }
         let optimizer = record
             .optimizer
             .as_ref()

@@ -67,8 +67,10 @@ impl Enrollments {
             .shards
             .get(shard_of(unit_hash))?
             .get(key_of(unit_hash))?;
+        if row.minute <= enrollment.override_minute {
+            return None;
+        }
         crate::experiments::policies::served_arm(row)
-            .filter(|_| row.minute > enrollment.override_minute)
     }
 
     /// Brings the view up to date. Call it after reading the allocations that it is published with.

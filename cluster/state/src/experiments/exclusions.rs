@@ -270,8 +270,10 @@ impl State {
         };
         let environment = part(name, 1);
         let id = part(name, 3);
-        let record = self.experiment_record(environment, id);
-        let Some(record) = record.filter(|_| self.stores_exclusions()) else {
+        if !self.stores_exclusions() {
+            return Vec::new();
+        }
+        let Some(record) = self.experiment_record(environment, id) else {
             return Vec::new();
         };
 

@@ -215,7 +215,9 @@ pub fn shape_of(record: &ExperimentRecord) -> Shape {
             if slot.cap == 0 { NO_CAP } else { slot.cap },
         );
 
-        if let Some(at) = at.filter(|_| slot.caps_both_ways) {
+        if slot.caps_both_ways
+            && let Some(at) = at
+        {
             shape.cap_both_ways(at);
         }
     }

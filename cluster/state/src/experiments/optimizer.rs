@@ -121,10 +121,12 @@ pub fn new_salt(record: &ExperimentRecord) -> String {
 
 /// When the current phase began. Without phases, when the experiment did.
 pub fn phase_start_ms(record: &ExperimentRecord) -> i64 {
+    if !has_phases(record) {
+        return record.start_ms;
+    }
     record
         .generations
         .last()
-        .filter(|_| has_phases(record))
         .map_or(record.start_ms, |last| last.opened_ms)
 }
 

@@ -182,9 +182,13 @@ impl State {
         let Some(definition) = record.definition.as_ref() else {
             return Ok(false);
         };
-        let Some(steps) = steps(definition).filter(|_| decision.action() != Action::Trip) else {
+        let Some(steps) = steps(definition) else {
             return Ok(false);
         };
+        if decision.action() == Action::Trip {
+            return Ok(false);
+        }
+
         let weight = treatment_weight(record);
         let next = steps.iter().find(|step| step.basis_points > weight);
         let approval = match (decision.action(), next) {

@@ -103,11 +103,12 @@ impl Resource for HistorySums {
     const ESSENTIAL: bool = true;
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
-        let Some(new) = change
-            .new
-            .filter(|_| change.principal.kind() == principal::Kind::System)
-        else {
-            return not_permitted("name", change.id, "results are written only by the cluster");
+        let is_by_cluster = change.principal.kind() == principal::Kind::System;
+        let new = match change.new {
+            Some(new) if is_by_cluster => new,
+            _ => {
+                return not_permitted("name", change.id, "results are written only by the cluster");
+            }
         };
 
         let problem = match change.old {
@@ -193,11 +194,13 @@ fn merge_most_alike(runs: &mut Vec<WeightRun>) {
     };
     let n = u128::from(second.earlier_users.saturating_sub(first.earlier_users));
     let m = u128::from(end.saturating_sub(second.earlier_users));
+    if n + m == 0 {
+        return;
+    }
     for (first_weight, other) in first
         .weights_basis_points
         .iter_mut()
         .zip(second.weights_basis_points)
-        .filter(|_| n + m > 0)
     {
         // Rounded up, so that a weight that was not zero stays so.
         *first_weight =
@@ -421,11 +424,11 @@ impl State {
     /// What the result of one phase needs besides the ledger's moments. `None` below [`LEVEL`], or if it never began.
     #[must_use]
     pub fn result_inputs(&self, number: u32, generation: u32) -> Option<ResultInputs> {
-        let record = self
-            .experiments
-            .get(&number)
-            .filter(|_| self.feature_level() >= LEVEL)?;
+        if self.feature_level() < LEVEL {
+            return None;
+        }
 
+        let record = self.experiments.get(&number)?;
         let mut inputs = if generation as usize == record.generations.len() {
             let optimizer = record.optimizer.as_ref()?;
             let definition = record.definition.as_ref()?;
@@ -497,21 +500,22 @@ impl State {
                 .get((generation as usize).checked_sub(1)?)?;
             let open_until_ms =
                 (span.closed_ms != 0).then(|| span.closed_ms + self.late_ms(record));
-            let followed_until_ms = open_until_ms
-                .filter(|_| has_shipped && generation == last)
-                .and_then(|until_ms| {
-                    let guardrails = self
-                        .scorecard(record)
-                        .into_iter()
-                        .filter(|metric| metric.role() == Role::Guardrail);
+            let is_followed = has_shipped && generation == last;
+            let followed_until_ms = open_until_ms.and_then(|until_ms| {
+                if !is_followed {
+                    return None;
+                }
 
-                    let longest = guardrails
-                        .map(|guardrail| guardrail.window_minutes)
-                        .max()
-                        .filter(|minutes| *minutes > 0)?;
-
-                    Some(until_ms + i64::from(longest) * 60_000)
-                });
+                let guardrails = self
+                    .scorecard(record)
+                    .into_iter()
+                    .filter(|metric| metric.role() == Role::Guardrail);
+                let longest = guardrails
+                    .map(|guardrail| guardrail.window_minutes)
+                    .max()
+                    .filter(|minutes| *minutes > 0)?;
+                Some(until_ms + i64::from(longest) * 60_000)
+            });
 
             Some(JudgedPhase {
                 environment: record.environment.clone(),

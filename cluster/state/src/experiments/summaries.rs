@@ -25,12 +25,13 @@ impl Resource for ExperimentSummary {
     const MAX_BYTES: usize = 4 << 20;
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
-        let Some(new) = change
-            .new
-            .filter(|_| change.principal.kind() == Kind::System)
-        else {
-            let message = "summaries are permanent and written only by the cluster";
-            return not_permitted("name", change.id, message);
+        let is_by_cluster = change.principal.kind() == Kind::System;
+        let new = match change.new {
+            Some(new) if is_by_cluster => new,
+            _ => {
+                let message = "summaries are permanent and written only by the cluster";
+                return not_permitted("name", change.id, message);
+            }
         };
 
         let experiment = change

@@ -98,7 +98,9 @@ where
         let Some(named) = (self.below)(from) else {
             return Ok(0);
         };
-        if let Some(first) = self.path.first().filter(|_| self.path.len() > MAX_LEVELS) {
+        if self.path.len() > MAX_LEVELS
+            && let Some(first) = self.path.first()
+        {
             return self.refuse_levels(first, self.path.len());
         }
         self.path.push(from);

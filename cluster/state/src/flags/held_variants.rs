@@ -17,7 +17,7 @@ use crate::state::{Key, key};
 
 /// Of one flag's stored entries, those that apply to its definition.
 fn applying(record: &FlagRecord) -> impl Iterator<Item = &HeldVariant> {
-    let definition = record.definition.as_ref().filter(|_| !record.archived);
+    let definition = super::unarchived_definition(record);
     record
         .held_variants
         .iter()

@@ -332,6 +332,14 @@ pub fn above<'a, R>(
         .map(|(_, record)| record)
 }
 
+/// A flag's definition, or `None` if the flag is archived.
+pub(crate) fn unarchived_definition(record: &FlagRecord) -> Option<&Flag> {
+    if record.archived {
+        return None;
+    }
+    record.definition.as_ref()
+}
+
 /// Changes when the definition does, not with every reallocation.
 pub fn etag(record: &FlagRecord) -> String {
     format!("d{}", record.definition_version)
@@ -418,13 +426,10 @@ impl State {
         name: &str,
         schedule: &featureops_proto::log::ScheduleRecord,
     ) {
-        let is_known = self.feature_level() >= crate::access::changes::INTENT_LEVEL;
-        let Some(history) = self
-            .histories
-            .get_mut(flag)
-            .filter(|_| is_known)
-            .map(Arc::make_mut)
-        else {
+        if self.feature_level() < crate::access::changes::INTENT_LEVEL {
+            return;
+        }
+        let Some(history) = self.histories.get_mut(flag).map(Arc::make_mut) else {
             return;
         };
 

@@ -37,7 +37,7 @@ pub(crate) enum Serves {
 
 /// A live flag's prerequisite links.
 pub fn links(record: &FlagRecord) -> impl Iterator<Item = (String, String, String)> + '_ {
-    let live = record.definition.iter().filter(|_| !record.archived);
+    let live = super::unarchived_definition(record).into_iter();
     live.flat_map(|definition| &definition.prerequisites)
         .map(|prerequisite| {
             (

@@ -308,12 +308,9 @@ impl State {
             .min_by_key(|record| time_ms(record))?;
         let change = change_of(next)?;
         let old = self.flags.get(&id)?.definition.as_ref()?;
-        let from = |field: &str| {
-            change
-                .flag
-                .as_ref()
-                .filter(|_| writes(change, field))
-                .unwrap_or(old)
+        let from = |field: &str| match change.flag.as_ref() {
+            Some(written) if writes(change, field) => written,
+            _ => old,
         };
 
         let changed = from("rules")
@@ -324,13 +321,14 @@ impl State {
         let share = changed
             .map(|rule| reach(old, rule, plan.control(), [by_ms; 2]))
             .max();
-        let share =
-            share.filter(|_| from("default_variant").default_variant == old.default_variant);
-        Some(if time_ms(next) <= by_ms {
-            share.unwrap_or(BUCKETS)
-        } else {
-            0
-        })
+        if time_ms(next) > by_ms {
+            return Some(0);
+        }
+        let changes_default = from("default_variant").default_variant != old.default_variant;
+        if changes_default {
+            return Some(BUCKETS);
+        }
+        Some(share.unwrap_or(BUCKETS))
     }
 
     /// The changes of the same flag that ran while this one was pending, newest first.

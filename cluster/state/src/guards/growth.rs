@@ -39,6 +39,10 @@ impl State {
         periods: RangeInclusive<i64>,
         read: impl Fn(&Flag, i64) -> T,
     ) -> BTreeMap<i64, T> {
+        if plan.experiment != 0 {
+            return BTreeMap::new();
+        }
+
         let history = self.history(&crate::state::key(&plan.environment, &plan.flag));
         let period_ms = self.telemetry_period_ms();
         let mut versions = history
@@ -56,11 +60,7 @@ impl State {
             Some((period, read(&versions.peek()?.1, time_ms)))
         };
 
-        periods
-            .rev()
-            .filter(|_| plan.experiment == 0)
-            .map_while(of_period)
-            .collect()
+        periods.rev().map_while(of_period).collect()
     }
 
     /// The arms' shares in the middle of each period, by the rules of that time. Empty for an experiment.

@@ -187,11 +187,10 @@ fn check_rule(
         }
     }
 
-    let kind = state
-        .metric(environment, &rule.metric)
-        .filter(|_| is_outcome)
-        .map(|metric| metric.kind());
-
+    let kind = match state.metric(environment, &rule.metric) {
+        Some(metric) if is_outcome => Some(metric.kind()),
+        _ => None,
+    };
     check_statistic(&field("statistic"), &rule.statistic, kind)?;
     if !rule.per.is_empty() && (resolved.statistic != "rate" || rule.per == rule.metric) {
         return bad(

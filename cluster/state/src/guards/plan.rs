@@ -179,9 +179,11 @@ impl State {
         if !rule.query.is_empty() && self.feature_level() >= crate::guards::rollouts::LEVEL {
             rule.set_source(Source::Telemetry);
         }
-        let metric = self
-            .metric(environment, &rule.metric)
-            .filter(|_| rule.source() != Source::Telemetry);
+        let metric = if rule.source() == Source::Telemetry {
+            None
+        } else {
+            self.metric(environment, &rule.metric)
+        };
         if rule.source() == Source::Unspecified {
             rule.set_source(if metric.is_some() {
                 Source::Outcomes
@@ -279,9 +281,10 @@ impl State {
         let mut seen = BTreeSet::new();
         let mut change_ms = 0;
         while let Some(flag) = flags.pop() {
-            let record = self
-                .flag_record(environment, flag)
-                .filter(|_| seen.insert(flag));
+            if !seen.insert(flag) {
+                continue;
+            }
+            let record = self.flag_record(environment, flag);
             let Some(definition) = record.and_then(|record| record.definition.as_ref()) else {
                 continue;
             };
@@ -338,9 +341,11 @@ impl State {
         };
 
         let value = |flag: &Flag| {
+            if flag.disabled {
+                return None;
+            }
             flag.default_variant
                 .as_ref()
-                .filter(|_| !flag.disabled)
                 .and_then(|name| flag.variants.get(name))
                 .cloned()
         };
@@ -392,7 +397,12 @@ impl State {
 
         // After an undo, the flag's own guardrails go on. Without any, the rollout's stay only to measure the recovery.
         let is_undone = crate::guards::rollouts::is_undone(record);
-        let rollout = active(record).filter(|_| !is_undone || guard.rules.is_empty());
+        let ignores_rollout = is_undone && !guard.rules.is_empty();
+        let rollout = if ignores_rollout {
+            None
+        } else {
+            active(record)
+        };
         let tripped = record.trip.is_some() || (is_undone && rollout.is_some());
         let mut plan = GuardPlan {
             environment: environment.to_owned(),
@@ -537,10 +547,12 @@ impl State {
             .map(|rule| shares::weights(flag, rule, control, now_ms))
             .collect();
 
-        let default = flag
-            .default_variant
-            .as_ref()
-            .filter(|_| flag.rules.iter().all(|rule| !rule.conditions.is_empty()));
+        let has_catch_all = flag.rules.iter().any(|rule| rule.conditions.is_empty());
+        let default = if has_catch_all {
+            None
+        } else {
+            flag.default_variant.as_ref()
+        };
 
         let is_served = |variant: &&String| {
             let names =

@@ -342,9 +342,12 @@ impl State {
                 .collect(),
             undo_basis_points: (rollout.on_harm() == OnHarm::Undo)
                 .then_some(rollout.start_basis_points),
-            deadline_ms: course.filter(|_| !is_stopped).map_or(0, |course| {
-                course.reached_ms + (i64::from(seconds) + i64::from(deadline)) * 1_000
-            }),
+            deadline_ms: match course {
+                Some(course) if !is_stopped => {
+                    course.reached_ms + (i64::from(seconds) + i64::from(deadline)) * 1_000
+                }
+                _ => 0,
+            },
         })
     }
 

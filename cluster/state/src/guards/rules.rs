@@ -322,9 +322,11 @@ impl State {
         record: &FlagRecord,
         new: &Flag,
     ) -> Result<(), Refusal> {
-        let guard = self
-            .stored::<Guard>(&id.0, &id.1)
-            .filter(|_| self.feature_level() >= EVIDENCE_LEVEL);
+        let guard = if self.feature_level() >= EVIDENCE_LEVEL {
+            self.stored::<Guard>(&id.0, &id.1)
+        } else {
+            None
+        };
         let of_rollout = crate::guards::rollouts::active(record)
             .filter(|rollout| !rollout.guardrails.is_empty());
         let control = guard

@@ -148,7 +148,10 @@ impl Resource for GuardSettings {
         }
 
         let [old, new] = [change.old, change.new].map(|settings| settings?.defaults.as_ref());
-        match new.filter(|_| new != old) {
+        if new == old {
+            return Ok(());
+        }
+        match new {
             Some(new) if new.rules.len() > MAX_DEFAULTS => invalid(
                 "settings.defaults.rules",
                 new.rules.len(),

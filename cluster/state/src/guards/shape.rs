@@ -122,13 +122,13 @@ pub(crate) fn named(flag: &Flag) -> BTreeSet<String> {
             .map(|weighted_variant| weighted_variant.variant)
             .collect(),
     };
-    let logic = flag.variants.keys().filter(|_| !flag.targeting.is_empty());
-    let all = flag
-        .rules
-        .iter()
-        .flat_map(served_variants)
-        .chain(flag.default_variant.iter().chain(logic).cloned());
-    all.filter(|variant| !flag.disabled && !variant.is_empty())
+    let mut all: Vec<String> = flag.rules.iter().flat_map(served_variants).collect();
+    all.extend(flag.default_variant.clone());
+    if !flag.targeting.is_empty() {
+        all.extend(flag.variants.keys().cloned());
+    }
+    all.into_iter()
+        .filter(|variant| !flag.disabled && !variant.is_empty())
         .collect()
 }
 

@@ -254,10 +254,11 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn guard_unit_attribute(&self, plan: &GuardPlan) -> Option<&str> {
-        let record = self
-            .flag_record(&plan.environment, &plan.flag)
-            .filter(|_| self.feature_level() >= PER_USER_LEVEL && plan.experiment == 0)?;
+        if self.feature_level() < PER_USER_LEVEL || plan.experiment != 0 {
+            return None;
+        }
 
+        let record = self.flag_record(&plan.environment, &plan.flag)?;
         let attribute = match crate::guards::rollouts::active(record) {
             Some(rollout) => rollout.attribute.as_str(),
             None => split_attribute(record.definition.as_ref()?)?,

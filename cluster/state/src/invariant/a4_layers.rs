@@ -17,7 +17,10 @@ pub fn check(state: &State) -> Result<(), String> {
 }
 
 pub fn check_one(state: &State, record: &ExperimentRecord) -> Result<(), String> {
-    let Some(definition) = record.definition.as_ref().filter(|_| is_live(record)) else {
+    if !is_live(record) {
+        return Ok(());
+    }
+    let Some(definition) = record.definition.as_ref() else {
         return Ok(());
     };
     let number = record.number;

@@ -58,7 +58,7 @@ impl Ledger {
                     .get(slot)
                     .is_some_and(|(_, kind)| kind.is_capped());
 
-                if let Some(entries) = shard.entries.get_mut(table).filter(|_| !capped) {
+                if !capped && let Some(entries) = shard.entries.get_mut(table) {
                     *entries = Entries::default();
                 }
             }

@@ -15,13 +15,13 @@ const MIN_PENDING: i128 = 5;
 impl Ledger {
     /// Whether more than an hour's conversions of the primary metric were pending when some cohort started.
     pub(crate) fn has_delayed_outcomes(&self, metrics: &[MetricInput], unix_minute: u32) -> bool {
+        if !self.first_exposure {
+            return false;
+        }
         let primary = metrics
             .iter()
             .find(|metric| metric.role() == Role::Primary && metric.kind() == Kind::Proportion);
-        let Some(slot) = primary
-            .filter(|_| self.first_exposure)
-            .map(|metric| metric.slot as usize)
-        else {
+        let Some(slot) = primary.map(|metric| metric.slot as usize) else {
             return false;
         };
 

@@ -211,7 +211,10 @@ impl Ledger {
         };
         let is_doubtful =
             link.kind == Kind::Ambiguous || link.kind == Kind::Shared && self.row(user).is_none();
-        let Some(row) = self.row(link.target).filter(|_| is_doubtful) else {
+        if !is_doubtful {
+            return;
+        }
+        let Some(row) = self.row(link.target) else {
             return;
         };
         let Some(counts) = &mut self.counts else {
@@ -264,7 +267,10 @@ impl Ledger {
         };
 
         let Some(unit) = unit else {
-            let unit = self.resolve(user).filter(|_| device.is_none())?;
+            if device.is_some() {
+                return None;
+            }
+            let unit = self.resolve(user)?;
             return self
                 .put_link(anonymous, unit, Kind::Device)
                 .then_some(Linked {

@@ -142,7 +142,8 @@ impl State {
             after(definition.map_or(0, window_minutes)),
         );
 
-        if let Some(ledger) = self.ledgers.get_mut(&number).filter(|_| missed > 0)
+        if missed > 0
+            && let Some(ledger) = self.ledgers.get_mut(&number)
             && let Some(counts) = &mut ledger.counts
         {
             counts.missed.resize(ledger.shape.arms, 0);

@@ -39,7 +39,10 @@ impl Presence {
     pub fn try_add(&mut self, hash: u64) -> bool {
         let (at, bits) = place(hash, self.word_count);
         let has_room = self.added < self.word_count * ROWS_PER_WORD_MAX;
-        let Some(word) = self.words.get(at).copied().filter(|_| has_room) else {
+        if !has_room {
+            return false;
+        }
+        let Some(word) = self.words.get(at).copied() else {
             return false;
         };
         self.words.set(at, word | bits);

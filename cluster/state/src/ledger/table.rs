@@ -345,9 +345,12 @@ impl Ledger {
     fn cohort_part(&mut self, minute: u32) -> u8 {
         self.strata.part_at(minute).unwrap_or_else(|| {
             // A phase's ledger holds one generation only.
-            let first_stratum = self.strata.all().first().filter(|_| self.counts.is_some());
+            let is_of_phase = self.counts.is_some();
+            let first_generation = match self.strata.all().first() {
+                Some(stratum) if is_of_phase => stratum.generation,
+                _ => 1,
+            };
             let span = self.cohort_minutes;
-            let first_generation = first_stratum.map_or(1, |stratum| stratum.generation);
             self.change_strata(|strata| strata.open_cohort(minute, span, first_generation));
             1
         })

@@ -12,17 +12,18 @@ pub(super) fn shard_record(experiment: u32, at: usize, shard: &Shard) -> ShardRe
     if shard.rows.len() >= PACKED_FROM {
         packed_rows = pack(&shard.rows.iter().collect::<Vec<_>>());
     }
-    let mut last = 0;
-    for row in shard.rows.iter().filter(|_| packed_rows.is_empty()) {
-        encode_varint(row.hash - last, &mut rows);
-        last = row.hash;
-        encode_varint(u64::from(row.seen), &mut rows);
-        let tail = (u64::from(row.minute) << 11)
-            | (u64::from(row.arm) << 6)
-            | (u64::from(row.generation - 1) << 1)
-            | u64::from(row.crossed);
-
-        encode_varint(tail, &mut rows);
+    if packed_rows.is_empty() {
+        let mut last = 0;
+        for row in shard.rows.iter() {
+            encode_varint(row.hash - last, &mut rows);
+            last = row.hash;
+            encode_varint(u64::from(row.seen), &mut rows);
+            let tail = (u64::from(row.minute) << 11)
+                | (u64::from(row.arm) << 6)
+                | (u64::from(row.generation - 1) << 1)
+                | u64::from(row.crossed);
+            encode_varint(tail, &mut rows);
+        }
     }
 
     let entries = shard

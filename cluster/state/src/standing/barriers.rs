@@ -28,7 +28,7 @@ impl State {
         instead: Option<&FlagRecord>,
     ) -> Option<Barrier> {
         let environment = record.environment.as_str();
-        let Some(flag) = record.definition.as_ref().filter(|_| !record.archived) else {
+        let Some(flag) = crate::flags::unarchived_definition(record) else {
             return Some(Barrier::Archived);
         };
         if flag.disabled {

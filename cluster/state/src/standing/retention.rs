@@ -240,11 +240,12 @@ impl State {
         let ample_days = (needed_days + NOTICE_DAYS).max(days(now_ms - since_ms) + RESPITE_DAYS);
         let whole = |days: i64| u32::try_from(days).unwrap_or(u32::MAX);
         let suggested_days = whole((ample_days + 9) / 10 * 10).min(MAX_RETENTION_DAYS);
+        let awaits_outcomes = finish_ms + LATE_MS > now_ms;
         let shortfall = Shortfall {
             kept_days,
             needed_days: whole(needed_days),
             delete_ms: delete_ms.max(now_ms),
-            metric: metric.filter(|_| finish_ms + LATE_MS > now_ms),
+            metric: if awaits_outcomes { metric } else { None },
             suggested_days: (suggested_days > kept_days).then_some(suggested_days),
         };
 
@@ -263,8 +264,11 @@ impl State {
         // No row arrives before the start, so most experiments need no look at their loads.
         self.shortfall_since(record, phase_start_ms(record))?;
         let since_ms = self.first_arrival_ms(record);
-        self.shortfall_since(record, since_ms)
-            .filter(|_| !self.has_lost_history(record, since_ms))
+        let reason = self.shortfall_since(record, since_ms)?;
+        if self.has_lost_history(record, since_ms) {
+            return None;
+        }
+        Some(reason)
     }
 
     fn retention_standing(&self, record: &ExperimentRecord) -> Standing {

@@ -210,9 +210,11 @@ impl Store {
                     .series
                     .contains_key(point.labels.as_slice());
 
-                let pool = before
-                    .get(&pool_of(&point.labels, environments))
-                    .filter(|_| is_new);
+                let pool = if is_new {
+                    before.get(&pool_of(&point.labels, environments))
+                } else {
+                    None
+                };
                 let lowest = pool
                     .and_then(|pool| pool.get(kind.max_series - 1))
                     .map_or(0.0, |last| last.0);

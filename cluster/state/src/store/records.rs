@@ -379,10 +379,10 @@ impl State {
             Command::DeleteRecord(delete) => (&delete.name, "remove"),
             _ => return None,
         };
-        let (kind, _) = self
-            .locate_record(name)
-            .ok()
-            .filter(|_| self.feature_level() >= BUDGET_LEVEL)?;
+        if self.feature_level() < BUDGET_LEVEL {
+            return None;
+        }
+        let (kind, _) = self.locate_record(name).ok()?;
         Some(format!("{}.{verb}", kind.audit_name))
     }
 

@@ -376,7 +376,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
                 let minute = d.minute();
 
                 // By receipt only where nobody knows the unit: it is what makes it known.
-                let receipt = receipt.filter(|_| !known(&model, unit));
+                let receipt = if known(&model, unit) { None } else { receipt };
                 if receipt.is_none() && !known(&model, unit) {
                     continue;
                 }

@@ -404,17 +404,19 @@ fn run(
         }
 
         prop_assert_eq!(pooled, model_moments, "arm {}", arm);
-        for stratum in view.strata.iter().filter(|_| view.folded) {
-            let from = stratum.start_minute;
-            let to = stratum.start_minute + stratum.minutes;
-            let expected = clusters_of(&model, arm as u32, from, to);
-            prop_assert_eq!(
-                clustered_moments(&stratum.arms[arm]),
-                expected,
-                "arm {} from {}",
-                arm,
-                from
-            );
+        if view.folded {
+            for stratum in view.strata.iter() {
+                let from = stratum.start_minute;
+                let to = stratum.start_minute + stratum.minutes;
+                let expected = clusters_of(&model, arm as u32, from, to);
+                prop_assert_eq!(
+                    clustered_moments(&stratum.arms[arm]),
+                    expected,
+                    "arm {} from {}",
+                    arm,
+                    from
+                );
+            }
         }
     }
 

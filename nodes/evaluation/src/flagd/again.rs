@@ -189,7 +189,10 @@ impl Moved<'_> {
         };
         let known =
             self.allocation.variants.contains(name) || matches!(name.as_str(), "" | "in" | "out");
-        weight.as_u64().filter(|_| known)
+        if !known {
+            return None;
+        }
+        weight.as_u64()
     }
 }
 

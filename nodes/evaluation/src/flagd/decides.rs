@@ -42,7 +42,10 @@ impl Look<'_> {
             Json::Object(fields) => fields,
         };
 
-        let Some((operator, given)) = fields.iter().next().filter(|_| fields.len() == 1) else {
+        if fields.len() != 1 {
+            return false;
+        }
+        let Some((operator, given)) = fields.iter().next() else {
             return false;
         };
         match (operator.as_str(), given) {

@@ -339,10 +339,11 @@ fn rule_of(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> Option<O
 /// The flag's entry in a document. `None` for an archived flag.
 pub(super) fn entry_of(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> Option<Json> {
     let mut entry = definition(flag, rule_of(flag, form, others)?);
-    let variants = entry
-        .get_mut("variants")
-        .and_then(Json::as_object_mut)
-        .filter(|_| flag.float_variants);
+    if !flag.float_variants {
+        return Some(entry);
+    }
+
+    let variants = entry.get_mut("variants").and_then(Json::as_object_mut);
     for value in variants.into_iter().flat_map(Map::values_mut) {
         *value = value.as_f64().map_or_else(|| value.take(), Json::from);
     }

@@ -41,7 +41,9 @@ pub fn left_out(
     let mut all = flags.iter().flat_map(&by_flag);
     let mut told: Vec<LeftOut> = all.by_ref().take(limits::MAX_WARNINGS).collect();
     let more = all.count();
-    if let Some(last) = told.last_mut().filter(|_| more > 0) {
+    if more > 0
+        && let Some(last) = told.last_mut()
+    {
         last.message = format!("{}; and {more} more", last.message);
     }
     told.shrink_to_fit();
@@ -59,7 +61,10 @@ pub fn left_out_of<'a>(
     move |flag| {
         let others = |id: &str| by_key.get(id).copied();
         let mut all = Vec::new();
-        let Some(id) = key(flag).filter(|_| !flag.archived && flag.trip.is_none()) else {
+        if flag.archived || flag.trip.is_some() {
+            return all;
+        }
+        let Some(id) = key(flag) else {
             return all;
         };
         let mut add = |what, message| {

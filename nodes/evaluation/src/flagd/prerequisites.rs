@@ -243,7 +243,8 @@ impl<'i, 'f> Inlined<'i, 'f> {
             let end = match rule.serve.as_ref()? {
                 rule::Serve::Variant(variant) => wanted(variant),
                 rule::Serve::Split(split) => {
-                    let salt = Some(id).filter(|_| !split.attribute.is_empty());
+                    let is_by_attribute = !split.attribute.is_empty();
+                    let salt = is_by_attribute.then_some(id);
                     let found = self.bucketed(id, salt, split::stretches(split), wanted, &default);
                     super::rules::by_attribute(&split.attribute, found)
                 }

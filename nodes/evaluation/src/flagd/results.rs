@@ -61,7 +61,10 @@ fn shares(entries: &[Json], pending: &mut Vec<Json>) -> Option<()> {
     for entry in entries.iter().skip(usize::from(hashed.is_some())) {
         let weight = entry.get(1).map_or(Some(1), Json::as_u64)?;
         total = total.saturating_add(weight);
-        pending.extend(Some(entry.get(0)?.clone()).filter(|_| weight > 0));
+        let variant = entry.get(0)?;
+        if weight > 0 {
+            pending.push(variant.clone());
+        }
     }
     // Users without the hashed attribute get the default.
     let may_be_missing = |by: &Json| {

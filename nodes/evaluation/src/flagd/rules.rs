@@ -290,8 +290,9 @@ pub(super) fn by_salt<'a>(
         return split(None, stretches);
     }
     let is_reserved = slotted(&given.reserved_salt, &[(0, given.reserved_buckets)], "in");
-    let Some(is_reserved) = is_reserved.filter(|_| given.reserved_buckets > 0) else {
-        return split(Some(&given.salt), stretches);
+    let is_reserved = match is_reserved {
+        Some(condition) if given.reserved_buckets > 0 => condition,
+        _ => return split(Some(&given.salt), stretches),
     };
     let mut skipped = given.reserved_buckets;
     let others = stretches.iter().map(|(variant, length)| {

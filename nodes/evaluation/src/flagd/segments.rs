@@ -112,12 +112,10 @@ impl Inlining<'_, '_> {
     }
 
     fn contained(&self, id: &str, level: usize) -> Option<Json> {
-        let Some(segment) = self
-            .segments
-            .by_id
-            .get(id)
-            .filter(|_| level <= limits::MAX_SEGMENT_LEVELS)
-        else {
+        if level > limits::MAX_SEGMENT_LEVELS {
+            return Some(Json::Bool(false));
+        }
+        let Some(segment) = self.segments.by_id.get(id) else {
             return Some(Json::Bool(false));
         };
 
@@ -195,7 +193,9 @@ pub(super) fn with_lists<'s>(
     let mut waiting = Vec::new();
     waiting.extend(conditions.flat_map(asked));
     while let Some(id) = waiting.pop() {
-        if let Some(segment) = segments.by_id.get(id).filter(|_| seen.insert(id)) {
+        if let Some(segment) = segments.by_id.get(id)
+            && seen.insert(id)
+        {
             waiting.extend(
                 segment
                     .clauses
@@ -222,9 +222,10 @@ pub fn asked(condition: &v1::Condition) -> impl Iterator<Item = &str> {
         condition.operator(),
         Operator::InSegment | Operator::NotInSegment
     );
-    condition
-        .values
-        .iter()
-        .filter(move |_| asks)
-        .filter_map(string_of)
+    let values = if asks {
+        condition.values.as_slice()
+    } else {
+        &[]
+    };
+    values.iter().filter_map(string_of)
 }

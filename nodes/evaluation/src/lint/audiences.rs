@@ -81,15 +81,13 @@ pub fn literal_audiences(before: &Flag, after: &Flag) -> Vec<Audience> {
     let mut literal = Vec::<Audience>::new();
     for audience in &all {
         let mut parts = vec![audience.conditions.clone()];
-        for other in all
-            .iter()
-            .take(MAX_PAIRED)
-            .filter(|_| audience.before != audience.after)
-        {
-            parts = parts
-                .into_iter()
-                .flat_map(|part| cut(part, &other.conditions))
-                .collect();
+        if audience.before != audience.after {
+            for other in all.iter().take(MAX_PAIRED) {
+                parts = parts
+                    .into_iter()
+                    .flat_map(|part| cut(part, &other.conditions))
+                    .collect();
+            }
         }
 
         for conditions in parts {

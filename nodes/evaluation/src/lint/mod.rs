@@ -499,9 +499,12 @@ impl Results {
             Json::Object(fields) => fields,
         };
 
-        let Some((operator, given)) = fields.iter().next().filter(|_| fields.len() == 1) else {
-            self.computed = true;
-            return;
+        let (operator, given) = match fields.iter().next() {
+            Some(field) if fields.len() == 1 => field,
+            _ => {
+                self.computed = true;
+                return;
+            }
         };
 
         match (operator.as_str(), given) {

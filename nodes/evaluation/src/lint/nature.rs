@@ -42,10 +42,10 @@ impl<'s> Natures<'s> {
 
     /// Resolves referenced segments first. A cycle, which the state machine rejects, ends at the depth limit.
     fn settle(&mut self, id: &'s str, all: &BTreeMap<&'s str, &'s Segment>, levels: usize) {
-        let Some(segment) = all
-            .get(id)
-            .filter(|_| levels > 0 && !self.0.contains_key(id))
-        else {
+        if levels == 0 || self.0.contains_key(id) {
+            return;
+        }
+        let Some(segment) = all.get(id) else {
             return;
         };
         for condition in segment.clauses.iter().flat_map(|clause| &clause.conditions) {
@@ -90,7 +90,9 @@ impl<'s> Natures<'s> {
                     .conditions
                     .iter()
                     .filter(|condition| self.condition(condition) != Nature::Always);
-                deciding.next().filter(|_| deciding.next().is_none())
+                let first = deciding.next()?;
+                let is_alone = deciding.next().is_none();
+                is_alone.then_some(first)
             })
             .collect();
         alone

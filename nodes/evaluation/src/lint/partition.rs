@@ -61,7 +61,10 @@ fn is_covered(conditions: &[Condition], others: &[Vec<Condition>], steps: &mut u
     if others.iter().any(|other| covers(other, conditions)) {
         return true;
     }
-    let Some((first, rest)) = others.split_first().filter(|_| *steps < MAX_STEPS) else {
+    if *steps >= MAX_STEPS {
+        return false;
+    }
+    let Some((first, rest)) = others.split_first() else {
         return false;
     };
     *steps += 1;
@@ -76,11 +79,14 @@ fn is_covered(conditions: &[Condition], others: &[Vec<Condition>], steps: &mut u
 
 /// A flag's rules with their conditions, and last the users whom none matches.
 fn choices(flag: &Flag) -> impl Iterator<Item = (&[Condition], Option<&Rule>)> {
-    let rules = flag
-        .rules
-        .iter()
-        .filter(|_| !(flag.disabled || flag.archived || flag.trip.is_some()));
+    let skips_rules = flag.disabled || flag.archived || flag.trip.is_some();
+    let rules = if skips_rules {
+        &[][..]
+    } else {
+        flag.rules.as_slice()
+    };
     rules
+        .iter()
         .map(|rule| (rule.conditions.as_slice(), Some(rule)))
         .chain([(&[][..], None)])
 }
@@ -141,12 +147,11 @@ fn shortened(mut part: Part) -> Part {
     };
 
     let mut waiting = std::mem::take(&mut part.exceptions);
+    if part.conditions.is_empty() {
+        waiting.clear();
+    }
     waiting.sort_by_key(Vec::len);
-    for exception in waiting
-        .iter()
-        .filter(|_| !part.conditions.is_empty())
-        .collect::<Vec<_>>()
-    {
+    for exception in &waiting {
         let Some(inside) = both(&part.conditions, exception) else {
             continue;
         };

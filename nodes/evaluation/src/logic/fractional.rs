@@ -98,7 +98,10 @@ pub(crate) fn constant_ends(entries: &[Entry], generation: Generation) -> Option
     });
 
     let ends: Option<Box<[u32]>> = ends.collect();
-    ends.filter(|_| sum > 0)
+    if sum == 0 {
+        return None;
+    }
+    ends
 }
 
 /// A weight: whole, negative as 0, at most 2^31 − 1.

@@ -244,7 +244,10 @@ fn naive_fractional(version: FractionalVersion, arguments: &[Json], unit: &Json)
     }
 
     let sum: u128 = map.iter().map(|(_, weight)| weight).sum();
-    let Some(hash) = hash.filter(|_| (1..=2_147_483_647).contains(&sum)) else {
+    if !(1..=2_147_483_647).contains(&sum) {
+        return Json::Null;
+    }
+    let Some(hash) = hash else {
         return Json::Null;
     };
     let mut bucket = u128::from(hash) * sum / (1 << 32);

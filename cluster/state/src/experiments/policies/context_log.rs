@@ -23,11 +23,10 @@ pub fn served_arm(row: Row) -> Option<u16> {
 impl Ledger {
     /// Keeps the context of a user's first exposure that has one.
     pub(crate) fn log_context(&mut self, event: &ExposureFact) {
-        let Some(context) = event
-            .context
-            .as_ref()
-            .filter(|_| self.sample.keeps_contexts())
-        else {
+        if !self.sample.keeps_contexts() {
+            return;
+        }
+        let Some(context) = event.context.as_ref() else {
             return;
         };
 

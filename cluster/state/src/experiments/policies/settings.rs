@@ -88,11 +88,10 @@ impl State {
             ..given.clone()
         };
 
-        let Some(mut settings) = given
-            .bandit
-            .clone()
-            .filter(|_| self.feature_level() >= crate::experiments::optimizer::LEVEL)
-        else {
+        if self.feature_level() < crate::experiments::optimizer::LEVEL {
+            return Ok(definition);
+        }
+        let Some(mut settings) = given.bandit.clone() else {
             return Ok(definition);
         };
 

@@ -65,7 +65,7 @@ impl Default for User {
 
 /// A live flag's segment references.
 pub fn links_of_flag(record: &FlagRecord) -> impl Iterator<Item = (String, String, User)> + '_ {
-    let live = record.definition.iter().filter(|_| !record.archived);
+    let live = super::unarchived_definition(record).into_iter();
     live.flat_map(named_by_flag).map(|named| {
         (
             record.environment.clone(),
@@ -101,8 +101,12 @@ fn asks(condition: &Condition) -> bool {
 }
 
 fn named_by(condition: &Condition) -> impl Iterator<Item = &str> {
-    let values = condition.values.iter().filter(move |_| asks(condition));
-    values.filter_map(string_of)
+    let values = if asks(condition) {
+        condition.values.as_slice()
+    } else {
+        &[]
+    };
+    values.iter().filter_map(string_of)
 }
 
 fn named_by_flag(flag: &Flag) -> impl Iterator<Item = &str> {

@@ -42,9 +42,11 @@ pub(super) fn written(given: &v1::Condition) -> Option<Json> {
         && time.is_none()
         && !matches!(given.operator(), Operator::Matches | Operator::InNetwork);
 
-    for value in positive.values.iter_mut().filter(|_| lowercase) {
-        if let Some(Kind::StringValue(text)) = &mut value.kind {
-            *text = text.to_lowercase();
+    if lowercase {
+        for value in &mut positive.values {
+            if let Some(Kind::StringValue(text)) = &mut value.kind {
+                *text = text.to_lowercase();
+            }
         }
     }
 
