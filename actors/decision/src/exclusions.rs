@@ -11,7 +11,10 @@ pub(crate) fn wanted(inputs: &v1::DecisionInputs) -> &[String] {
 /// The history's sums of the primary metric. All metrics of a scan leave out the same users.
 pub(crate) fn scanned(inputs: &v1::DecisionInputs) -> Option<&MetricSums> {
     let history = result_inputs(inputs)?.history.as_ref()?;
-    history.metrics.first().filter(|_| is_from_history(inputs))
+    if !is_from_history(inputs) {
+        return None;
+    }
+    history.metrics.first()
 }
 
 /// The segments whose users the result's sums lack. It is empty unless that is true of all that the experiment excludes.

@@ -75,12 +75,11 @@ pub(crate) fn source_of<'a>(
     metric: &v1::MetricInput,
 ) -> Cow<'a, v1::DecisionInputs> {
     if reads_history(inputs, &metric.metric) {
-        let sums = sums_of(inputs, &metric.metric).filter(|_| metric.role() == v1::Role::Primary);
-        Cow::Owned(of_followed_users(
-            inputs,
-            &metric.metric,
-            sums.map_or(0, settled_minutes),
-        ))
+        let minutes = match sums_of(inputs, &metric.metric) {
+            Some(sums) if metric.role() == v1::Role::Primary => settled_minutes(sums),
+            _ => 0,
+        };
+        Cow::Owned(of_followed_users(inputs, &metric.metric, minutes))
     } else {
         Cow::Borrowed(inputs)
     }
@@ -142,11 +141,7 @@ fn add(moments: &mut ArmMoments, input: &v1::MetricInput, cell: &SumsCell) {
             .for_each(|slot| *slot = slot_moments);
     }
 
-    if let Some(cross) = moments
-        .cross
-        .get_mut(input.pair as usize)
-        .filter(|_| is_ratio)
-    {
+    if is_ratio && let Some(cross) = moments.cross.get_mut(input.pair as usize) {
         *cross = Int128::new(whole(raw_product(1, 0) * one * other));
     }
 

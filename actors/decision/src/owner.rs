@@ -355,10 +355,11 @@ impl Owner {
             .max(self.pause_until_ms)
             > now;
 
-        let removal = rules::removal(&view.inputs)
-            .ok()
-            .flatten()
-            .filter(|_| view.protection >= AutonomyLevel::A3Guarded);
+        let may_remove = view.protection >= AutonomyLevel::A3Guarded;
+        let removal = match rules::removal(&view.inputs) {
+            Ok(removal) if may_remove => removal,
+            _ => None,
+        };
 
         if !(searches || removal.is_some())
             || held
@@ -413,10 +414,12 @@ impl Owner {
         if just_proposed && evidence.policy().needs_fit(&evidence) {
             return Err(Wait::Quiet);
         }
-        let trainer = self.trainer.as_ref().filter(|_| evidence.fits_now());
-        let fitted = trainer
-            .map(|trainer| trainer.poll(&view.inputs).ok_or(Wait::Quiet))
-            .transpose()?;
+        let fitted = match self.trainer.as_ref() {
+            Some(trainer) if evidence.fits_now() => {
+                Some(trainer.poll(&view.inputs).ok_or(Wait::Quiet)?)
+            }
+            _ => None,
+        };
 
         // The status gives the reason for a hold.
         evidence
@@ -631,7 +634,11 @@ impl Owner {
         judged: &Judgement,
         status: Status,
     ) -> Option<(v1::Decision, Status)> {
-        let decision = ending::decide(&view.inputs, judged).filter(|_| is_fresh(&view.inputs))?;
+        let decision = ending::decide(&view.inputs, judged)?;
+        if !is_fresh(&view.inputs) {
+            return None;
+        }
+
         let is_automatic = view
             .inputs
             .optimizer

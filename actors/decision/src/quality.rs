@@ -358,10 +358,13 @@ fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
         .iter()
         .filter(|metric| metric.role() == v1::Role::Guardrail);
 
+    let silent = guardrails.find(is_silent)?;
+
     // Before the primary metric has events, silence says nothing.
-    let silent = guardrails
-        .find(is_silent)
-        .filter(|_| metric_of(inputs, v1::Role::Primary).is_ok_and(has_events))?;
+    if !metric_of(inputs, v1::Role::Primary).is_ok_and(has_events) {
+        return None;
+    }
+
     let text = format!(
         "the guardrail {} has had no events on any variant, so it cannot show harm; check that its events \
          are sent",

@@ -117,9 +117,10 @@ pub(crate) fn judge(
 ) -> Result<Judgement, InputError> {
     let sums = sums::of_result(inputs)?;
     let from_history = is_from_history(inputs);
-    let history = result_inputs(inputs)
-        .and_then(|result| result.history.as_ref())
-        .filter(|_| from_history);
+    let history = match result_inputs(inputs) {
+        Some(result) if from_history => result.history.as_ref(),
+        _ => None,
+    };
     let read_ms = if from_history {
         history.map_or(0, |history| history.time_ms)
     } else {
@@ -151,14 +152,15 @@ pub(crate) fn judge(
     )?;
 
     let running = FollowUp::of(inputs, inputs.log_time_ms).filter(|follow_up| !follow_up.has_ended);
-    board.verdict_ms = running
-        .filter(|_| board.counted.is_early())
-        .and_then(|follow_up| match follow_up.full() {
+    board.verdict_ms = match running {
+        Some(follow_up) if board.counted.is_early() => match follow_up.full() {
             Some(full) => follow_up
                 .complete_ms(&enrolled, full)
                 .map(|ms| ms + crate::loads::settling_ms(&board.primary)),
             None => Some(follow_up.declared_end_ms),
-        });
+        },
+        _ => None,
+    };
 
     let open: Vec<(&ResultMetric, u32)> = sums
         .iter()
@@ -406,14 +408,11 @@ impl Judgement {
     /// How long a user who enrolls now must be followed before they count.
     #[must_use]
     pub fn follow_up_ms(&self) -> i64 {
-        let early = self
-            .board
-            .follow_up
-            .filter(|_| self.board.counted.is_early());
-        60_000
-            * i64::from(early.map_or(self.board.counted.minutes, |follow_up| {
-                follow_up.full().unwrap_or(0)
-            }))
+        let minutes = match self.board.follow_up {
+            Some(follow_up) if self.board.counted.is_early() => follow_up.full().unwrap_or(0),
+            _ => self.board.counted.minutes,
+        };
+        60_000 * i64::from(minutes)
     }
 
     /// The smallest lift that an experiment with this many users would detect in four of five cases.

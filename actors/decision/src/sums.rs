@@ -211,10 +211,8 @@ pub(crate) fn of_ledger(
     let events = follow_up(inputs)
         .and_then(|settings| settings.counts.as_ref())
         .map(|counts| &counts.events);
-    if let Some((first, events)) = groups
-        .first_mut()
-        .zip(events)
-        .filter(|_| input.role() != v1::Role::Primary)
+    if input.role() != v1::Role::Primary
+        && let Some((first, events)) = groups.first_mut().zip(events)
     {
         for (cell, events) in first
             .cells
@@ -339,11 +337,10 @@ fn cell(
         cell.events = arm.primary_events;
 
         // Older rules use only the bins' shares, whose bits must stay.
-        let one = columns
-            .first()
-            .filter(|_| has_current_rules(inputs))
-            .map_or(1.0, |(_, scale)| *scale);
-
+        let one = match columns.first() {
+            Some((_, scale)) if has_current_rules(inputs) => *scale,
+            _ => 1.0,
+        };
         cell.by_age = arm
             .primary_by_age
             .iter()
@@ -356,7 +353,11 @@ fn cell(
 
 /// A variance from few clusters is uncertain; see `moments::widen`.
 fn widen(groups: &mut [SumsGroup], inputs: &v1::DecisionInputs, input: &v1::MetricInput) {
-    for arm in (0..inputs.arms.len()).filter(|_| !is_by_user(inputs, input)) {
+    if is_by_user(inputs, input) {
+        return;
+    }
+
+    for arm in 0..inputs.arms.len() {
         let cells = inputs
             .strata
             .iter()
@@ -368,8 +369,8 @@ fn widen(groups: &mut [SumsGroup], inputs: &v1::DecisionInputs, input: &v1::Metr
             .iter_mut()
             .filter_map(|group| group.cells.get_mut(arm))
             .flat_map(|cell| &mut cell.products);
-        products
-            .filter(|_| freedom > 0.0)
-            .for_each(|product| *product *= 1.0 + 5.0 / freedom);
+        if freedom > 0.0 {
+            products.for_each(|product| *product *= 1.0 + 5.0 / freedom);
+        }
     }
 }

@@ -69,11 +69,15 @@ impl Ages {
 /// The minutes within which every arm has nearly all of its conversions.
 pub(crate) fn nearly_all_within(arms: &[Ages]) -> Option<u32> {
     arms.iter().try_fold(0, |longest: u32, ages| {
+        let has_enough_events = ages.events >= SHORTENING_EVENTS;
+        if !has_enough_events {
+            return None;
+        }
         let bin = ages
             .cumulative
             .iter()
-            .position(|share| *share >= 1.0 - UNSEEN_SHARE);
-        Some(longest.max(*AGE_BIN_MINUTES.get(bin.filter(|_| ages.events >= SHORTENING_EVENTS)?)?))
+            .position(|share| *share >= 1.0 - UNSEEN_SHARE)?;
+        Some(longest.max(*AGE_BIN_MINUTES.get(bin)?))
     })
 }
 

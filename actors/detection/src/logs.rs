@@ -46,10 +46,8 @@ pub fn template(line: &str) -> String {
 
     let mut rest = line.trim_start().lines().next().unwrap_or_default();
     let mut masked = String::new();
-    while let Some(first) = rest
-        .chars()
-        .next()
-        .filter(|_| masked.len() < MAX_TEMPLATE_BYTES)
+    while masked.len() < MAX_TEMPLATE_BYTES
+        && let Some(first) = rest.chars().next()
     {
         let length = rest
             .find(|each| !in_word(each))

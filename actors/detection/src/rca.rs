@@ -104,11 +104,14 @@ fn anomaly(series: &Series, distant: bool) -> Option<Anomaly> {
         .collect();
 
     let shift = peak / scale;
-    let onset = shape
-        .iter()
-        .position(|z| *z >= ORDINARY_SHIFT.max(shift.abs() / 3.0))
-        .filter(|_| shift.abs() >= ORDINARY_SHIFT);
-
+    let has_shifted = shift.abs() >= ORDINARY_SHIFT;
+    let onset = if has_shifted {
+        shape
+            .iter()
+            .position(|z| *z >= ORDINARY_SHIFT.max(shift.abs() / 3.0))
+    } else {
+        None
+    };
     let earliness = 1.0 - 0.5 * onset.map_or(1.0, |onset| onset as f64 / shape.len() as f64);
 
     // A metric that is mostly missing has an unreliable baseline.

@@ -204,8 +204,12 @@ fn of_variances(
     let n_a = control.units();
     let n_b = treatment.units();
     let defined = !control.has_zero_denominator() && !treatment.has_zero_denominator();
-    let found = variances.filter(|_| defined && n_a >= 2.0 && n_b >= 2.0);
-    let (var_a, var_b) = found.ok_or(Undefined::ZeroNegativeVariance)?;
+    let has_enough_units = n_a >= 2.0 && n_b >= 2.0;
+    if !defined || !has_enough_units {
+        return Err(Undefined::ZeroNegativeVariance);
+    }
+
+    let (var_a, var_b) = variances.ok_or(Undefined::ZeroNegativeVariance)?;
     let baseline = control.plain_mean();
     let difference = treatment.mean(theta) - control.mean(theta);
     let freedom = welch_freedom(var_a, n_a, var_b, n_b);

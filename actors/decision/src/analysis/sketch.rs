@@ -305,12 +305,12 @@ mod tests {
             }
             sketch.ranked().quantile(0.5)
         };
-        let found = (0..1_000).filter(|_| {
+        let p_values = (0..1_000).map(|_| {
             let difference = effect(&arm(), &arm(), Scale::Absolute).unwrap();
-            welch(&difference, 0.0, 0.05, Side::Both).p_value() < 0.05
+            welch(&difference, 0.0, 0.05, Side::Both).p_value()
         });
         // Four standard errors around 5 %.
-        let found = found.count();
+        let found = p_values.filter(|p_value| *p_value < 0.05).count();
         assert!((23..=77).contains(&found), "{found} of 1,000");
     }
 

@@ -80,11 +80,11 @@ pub fn digest<'a>(
 
 fn count(digest: &mut DecisionDigest, decision: &Decision) {
     // A guardrail's hold, step-down or removal is stored as a reallocation, but is not routine.
-    let guard = decision
-        .guard
-        .as_ref()
-        .filter(|_| decision.action() == Action::Reallocate);
-
+    let guard = if decision.action() == Action::Reallocate {
+        decision.guard.as_ref()
+    } else {
+        None
+    };
     let action = match guard {
         Some(guard) if guard.release => "release",
         Some(guard) if guard.advance => "advance",

@@ -13,9 +13,12 @@ pub(super) fn lead(lift: &CampaignLift) -> f64 {
 
 /// Signed so that more is better. `None` with too few users.
 pub(super) fn of(row: &Row, found: &Estimate, (lower, upper): (f64, f64)) -> Option<CampaignLift> {
-    let estimate = found
-        .lift(&found.effect)
-        .filter(|_| found.users.iter().all(|users| *users >= USERS_MIN as f64))?;
+    let estimate = found.lift(&found.effect)?;
+    let has_enough_users = found.users.iter().all(|users| *users >= USERS_MIN as f64);
+    if !has_enough_users {
+        return None;
+    }
+
     let standard_error = libm::sqrt(found.lift_variance(&found.effect)?);
     let (estimate, lower, upper) = if row.metric.lower_is_better {
         (-estimate, -upper, -lower)

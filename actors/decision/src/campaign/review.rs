@@ -160,7 +160,9 @@ impl Review<'_> {
 
         let unmeasured = open().find(|arm| self.may_screen && !self.has_enough_users(*arm));
         let early = self.found.follow_up().filter(|follow_up| follow_up.early);
-        if let Some(arm) = unmeasured.filter(|_| !self.speeds_differ) {
+        if !self.speeds_differ
+            && let Some(arm) = unmeasured
+        {
             let name = variant(self.inputs, arm);
             let users = fewest_users(self.inputs, arm);
             return match self
@@ -226,15 +228,13 @@ pub(super) fn round(
         span: span(0),
     };
 
-    let complete = match found
-        .primary()
-        .filter(|_| found.follow_up().is_none_or(|follow_up| !follow_up.early))
-    {
-        Some(row) => Sample {
+    let is_early_result = found.follow_up().is_some_and(|follow_up| follow_up.early);
+    let complete = match found.primary() {
+        Some(row) if !is_early_result => Sample {
             lifts: lift::of_arms(row),
             span: span(found.result.followed_seconds),
         },
-        None => Sample {
+        _ => Sample {
             lifts: Vec::new(),
             span: span(follow_up),
         },

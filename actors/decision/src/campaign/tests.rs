@@ -181,7 +181,9 @@ fn the_holdout_interval_covers_the_true_lift() {
     let mut draw = |users: u64, rate: f64| {
         (
             users,
-            (0..users).filter(|_| rng.unit() < rate).count() as u64,
+            (0..users)
+                .map(|_| u64::from(rng.unit() < rate))
+                .sum::<u64>(),
         )
     };
 

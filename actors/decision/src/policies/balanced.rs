@@ -53,11 +53,12 @@ impl Policy for Balanced {
 
 /// Each variant's chance of being the best of these. The chances are equal while the data cannot tell.
 fn chances(evidence: &Evidence<'_>, arms: &[usize]) -> Vec<f64> {
-    let all = warm_posteriors(evidence)
-        .ok()
-        .filter(|_| !is_contradicted(evidence.inputs, evidence.assessment));
-    let posteriors: Option<Vec<_>> =
-        all.and_then(|all| arms.iter().map(|arm| all.get(*arm).copied()).collect());
+    let posteriors: Option<Vec<_>> = match warm_posteriors(evidence) {
+        Ok(all) if !is_contradicted(evidence.inputs, evidence.assessment) => {
+            arms.iter().map(|arm| all.get(*arm).copied()).collect()
+        }
+        _ => None,
+    };
     posteriors
         .filter(|posteriors| posteriors.len() > 1)
         .and_then(|posteriors| probability_best(&posteriors, direction(evidence.inputs) < 0.0))
@@ -151,7 +152,10 @@ fn changes(evidence: &Evidence<'_>, found: &Judgement) -> Vec<Change> {
         .map(|arm_verdict| arm_verdict.arm)
         .collect();
 
-    let Some(counted) = found.primary().filter(|_| !candidates.is_empty()) else {
+    if candidates.is_empty() {
+        return Vec::new();
+    }
+    let Some(counted) = found.primary() else {
         return Vec::new();
     };
 
@@ -185,11 +189,12 @@ pub(crate) fn decide(
     inputs: &v1::DecisionInputs,
     found: &Judgement,
 ) -> Result<Option<v1::Decision>, InputError> {
-    let Some(before) =
-        Evidence::of(inputs, &found.assessment).filter(|_| !bandit::must_wait(inputs))
-    else {
+    let Some(before) = Evidence::of(inputs, &found.assessment) else {
         return Ok(None);
     };
+    if bandit::must_wait(inputs) {
+        return Ok(None);
+    }
 
     let changes = changes(&before, found);
     if changes.is_empty() && found.assessment.beliefs.is_none() {

@@ -122,9 +122,12 @@ pub(crate) fn lifts(inputs: &v1::DecisionInputs) -> Result<Vec<v1::PolicyLift>, 
     let test = Test::new(planned_for_pair(inputs.planned_units, inputs.arms.len()), 2);
     let lift = |baseline: String, metric_sums: &v1::MetricSums, pair: [usize; 2]| {
         let found = estimate(metric_sums, &sums::followed(metric_sums, 0), pair)?;
-        let tested = test
-            .of(&found, &found.effect)
-            .filter(|_| found.users.iter().all(|users| *users >= USERS_MIN as f64))?;
+        let tested = test.of(&found, &found.effect)?;
+        let has_enough_users = found.users.iter().all(|users| *users >= USERS_MIN as f64);
+        if !has_enough_users {
+            return None;
+        }
+
         let [baseline_mean, _] = found.means;
         let (lower, upper) = tested.difference;
         let difference = Some(v1::PolicyInterval {

@@ -198,10 +198,11 @@ impl<'a> Evidence<'a> {
         state: v1::PolicyState,
     ) -> Result<v1::Decision, InputError> {
         // Posteriors say nothing about untried values or a new model.
-        let beliefs = self
-            .beliefs()
-            .ok()
-            .filter(|_| !self.settings.is_search() && !self.settings.is_contextual());
+        let beliefs = if self.settings.is_search() || self.settings.is_contextual() {
+            None
+        } else {
+            self.beliefs().ok()
+        };
 
         let allocation = Allocation {
             p_best: beliefs

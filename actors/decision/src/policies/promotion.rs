@@ -335,9 +335,13 @@ fn direct_step(judged: &Judged<'_>) -> Result<Option<Step>, InputError> {
     let lead = found
         .lead_among_newest_third(winner.arm)
         .filter(|(users, z)| *users >= USERS_MIN && *z >= CONFIRMING_Z);
-    let Some((users, z)) = lead.filter(|_| judged.obstacle().is_none()) else {
+    let Some((users, z)) = lead else {
         return Ok(None);
     };
+    if judged.obstacle().is_some() {
+        return Ok(None);
+    }
+
     let mut decision = judged.promotion(winner)?;
     POLICY.clone_into(&mut decision.policy);
     decision.reason = format!("{name} won, also among the newest users");
@@ -397,7 +401,10 @@ pub(crate) fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Ste
         winner => winner,
     };
 
-    let Some(winner) = winner.filter(|_| inputs.policy() != v1::experiment::Policy::Ramp) else {
+    if inputs.policy() == v1::experiment::Policy::Ramp {
+        return Ok(Step::None);
+    }
+    let Some(winner) = winner else {
         return Ok(Step::None);
     };
     if !optimizer.auto_promote {

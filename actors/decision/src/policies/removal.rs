@@ -34,9 +34,12 @@ pub(crate) fn decide(
     };
 
     let harmful = treatments(inputs).find(|arm| variant(inputs, *arm) == trip.variant);
-    let Some(harmful) = harmful.filter(|_| treatments(inputs).any(can_go_on)) else {
+    let Some(harmful) = harmful else {
         return Ok(None);
     };
+    if !treatments(inputs).any(can_go_on) {
+        return Ok(None);
+    }
 
     let mut state = evidence.state.clone();
     state.removed_arms.push(harmful as u32);

@@ -47,9 +47,10 @@ fn only_in_history(inputs: &v1::DecisionInputs, in_ledger: &[Harm]) -> Vec<Harm>
 
 /// The guardrails that the history's sums show to be beyond their limit, at the error rate `alpha` over all of them.
 fn breaches(inputs: &v1::DecisionInputs, alpha: f64) -> Vec<Harm> {
-    let history = result_inputs(inputs)
-        .and_then(|result| result.history.as_ref())
-        .filter(|_| is_from_history(inputs));
+    let history = match result_inputs(inputs) {
+        Some(result) if is_from_history(inputs) => result.history.as_ref(),
+        _ => None,
+    };
     let is_guardrail = |sums: &&MetricSums| {
         sums.metric
             .as_ref()

@@ -128,7 +128,10 @@ pub(super) fn warnings(
     }
 
     found.extend(super::past::warnings(inputs, sums));
-    found.extend(missed_events(inputs).filter(|_| !is_from_history(inputs)));
+    let missed = missed_events(inputs);
+    if !is_from_history(inputs) {
+        found.extend(missed);
+    }
     found.extend(
         context
             .block

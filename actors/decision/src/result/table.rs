@@ -57,14 +57,13 @@ impl Row {
             test,
         };
 
-        for (arm, variant) in variants
-            .iter()
-            .enumerate()
-            .filter(|_| sums.unavailable.is_empty())
-        {
-            let compared = estimate(sums, &groups, [0, arm])
-                .filter(|_| arm > 0)
-                .map(|estimate| {
+        if !sums.unavailable.is_empty() {
+            return row;
+        }
+
+        for (arm, variant) in variants.iter().enumerate() {
+            let compared = match estimate(sums, &groups, [0, arm]) {
+                Some(estimate) if arm > 0 => {
                     let mut tested = test.of(&estimate, &estimate.effect);
                     if let Some((lower, upper)) =
                         tested.as_mut().and_then(|tested| tested.lift.as_mut())
@@ -72,9 +71,10 @@ impl Row {
                     {
                         *lower = lower.max(-1.0).min(*upper);
                     }
-
-                    Compared { estimate, tested }
-                });
+                    Some(Compared { estimate, tested })
+                }
+                _ => None,
+            };
 
             let mut cell = row.cell(variant, &whole(&groups, arm));
             if arm > 0 {
@@ -171,13 +171,17 @@ impl Row {
 
     /// Whether the interval rules out more harm than the guardrail allows.
     pub fn is_within_limit(&self, arm: usize) -> bool {
-        let lift = self
-            .of(arm)
-            .and_then(|compared| compared.tested?.lift)
-            .filter(|_| self.metric.limit > 0.0);
-        lift.is_some_and(
-            |(lower, upper)| if self.metric.lower_is_better { upper } else { -lower } < self.metric.limit,
-        )
+        let has_limit = self.metric.limit > 0.0;
+        let lift = self.of(arm).and_then(|compared| compared.tested?.lift);
+        let Some((lower, upper)) = lift else {
+            return false;
+        };
+        let largest_harm = if self.metric.lower_is_better {
+            upper
+        } else {
+            -lower
+        };
+        has_limit && largest_harm < self.metric.limit
     }
 
     /// The probability that a treatment is better than control and than those rivals that are measured. `None` if it is not.

@@ -184,7 +184,7 @@ pub(super) fn variant(
 
     if !harms.is_empty() && !matches!(ruling, Ruling::Harmful(_)) {
         text.push_str(&format!(" It also does harm: {harms}."));
-    } else if let Some(harm) = suspicion.filter(|_| !is_stopped) {
+    } else if !is_stopped && let Some(harm) = suspicion {
         text.push_str(&format!(
             " It may harm a guardrail and gains no traffic: {}",
             harm.text
@@ -210,9 +210,9 @@ pub(super) fn follow_up(board: &Scorecard) -> Option<String> {
     let window = span(settings.window.into());
     let time = span(minutes.into());
     let is_cut = full.is_some_and(|full| full < settings.window);
-    let needed = match full.filter(|_| is_cut) {
-        Some(full) => format!("the minimum duration of {}", span(full.into())),
-        None => format!("the metric's window of {window}"),
+    let needed = match full {
+        Some(full) if is_cut => format!("the minimum duration of {}", span(full.into())),
+        _ => format!("the metric's window of {window}"),
     };
 
     let sooner = "so a variant that only converts sooner may look better.";
@@ -283,13 +283,13 @@ fn duration(board: &Scorecard) -> Option<String> {
         .follow_up
         .filter(|follow_up| follow_up.look == Look::Interim)?;
     let wider = "so the primary metric's interval is wider than in a test without an end";
-    Some(match settings.close_ms.filter(|_| !settings.has_ended) {
-        Some(close_ms) => format!(
+    Some(match settings.close_ms {
+        Some(close_ms) if !settings.has_ended => format!(
             "Enrollment ends at {}, and the last look follows when all windows are complete. That look has most of the \
              error budget, {wider} until then.",
             timestamp(close_ms / 1_000 * 1_000)
         ),
-        None => format!(
+        _ => format!(
             "The test was cut short, and has no last look. That look had most of the error budget, {wider}."
         ),
     })

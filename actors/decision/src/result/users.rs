@@ -164,9 +164,10 @@ impl FollowUp {
     pub fn of_guardrail(&self, metric: &ResultMetric) -> u32 {
         let is_chosen =
             metric.window_minutes > self.window && metric.window_minutes != DEFAULT_WINDOW_MINUTES;
-        metric
-            .window_minutes
-            .min(self.limit.filter(|_| !is_chosen).unwrap_or(u32::MAX))
+        if is_chosen {
+            return metric.window_minutes;
+        }
+        metric.window_minutes.min(self.limit.unwrap_or(u32::MAX))
     }
 
     /// When enough users will have been followed for so long, if enough have enrolled.
@@ -274,8 +275,9 @@ pub fn has_planned_size(inputs: &v1::DecisionInputs) -> bool {
 /// The number of users, over all variants, at which the intervals are tightest.
 #[must_use]
 pub fn tuned_users(inputs: &v1::DecisionInputs) -> u64 {
-    let Some(settings) = result_inputs(inputs).filter(|_| !has_planned_size(inputs)) else {
-        return planned(inputs.planned_units);
+    let settings = match result_inputs(inputs) {
+        Some(settings) if !has_planned_size(inputs) => settings,
+        _ => return planned(inputs.planned_units),
     };
     if settings.tuned_users > 0 {
         return settings.tuned_users;

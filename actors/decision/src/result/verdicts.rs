@@ -316,13 +316,16 @@ pub(super) fn decide(
         withhold_readings(result, arm, reading);
 
         let harmed_row = harmed_rows(arm).next().and_then(|at| board.rows.get(at));
-        if let Some(row) = harmed_row.filter(|_| oversight.holds(ruling)) {
+        if let Some(row) = harmed_row
+            && oversight.holds(ruling)
+        {
             holds.push(hold_for(row, board.metric_name(&row.metric.metric), arm));
         }
 
-        let ln_evidence = primary
-            .filter(|_| reading != Reading::Early)
-            .map_or(0.0, |row| ln_evidence(row, arm));
+        let ln_evidence = match primary {
+            Some(row) if reading != Reading::Early => ln_evidence(row, arm),
+            _ => 0.0,
+        };
         arms.push(ArmVerdict {
             arm,
             verdict: ruling.verdict(),
@@ -382,11 +385,9 @@ fn withhold_readings(result: &mut ExperimentResult, arm: usize, reading: Reading
                 .is_some_and(|cell| cell.reading() != Reading::Inconclusive);
 
         let is_withheld = reading == Reading::Blocked || (reading == Reading::Early && !speaks);
-        row.cells
-            .get_mut(arm)
-            .filter(|_| is_withheld)
-            .into_iter()
-            .for_each(|cell| cell.set_reading(reading));
+        if is_withheld && let Some(cell) = row.cells.get_mut(arm) {
+            cell.set_reading(reading);
+        }
     }
 }
 

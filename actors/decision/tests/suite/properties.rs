@@ -381,10 +381,8 @@ fn the_sandwich_is_the_spread_over_repetitions() {
                 ]
                 .iter()
                 .map(|(units, factor)| {
-                    (
-                        *units,
-                        (0..*units).filter(|_| rng.unit() < base * factor).count() as u64,
-                    )
+                    let conversions = (0..*units).map(|_| u64::from(rng.unit() < base * factor));
+                    (*units, conversions.sum::<u64>())
                 })
                 .collect()
             })

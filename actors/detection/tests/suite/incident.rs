@@ -119,10 +119,12 @@ fn the_responsible_flag_is_named_and_a_shared_shock_blames_none() {
     let mut random = Random::new(5);
     let runs = count(40, 400);
     let named = (0..runs)
-        .filter(|_| culprit(&mut random, 0.08, 0.02).as_deref() == Some("0"))
+        .map(|_| culprit(&mut random, 0.08, 0.02))
+        .filter(|flag| flag.as_deref() == Some("0"))
         .count();
     let abstained = (0..runs)
-        .filter(|_| culprit(&mut random, 0.08, 0.08).is_none())
+        .map(|_| culprit(&mut random, 0.08, 0.08))
+        .filter(Option::is_none)
         .count();
     println!("of {runs}: {named} named, {abstained} abstained");
     assert!(named * 100 >= runs * 90 && abstained * 100 >= runs * 95);

@@ -88,7 +88,8 @@ fn onset_dates_a_step_and_ignores_noise() {
     };
     assert!(
         (0..200)
-            .filter(|_| step(3.0).is_some_and(|index| index.abs_diff(45) <= 1))
+            .filter_map(|_| step(3.0))
+            .filter(|index| index.abs_diff(45) <= 1)
             .count()
             >= 185
     );

@@ -139,7 +139,12 @@ pub(crate) fn play(
         inputs.series = Vec::new();
         inputs.totals = Vec::new();
         inputs.coverage = Vec::new();
-        for all in metrics.iter().filter(|_| !situation.served.is_empty()) {
+        let judged_metrics = if situation.served.is_empty() {
+            &[][..]
+        } else {
+            metrics
+        };
+        for all in judged_metrics {
             let [split, other] = [&all.split, &all.other]
                 .map(|traffic| recent(traffic, situation.first - PAST_PERIODS..=period));
             let observed = Observed {
@@ -150,9 +155,9 @@ pub(crate) fn play(
 
             let evidence = assemble(&observed, &|| observed.merged(|_| ALL_TRAFFIC), &situation);
             inputs.series.extend(evidence.series);
-            inputs
-                .totals
-                .extend(evidence.totals.filter(|_| situation.randomized.is_empty()));
+            if situation.randomized.is_empty() {
+                inputs.totals.extend(evidence.totals);
+            }
             inputs.coverage.push(evidence.coverage);
         }
 

@@ -190,7 +190,9 @@ pub(crate) fn ask(inputs: &GuardInputs) -> Option<GuardDecision> {
 /// The decision to ask a person about a watch that has taken three times as long as planned.
 pub(crate) fn long_watch(inputs: &GuardInputs) -> Option<GuardDecision> {
     let (stage, _) = of(inputs)?;
-    ask(inputs).filter(|_| (1..=inputs.log_time_ms).contains(&stage.long_watch_ms))
+    let question = ask(inputs)?;
+    let is_due = (1..=inputs.log_time_ms).contains(&stage.long_watch_ms);
+    is_due.then_some(question)
 }
 
 /// `shared` are the absolute limits that are crossed without evidence against the variant.
@@ -329,7 +331,10 @@ pub(crate) fn unreported_doubt(inputs: &GuardInputs) -> Option<&GuardReading> {
         .progress
         .iter()
         .any(|progress| progress.action() > GuardAction::Hold);
-    inputs.lasting_doubt.as_ref().filter(|_| !is_reduced)
+    if is_reduced {
+        return None;
+    }
+    inputs.lasting_doubt.as_ref()
 }
 
 /// The turns that reduce no traffic. `harm` is the first that holds the rollout.

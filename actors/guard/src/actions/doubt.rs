@@ -47,9 +47,13 @@ pub fn follow(
     assessment: &Assessment,
     record: &mut RolloutBaseline,
 ) -> bool {
-    let Some((_, course)) = course::of(inputs).filter(|_| Policy::of(inputs).follows_doubts) else {
+    let Some((_, course)) = course::of(inputs) else {
         return false;
     };
+    if !Policy::of(inputs).follows_doubts {
+        return false;
+    }
+
     let now_ms = inputs.log_time_ms;
     let before = [record.doubt_ms, record.doubt_absent_ms];
     let doubt = present(inputs, assessment);
@@ -75,10 +79,13 @@ pub fn follow(
         .max(course.overruled_ms)
         .max(course.reached_ms);
     let has_lasted = now_ms - since_ms >= LASTING_DOUBT_PERIODS * inputs.period_ms;
-    inputs.lasting_doubt = doubt.filter(|_| has_lasted).map(|reading| GuardReading {
-        onset_time: reading.onset_time.or(Some(timestamp(since_ms))),
-        ..reading
-    });
+    inputs.lasting_doubt = match doubt {
+        Some(reading) if has_lasted => Some(GuardReading {
+            onset_time: reading.onset_time.or(Some(timestamp(since_ms))),
+            ..reading
+        }),
+        _ => None,
+    };
 
     before != [record.doubt_ms, record.doubt_absent_ms]
 }

@@ -508,9 +508,11 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
     let blind = inputs.coverage.iter().find(is_hold);
     if !is_held(&progress) {
         let can_grow = inputs.grows || !progress.paused_ramps.is_empty();
-        if let Some((verdict, harm)) = harmed.filter(|_| can_grow) {
+        if can_grow && let Some((verdict, harm)) = harmed {
             return Some((of_harm(verdict, harm, GuardAction::Hold), String::new()));
-        } else if let Some(coverage) = blind.filter(|_| can_grow || inputs.promotes) {
+        } else if (can_grow || inputs.promotes)
+            && let Some(coverage) = blind
+        {
             return Some(without_findings(inputs, GuardAction::Hold, coverage));
         }
     }
@@ -630,13 +632,14 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
         }
     });
 
-    let step_back = course::step_back(inputs, &assessment.shared_breaches()).filter(|_| !is_final);
-    let mut steps: Vec<Step> = step_back
-        .map(|guard| (guard, String::new()))
-        .into_iter()
-        .chain(reduction)
-        .chain(next)
-        .collect();
+    let mut steps: Vec<Step> = Vec::new();
+    if let Some(step_back) = course::step_back(inputs, &assessment.shared_breaches())
+        && !is_final
+    {
+        steps.push((step_back, String::new()));
+    }
+    steps.extend(reduction);
+    steps.extend(next);
 
     if steps.is_empty() {
         let turn = || Some((course::turn(inputs, harm(assessment))?, String::new()));
@@ -691,11 +694,10 @@ fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
             .stage
             .as_ref()
             .and_then(|stage| stage.undo_basis_points)
-            .filter(|_| guard.undo)
         {
-            Some(share) => record::at_share(&inputs, share),
-            None if is_rollback => after.collect(),
-            None => before,
+            Some(share) if guard.undo => record::at_share(&inputs, share),
+            _ if is_rollback => after.collect(),
+            _ => before,
         },
         narrative: vec![Sentence {
             text: format!("{reason}."),
@@ -812,7 +814,6 @@ pub fn decide(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Decision> {
         let again = |others: bool| recompute(trimmed(inputs, &guard, others), &guard);
 
         // Without the other series, the evidence can fall short of the action. The strongest that it still supports is taken.
-
         let weaker = || {
             let inputs = trimmed(inputs, &guard, true);
             let step =
@@ -824,7 +825,9 @@ pub fn decide(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Decision> {
                             && !other_decision.advance
                     })?;
 
-            record(inputs, step).filter(|_| !is_hold && reason.is_empty())
+            let weaker_decision = record(inputs, step)?;
+            let may_weaken = !is_hold && reason.is_empty();
+            may_weaken.then_some(weaker_decision)
         };
 
         again(true).or_else(|| again(false)).or_else(weaker)

@@ -45,11 +45,9 @@ pub(crate) fn render(
         number("users_protected", guard.users_protected as f64),
     ];
 
-    let observed = match plain_readings::leading(&guard.findings)
-        .filter(|_| Policy::of(&inputs).has_plain_wording)
-    {
-        Some(leading) => plain_readings::finding(leading),
-        None => reasons::finding(&finding),
+    let observed = match plain_readings::leading(&guard.findings) {
+        Some(leading) if Policy::of(&inputs).has_plain_wording => plain_readings::finding(leading),
+        _ => reasons::finding(&finding),
     };
 
     let step = if guard.undo {
@@ -63,9 +61,8 @@ pub(crate) fn render(
         &["value", "expected", "limit"],
     )];
 
-    if let Some(probability) = guard
-        .breach_probability
-        .filter(|_| action < GuardAction::RemoveArm)
+    if action < GuardAction::RemoveArm
+        && let Some(probability) = guard.breach_probability
     {
         statistics.push(number("breach_probability", probability));
         let text = format!(
@@ -156,7 +153,8 @@ fn split_after(inputs: &GuardInputs, guard: &mut GuardDecision, variant: &str) -
     for arm in inputs.arms.iter().skip(1) {
         let is_named = arm.variant == variant;
         let after = match action {
-            GuardAction::Rollback => match inputs.stage.as_ref().filter(|_| guard.undo) {
+            GuardAction::Rollback if !guard.undo => 0,
+            GuardAction::Rollback => match inputs.stage.as_ref() {
                 Some(stage) if stage.variant == arm.variant => {
                     stage.undo_basis_points().min(arm.basis_points)
                 }

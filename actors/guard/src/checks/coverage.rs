@@ -180,6 +180,10 @@ impl Deficit {
         situation: &Situation,
         from: i64,
     ) -> Option<Self> {
+        if !situation.checks_ratio {
+            return None;
+        }
+
         let [reference, treated] = sides.map(Side::whole);
         let first = situation.steady_from.max(situation.first).max(from);
         let mut treated_events = 0.0;
@@ -187,7 +191,7 @@ impl Deficit {
         let mut expected = 0.0;
         let mut equal = 0;
         let mut count = 0;
-        for period in (first..=situation.last).filter(|_| situation.checks_ratio) {
+        for period in first..=situation.last {
             let share = |period: i64| {
                 let weight = |name: &str| f64::from(situation.share(name, period));
                 weight(variant)
@@ -323,6 +327,10 @@ pub fn sample_ratio(
     sides: [&Side; 2],
     situation: &Situation,
 ) -> Option<(Gap, bool)> {
+    if !situation.checks_ratio {
+        return None;
+    }
+
     let periods = (situation.last - GRACE_PERIODS + 1)
         .max(situation.steady_from)
         .max(situation.first)..=situation.last;
@@ -331,7 +339,7 @@ pub fn sample_ratio(
     let mut expected = 0.0;
     let mut equal = 0;
     let mut count = 0;
-    for period in periods.filter(|_| situation.checks_ratio) {
+    for period in periods {
         let [reference, treated] = sides.map(|side| side.events(period..=period));
         let weight = |name: &str| f64::from(situation.share(name, period));
         let share = weight(variant)

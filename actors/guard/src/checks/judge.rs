@@ -130,6 +130,10 @@ fn control_fails_too(inputs: &GuardInputs, rule: &GuardRule) -> bool {
 fn sign_test(series: &GuardSeries) -> Option<(f64, usize)> {
     let is_sparse =
         series.periods.first()?.events_since < SPARSE_EVENTS * series.periods.len() as f64;
+    if !is_sparse {
+        return None;
+    }
+
     let threshold = if series.margin > 0.0 {
         (GROSS_MARGIN / series.margin.max(0.01)).max(1.0)
     } else {
@@ -137,18 +141,10 @@ fn sign_test(series: &GuardSeries) -> Option<(f64, usize)> {
     };
 
     let mut log_e = 0.0;
-    exact::over_starts(
-        series
-            .periods
-            .iter()
-            .enumerate()
-            .rev()
-            .filter(|_| is_sparse)
-            .map(|(at, period)| {
-                log_e += libm::log(if period.harm > threshold { 1.8 } else { 0.2 });
-                (at, log_e)
-            }),
-    )
+    exact::over_starts(series.periods.iter().enumerate().rev().map(|(at, period)| {
+        log_e += libm::log(if period.harm > threshold { 1.8 } else { 0.2 });
+        (at, log_e)
+    }))
 }
 
 /// Tests whether the variant's mean is worse than control's. Returns the evidence and the onset for each series.
@@ -233,7 +229,9 @@ fn of_failing_users(inputs: &GuardInputs, series: &GuardSeries) -> Option<Harm> 
         .next_back()?
         .period;
 
-    plain_harm(inputs, series, onset, caveat).filter(|_| series.failing_users > 1)
+    let harm = plain_harm(inputs, series, onset, caveat)?;
+    let affects_several_users = series.failing_users > 1;
+    affects_several_users.then_some(harm)
 }
 
 /// Measures how much worse the variant has been since `onset`.
@@ -397,10 +395,12 @@ fn strongest(
         let total = total_failure(&counts, series.user_z.is_some()).filter(is_total);
 
         // While everyone may be failing, some thin route fails throughout by chance.
-        let total = total
-            .filter(|_| rule.route.is_empty() || !crate::actions::course::may_be_outage(inputs))
-            .filter(|_| !control_fails_too(inputs, rule));
         let total = total.and_then(|at| {
+            let may_be_chance =
+                !rule.route.is_empty() && crate::actions::course::may_be_outage(inputs);
+            if may_be_chance || control_fails_too(inputs, rule) {
+                return None;
+            }
             harm_since(
                 inputs,
                 series,
@@ -415,11 +415,8 @@ fn strongest(
         }
         let tolerated =
             |failed: f64| failed + tolerance(rule, series.margin, failure_rate(rule, failed));
-        let exact = match rule
-            .bound
-            .filter(|_| Policy::of(inputs).tests_limits_exactly)
-        {
-            Some(bound) => exact::against_limit(
+        let exact = match rule.bound {
+            Some(bound) if Policy::of(inputs).tests_limits_exactly => exact::against_limit(
                 &counts,
                 failure_rate(rule, bound),
                 series.dispersion.max(1.0),
@@ -429,7 +426,7 @@ fn strongest(
                     exact::EFFECTS
                 },
             ),
-            None => exact::sequential(&counts, tolerated, series.dispersion.max(1.0)),
+            _ => exact::sequential(&counts, tolerated, series.dispersion.max(1.0)),
         };
 
         tests.extend(

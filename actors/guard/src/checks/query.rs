@@ -81,7 +81,10 @@ pub(crate) fn onset(series: &GuardSeries, policy: &Policy, period_ms: i64) -> Op
     let all: Vec<&GuardPeriod> = series.periods.iter().filter(is_crossed).collect();
     let is_repeated =
         policy.remembers_query_breaches && all.len() / 2 >= needed.saturating_add(echoes);
-    all.first().filter(|_| is_repeated).map(|row| row.period)
+    if !is_repeated {
+        return None;
+    }
+    all.first().map(|row| row.period)
 }
 
 fn series(rule: &GuardRule, bound: f64, variant: &str, values: &Series, first: i64) -> GuardSeries {

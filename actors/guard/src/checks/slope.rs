@@ -238,9 +238,12 @@ fn predicted(inputs: &GuardInputs, series: &GuardSeries, rise: Rise) -> Option<H
 
 /// Adds what a series' slope predicts to its variant's verdict.
 pub fn add_to(verdict: &mut Verdict, inputs: &GuardInputs, series: &GuardSeries) {
-    let Some(points) = points(series).filter(|_| series.unusable.is_empty()) else {
+    let Some(points) = points(series) else {
         return;
     };
+    if !series.unusable.is_empty() {
+        return;
+    }
 
     let rise = clearest_rise(series, &points);
     if let Some(outlook) = outlook_of(&points, rise) {

@@ -308,7 +308,10 @@ impl Assembler<'_> {
         // Before the change, the variant's users were part of the reference. If they were always worse, the total has not moved.
         let mut served = treated.cells.range(..change).map(|(period, _)| *period);
         let start = served.next().unwrap_or(change);
-        let end = served.next_back().filter(|_| is_resumed).unwrap_or(change);
+        let end = match served.next_back() {
+            Some(last_served) if is_resumed => last_served,
+            _ => change,
+        };
         let unserved = || {
             reference
                 .cells
@@ -358,19 +361,25 @@ impl Assembler<'_> {
 
     /// Whether a variant's share of events is far from its share of the split, and whether some are missing.
     fn mismatch(&self, variant: &str, peers: &[&str], sides: [&Side; 2]) -> Option<(Gap, bool)> {
-        let situation = Some(self.situation).filter(|_| !self.is_count)?;
+        if self.is_count {
+            return None;
+        }
+
+        let situation = self.situation;
         let recent = coverage::sample_ratio(variant, peers, sides, situation);
 
         // The weights of outcomes undo their shares.
         let is_weighted = self.rule.source() == Source::Outcomes;
-        let Some(deficit) =
-            Deficit::of(variant, peers, sides, situation, situation.first).filter(|_| !is_weighted)
-        else {
-            // A small share may simply lack the large users, and a rollout's next stage tells.
-            let is_small = situation.policy().excuses_small_shares
-                && situation.is_rollout
-                && situation.share(variant, i64::MAX) <= SMALL_SHARE;
-            return recent.filter(|_| !(is_weighted && is_small));
+        let deficit = match Deficit::of(variant, peers, sides, situation, situation.first) {
+            Some(deficit) if !is_weighted => deficit,
+            _ => {
+                // A small share may simply lack the large users, and a rollout's next stage tells.
+                let is_small = situation.policy().excuses_small_shares
+                    && situation.is_rollout
+                    && situation.share(variant, i64::MAX) <= SMALL_SHARE;
+                let is_excused = is_weighted && is_small;
+                return if is_excused { None } else { recent };
+            }
         };
 
         // Events may also have stopped only now, which the whole window hides.
@@ -390,8 +399,11 @@ impl Assembler<'_> {
             false => !latest().is_some_and(|latest_deficit| latest_deficit.is_chance_surplus()),
         });
 
-        let lasts = || latest().is_none_or(|latest_deficit| latest_deficit.lasts());
-        recent.or_else(|| Some((deficit.gap(variant, situation).filter(|_| lasts())?, true)))
+        recent.or_else(|| {
+            let gap = deficit.gap(variant, situation)?;
+            let lasts = latest().is_none_or(|latest_deficit| latest_deficit.lasts());
+            lasts.then_some((gap, true))
+        })
     }
 
     /// Adds a variant's comparisons, and returns what is missing.
@@ -403,25 +415,20 @@ impl Assembler<'_> {
             let [reference, treated] = sides;
             let peers = format!("variant '{}'", peers.join("' or '"));
             let variant_gap = coverage::presence(self.rule, &name, treated, situation);
-            let is_starting = |sides, share| {
+            let is_starting = || {
                 !situation.policy().has_gate
                     && coverage::is_starting(self.rule, sides, share, situation)
             };
+            let are_peers_starting =
+                || coverage::is_starting(self.rule, [treated, reference], 1.0 - share, situation);
 
-            let gap = variant_gap
-                .filter(|_| !is_starting(sides, share))
-                .or_else(|| {
-                    let gap = coverage::presence(self.rule, &peers, reference, situation);
-                    gap.filter(|_| {
-                        !coverage::is_starting(
-                            self.rule,
-                            [treated, reference],
-                            1.0 - share,
-                            situation,
-                        )
-                    })
-                });
-
+            let gap = match variant_gap {
+                Some(gap) if !is_starting() => Some(gap),
+                _ => match coverage::presence(self.rule, &peers, reference, situation) {
+                    Some(gap) if !are_peers_starting() => Some(gap),
+                    _ => None,
+                },
+            };
             self.or_thin(gap, variant, sides)
         };
 
@@ -463,10 +470,9 @@ impl Assembler<'_> {
             let is_quiet =
                 self.is_count && self.rule.source() == Source::Outcomes && series.is_some();
             found.extend(series);
-            gap = match (
-                present(&peers, sides, share).filter(|_| !is_quiet),
-                mismatch,
-            ) {
+            let absence = present(&peers, sides, share);
+            let unexpected_absence = if is_quiet { None } else { absence };
+            gap = match (unexpected_absence, mismatch) {
                 (None | Some((Problem::Thin, _)), Some((gap, _))) => Some(gap),
                 (gap, _) => gap,
             };
@@ -495,9 +501,9 @@ impl Assembler<'_> {
         let mut series = self.tagged(variant, &peers, sides);
 
         // These users had the variant before the rollout. If the variant is at fault, the rollout's own split shows it.
-        if let Some(series) = series.as_mut().filter(|_| {
-            is_split && situation.is_rollout && situation.policy().compares_only_within_rollout
-        }) {
+        let is_outside_rollout =
+            is_split && situation.is_rollout && situation.policy().compares_only_within_rollout;
+        if is_outside_rollout && let Some(series) = series.as_mut() {
             "only the users of other rules show it, and not those of the rollout"
                 .clone_into(&mut series.caveat);
         }
@@ -617,13 +623,14 @@ impl Assembler<'_> {
         }
 
         let is_quiet = is_count && side.events(situation.first..) > 0.0;
-        let gap =
-            coverage::presence(rule, "the metric", &side, situation).filter(|_| !is_quiet).or_else(|| {
-                let detail =
-                    "the metric has no data from before the flag's change; add an absolute limit with max=";
+        let gap = match coverage::presence(rule, "the metric", &side, situation) {
+            Some(gap) if !is_quiet => Some(gap),
+            _ => {
+                let detail = "the metric has no data from before the flag's change; add an absolute limit with max=";
 
                 // A metric becomes its own past, unless it has been failing for as long as it is known.
-                let is_failing = |cell: &Cell| !rule.higher_is_better() && cell.mean() >= FAILING_RATE;
+                let is_failing =
+                    |cell: &Cell| !rule.higher_is_better() && cell.mean() >= FAILING_RATE;
                 let early = Cell::pooled(side.cells.values().take(GRACE_PERIODS as usize));
                 let never_worked = !is_count
                     && side.is_rate(rule)
@@ -632,7 +639,8 @@ impl Assembler<'_> {
 
                 (!has_past(&side) && (situation.last < situation.change + HORIZON || never_worked))
                     .then(|| (Problem::NoData, Detail::with_fix(detail)))
-            });
+            }
+        };
 
         let warm_up = self.warm_up(&side, true);
         side.cells.retain(|period, _| !warm_up.contains(period));

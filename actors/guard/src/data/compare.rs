@@ -288,10 +288,9 @@ pub fn compare(
     for (&period, treated_cell) in treated.cells.range(first..).rev() {
         // On a route with a single request a period the sides never meet, so control's request just before stands in.
         let before = || {
-            reference
-                .cells
-                .get(&(period - 1))
-                .filter(|_| idle.is_some() && !treated.cells.contains_key(&(period - 1)))
+            let cell = reference.cells.get(&(period - 1))?;
+            let stands_in = idle.is_some() && !treated.cells.contains_key(&(period - 1));
+            stands_in.then_some(cell)
         };
 
         let Some(control) = reference

@@ -256,6 +256,10 @@ pub fn check(
             .statistic(rule, from..)
             .is_none_or(|tested| excess(rule, 0.0, tested, expected) <= 0.0);
 
+    if !is_hidden {
+        return None;
+    }
+
     let share = |at: &usize| {
         pooled.clusters.get(*at).map_or(0.0, |[count, sum]| {
             excess(rule, 0.0, *sum, count * expected)
@@ -267,7 +271,6 @@ pub fn check(
         .iter()
         .copied()
         .max_by(|a, b| share(a).total_cmp(&share(b)))
-        .filter(|_| is_hidden)
 }
 
 #[cfg(test)]

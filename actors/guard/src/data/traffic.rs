@@ -200,15 +200,13 @@ impl Traffic {
 
     /// A variant's events, as ratios if the rule has a denominator.
     pub(crate) fn cells(&self, variant: &str) -> Cow<'_, Series> {
-        match self
-            .measured
-            .values
-            .get(variant)
-            .filter(|_| self.measured.rule.per.is_empty())
-        {
+        let has_denominator = !self.measured.rule.per.is_empty();
+        if has_denominator {
+            return Cow::Owned(self.measured.series(variant, 10_000));
+        }
+        match self.measured.values.get(variant) {
             Some(cells) => Cow::Borrowed(cells),
-            None if self.measured.rule.per.is_empty() => Cow::default(),
-            None => Cow::Owned(self.measured.series(variant, 10_000)),
+            None => Cow::default(),
         }
     }
 
@@ -351,10 +349,11 @@ impl Side {
             })
         });
 
-        for series in [&mut self.cells, &mut self.tails]
-            .into_iter()
-            .filter(|_| !heavy.is_empty())
-        {
+        if heavy.is_empty() {
+            return Self { heavy, ..self };
+        }
+
+        for series in [&mut self.cells, &mut self.tails] {
             series.retain(|_, cell| {
                 let [before, _] = cell.total();
                 heavy.iter().for_each(|at| {

@@ -311,7 +311,10 @@ pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Optio
     let requests = control.cell.events + treated.cell.events;
     if is_route && (control.cell.events <= 0.0 || is_unused(&control, &treated)) {
         // A route that only the variant calls may fail as much as all others do.
-        control = Summary::of(all_control.filter(|_| pair.is_rate)?);
+        if !pair.is_rate {
+            return None;
+        }
+        control = Summary::of(all_control?);
     } else if (is_route && is_unused(&treated, &control)) || requests <= 0.0 {
         return None;
     }
@@ -411,13 +414,15 @@ pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Optio
     check.passed = is_excluded && !is_raised && !check.few_users && control.events > 0.0;
     let mut growths = std::iter::successors(Some(1.0), |growth| Some(growth * 1.15))
         .take_while(|growth| *growth < MAX_GROWTH);
-    let growth = growths
-        .find(|growth| test.bound(treated.events, *growth, Z).1)
-        .filter(|_| !check.few_users && !is_proven && !is_raised);
+    let growth = growths.find(|growth| test.bound(treated.events, *growth, Z).1);
+    let lacks_only_events = !check.few_users && !is_proven && !is_raised;
     let arrivals = requests / periods * share;
-    check.periods_needed = growth
-        .filter(|_| arrivals > 0.0)
-        .map(|growth| (growth * check.events.max(1.0) - check.events) / arrivals);
+    check.periods_needed = match growth {
+        Some(growth) if lacks_only_events && arrivals > 0.0 => {
+            Some((growth * check.events.max(1.0) - check.events) / arrivals)
+        }
+        _ => None,
+    };
     Some(check)
 }
 

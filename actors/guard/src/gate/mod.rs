@@ -219,8 +219,10 @@ fn check_guardrail(rule: &GuardRule, pairs: &[&Pair], terms: Terms<'_>) -> Vec<G
         .iter()
         .filter_map(|pair| {
             check::check(pair, all_of_control, terms).or_else(|| {
-                let all_requests = all_requests.filter(|_| terms.policy.gate_shows_harm)?;
-                check::vanished(pair, all_requests, pairs.iter().copied())
+                if !terms.policy.gate_shows_harm {
+                    return None;
+                }
+                check::vanished(pair, all_requests?, pairs.iter().copied())
             })
         })
         .collect()
@@ -316,12 +318,10 @@ pub fn require_variants(all: &mut [GuardCoverage], situation: &Situation) {
 
 /// For how many periods a rollout has had its share, if its wait for evidence is limited.
 fn waited_periods(inputs: &GuardInputs) -> Option<i64> {
-    let course = inputs
-        .stage
-        .as_ref()?
-        .course
-        .as_ref()
-        .filter(|_| Policy::of(inputs).limits_wait_for_evidence)?;
+    let course = inputs.stage.as_ref()?.course.as_ref()?;
+    if !Policy::of(inputs).limits_wait_for_evidence {
+        return None;
+    }
     Some((inputs.log_time_ms - course.reached_ms) / inputs.period_ms.max(1))
 }
 
@@ -344,8 +344,11 @@ fn is_waived(check: &GateCheck, next: u32, waited_periods: i64) -> bool {
 /// The periods that a rollout is expected to wait for a check. `None` if that cannot be told.
 #[must_use]
 pub fn periods_left(inputs: &GuardInputs, check: &GateCheck) -> Option<f64> {
-    let waited = waited_periods(inputs).filter(|_| is_route(check) && !check.doubtful);
-    let until_waived = waited.map(|waited| (ROUTE_WAIT_PERIODS - waited).max(0) as f64);
+    let may_be_waived = is_route(check) && !check.doubtful;
+    let until_waived = match waited_periods(inputs) {
+        Some(waited) if may_be_waived => Some((ROUTE_WAIT_PERIODS - waited).max(0) as f64),
+        _ => None,
+    };
     check
         .periods_needed
         .into_iter()
@@ -408,10 +411,8 @@ pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
     };
 
     let is_blocked = next.is_some_and(|next| next > unjudged);
-    let gated = failing
-        .or(open().next())
-        .filter(|_| is_blocked)
-        .map(|check| GuardCoverage {
+    let gated = match failing.or(open().next()) {
+        Some(check) if is_blocked => Some(GuardCoverage {
             rule: check.rule.clone().map(|rule| GuardRule {
                 on_missing: 0,
                 ..rule
@@ -421,7 +422,9 @@ pub fn apply(inputs: &mut GuardInputs, next: Option<u32>) {
             variant: check.dominant_variant.clone(),
             user_group: check.dominant_group,
             ..GuardCoverage::default()
-        });
+        }),
+        _ => None,
+    };
 
     // Too little data is normal while a variant grows into its users, or collects events for the gate.
     let has_passed = !inputs.gate.is_empty() && inputs.gate.iter().all(is_settled);

@@ -28,9 +28,8 @@ fn add_cell(side: &mut Side, cell: &Cell, weight: f64) {
         side.groups = [n / groups as f64, sum / groups as f64].repeat(groups);
     }
 
-    let even = Some([n / groups as f64, sum / groups as f64])
-        .filter(|_| cell.clusters.len() != groups)
-        .map(|each| vec![each; groups]);
+    let has_other_groups = cell.clusters.len() != groups;
+    let even = has_other_groups.then(|| vec![[n / groups as f64, sum / groups as f64]; groups]);
     for (total, more) in side
         .groups
         .iter_mut()

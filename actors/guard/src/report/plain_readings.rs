@@ -186,11 +186,9 @@ pub fn distinct(readings: &[GuardReading]) -> impl Iterator<Item = &GuardReading
 /// What a test left out. `None` if nothing.
 #[must_use]
 pub fn left_out(reading: &GuardReading) -> Option<String> {
-    let rule = reading
-        .rule
-        .as_ref()
-        .filter(|_| reading.left_out_users > 0)?;
+    let rule = reading.rule.as_ref()?;
     let users = match reading.left_out_users {
+        0 => return None,
         1 => "one very large user".to_owned(),
         count => format!("{count} very large users"),
     };

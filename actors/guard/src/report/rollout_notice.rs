@@ -117,6 +117,10 @@ fn completion(scope: &GuardScope, stage: &GuardStage, policy: &Policy) -> String
 /// What the metrics per user have shown, for a stage beyond 50% and for the completion.
 fn per_user(stage: &GuardStage, inputs: &GuardInputs) -> String {
     let is_gated = !(1..=GATHERING_BASIS_POINTS).contains(&stage.next_basis_points);
+    if !is_gated {
+        return String::new();
+    }
+
     let sentence = |check: &GateCheck| {
         let rule = check.rule.as_ref()?;
         let name = plain_readings::name(rule);
@@ -131,12 +135,7 @@ fn per_user(stage: &GuardStage, inputs: &GuardInputs) -> String {
         ))
     };
 
-    inputs
-        .user_checks
-        .iter()
-        .filter(|_| is_gated)
-        .filter_map(sentence)
-        .collect()
+    inputs.user_checks.iter().filter_map(sentence).collect()
 }
 
 pub(crate) fn advance(stage: &GuardStage, inputs: &GuardInputs) -> String {

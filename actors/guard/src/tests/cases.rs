@@ -60,11 +60,11 @@ fn switch(rule: GuardRule, after: impl Fn(i64) -> (f64, f64)) -> Scenario {
 
 fn split(rule: GuardRule, on: impl Fn(i64) -> (f64, f64), off: (f64, f64)) -> Scenario {
     filled(Scenario::split(0.25, &[rule], false), |minute| {
-        let both = [
+        let both = vec![
             ("off", 600.0, off.0, off.1),
             ("on", 200.0, on(minute).0, on(minute).1),
         ];
-        both.into_iter().filter(|_| minute >= 0).collect()
+        if minute >= 0 { both } else { Vec::new() }
     })
 }
 

@@ -147,21 +147,20 @@ fn rollout(
             }
         }
 
-        for &user in specials
-            .iter()
-            .filter(|_| nuisance == "bots" && minute >= bot_start)
-        {
-            for _ in 0..dice.poisson(bot_rate.min(0.5 * rate * share) / specials.len() as f64) {
-                scenario.add(
-                    minute,
-                    Request {
-                        variant: "on",
-                        user,
-                        failed: true,
-                        ms: 400.0,
-                        fixed: false,
-                    },
-                );
+        if nuisance == "bots" && minute >= bot_start {
+            for &user in specials.iter() {
+                for _ in 0..dice.poisson(bot_rate.min(0.5 * rate * share) / specials.len() as f64) {
+                    scenario.add(
+                        minute,
+                        Request {
+                            variant: "on",
+                            user,
+                            failed: true,
+                            ms: 400.0,
+                            fixed: false,
+                        },
+                    );
+                }
             }
         }
     }

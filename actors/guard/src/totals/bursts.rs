@@ -97,7 +97,11 @@ impl Bursts<'_> {
             .filter_map(|back| log(&self.block(end - back * BLOCK)))
             .collect();
         past.sort_by(f64::total_cmp);
-        let level = *past.get(2 * past.len() / 5).filter(|_| past.len() >= 3)?;
+        if past.len() < 3 {
+            return None;
+        }
+
+        let level = *past.get(2 * past.len() / 5)?;
         let spread = |tally: &Tally| tally.variance() / tally.mean().powi(2);
         let variance = (1.0 + LEVEL_VARIANCE_SHARE) * spread(block).max(spread(self.usual))
             / block.events

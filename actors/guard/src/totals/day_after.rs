@@ -57,7 +57,7 @@ fn reference(record: &RolloutBaseline, rule: &GuardRule, increase: f64) -> Optio
         let route = baseline(rule);
         let is_higher = excess_of_share((route.events, route.mean()), (whole.events, whole.mean()))
             > FAILING_ROUTE_Z;
-        let failing = of_route.filter(|_| is_higher);
+        let failing = if is_higher { of_route } else { None };
         let mut reference = failing.or_else(|| Reference::new(rule, whole, GROSS))?;
         reference.limit = reference
             .limit
@@ -108,12 +108,14 @@ impl Route<'_> {
         record: &RolloutBaseline,
         span: RangeInclusive<i64>,
     ) -> Option<TotalsCheck> {
-        let reference = reference(record, self.rule, GROSS_RATE_INCREASE)
-            .filter(|_| !self.rule.hold_only)?
-            .tolerating(
-                self.rule,
-                usual_bursts(record, self.rule, true).map(|usual| usual.level),
-            );
+        let reference = reference(record, self.rule, GROSS_RATE_INCREASE)?;
+        if self.rule.hold_only {
+            return None;
+        }
+        let reference = reference.tolerating(
+            self.rule,
+            usual_bursts(record, self.rule, true).map(|usual| usual.level),
+        );
 
         let now = tally::during(&self.periods, span.clone());
         let check = self.breach(
@@ -163,8 +165,11 @@ impl Route<'_> {
         all_routes: &Periods,
         settled: i64,
     ) -> Option<TotalsCheck> {
-        let reference = reference(record, self.rule, DAY_RATE_INCREASE)
-            .filter(|_| is_failure_rate(self.rule))?;
+        let reference = reference(record, self.rule, DAY_RATE_INCREASE)?;
+        if !is_failure_rate(self.rule) {
+            return None;
+        }
+
         let stored = record.series.get_mut(&key(self.rule, true))?;
         let mut day = Tally::load(stored.stage.as_ref());
         self.add_failures(

@@ -32,11 +32,11 @@ fn sums(rows: &[GuardPeriod]) -> [[f64; 2]; 2] {
 ///
 /// `usual` is the baseline of the whole audience. A gross difference is never excused.
 pub fn explains(series: &GuardSeries, usual: &Tally, stage: i64) -> bool {
-    let Some(rule) = series
-        .rule
-        .as_ref()
-        .filter(|_| series.user_z.is_none() && usual.events > 0.0)
-    else {
+    let is_comparable = series.user_z.is_none() && usual.events > 0.0;
+    if !is_comparable {
+        return false;
+    }
+    let Some(rule) = series.rule.as_ref() else {
         return false;
     };
 

@@ -145,13 +145,14 @@ fn usual_bursts(record: &RolloutBaseline, rule: &GuardRule, of_audience: bool) -
         Usual::load(record, &key)?.scaled(!is_mean(rule), baseline(&key)?, own_baseline)
     };
 
-    let services = record
-        .services
+    let covered_services = if rule.service.is_empty() {
+        record.services.as_slice()
+    } else {
+        &[]
+    };
+    covered_services
         .iter()
-        .filter(|_| rule.service.is_empty())
-        .chain([&rule.service]);
-
-    services
+        .chain([&rule.service])
         .filter_map(of_service)
         .max_by(|a, b| a.level.total_cmp(&b.level))
 }
@@ -706,13 +707,11 @@ impl<'a> Comparison<'a> {
             .iter()
             .filter(|rule| rule.bound.is_none() && rule.error_statuses != [REFUSALS])
         {
-            let services = Vec::from_iter(
-                self.record
-                    .services
-                    .iter()
-                    .filter(|_| is_kept_by_service(rule))
-                    .cloned(),
-            );
+            let services = if is_kept_by_service(rule) {
+                self.record.services.clone()
+            } else {
+                Vec::new()
+            };
 
             for service in if services.is_empty() {
                 vec![String::new()]

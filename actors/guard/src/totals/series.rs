@@ -506,7 +506,11 @@ impl Series {
         usual: Option<Usual>,
         frame: &Frame,
     ) -> Option<TotalsCheck> {
-        let earlier = (frame.due.max(frame.settled)..frame.last).filter(|_| frame.is_due);
+        if !frame.is_due {
+            return None;
+        }
+
+        let earlier = frame.due.max(frame.settled)..frame.last;
         let mut check = earlier
             .filter(|last| (last - frame.due) % BLIP_PERIODS as i64 == 0)
             .map(|last| self.check(stored, usual, &Frame { last, ..*frame }))

@@ -63,9 +63,12 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
     };
 
     let (mut problem, mut detail) = main_problem(assembler, gaps, is_tagged, &found);
-    let dominant = dominant
-        .take()
-        .filter(|_| matches!(problem, Problem::Unspecified | Problem::Thin));
+    let has_worse_problem = !matches!(problem, Problem::Unspecified | Problem::Thin);
+    let dominant = if has_worse_problem {
+        None
+    } else {
+        dominant.take()
+    };
     if let Some((variant, _)) = &dominant {
         let whose = if variant.is_empty() {
             String::new()
@@ -152,10 +155,8 @@ fn variants_against_limit<'a>(
             && coverage::is_starting(rule, [&control, &side], share, situation);
 
         let gap = coverage::presence(rule, &format!("variant '{variant}'"), &side, situation);
-        gaps.push((
-            variant,
-            assembler.or_thin(gap.filter(|_| !is_starting), variant, [&control, &side]),
-        ));
+        let gap = if is_starting { None } else { gap };
+        gaps.push((variant, assembler.or_thin(gap, variant, [&control, &side])));
     }
 
     gaps
@@ -221,7 +222,9 @@ fn against_reference<'a>(
         );
     }
 
-    gaps.retain(|_| !situation.is_watched());
+    if situation.is_watched() {
+        gaps.clear();
+    }
     let best = found.series.iter().map(GuardSeries::evidence).min();
     let mut evidence = best.unwrap_or(if split.has_events(first) && !gaps.is_empty() {
         GuardEvidence::Split
@@ -287,7 +290,8 @@ fn main_problem(
     let none_reports = gaps.iter().all(|(_, gap)| gap.is_some());
     let gap = gaps
         .into_iter()
-        .find_map(|(variant, gap)| gap.filter(|_| none_reports || is_required(variant)));
+        .filter(|(variant, _)| none_reports || is_required(variant))
+        .find_map(|(_, gap)| gap);
     let (mut problem, mut detail) = gap.unwrap_or_default();
     if problem == Problem::NoData && situation.last < situation.expected_from + GRACE_PERIODS - 1 {
         problem = Problem::Waiting;
@@ -305,7 +309,8 @@ fn main_problem(
     }
 
     if let Some(value) = impossible_share(rule, &found.series)
-        .filter(|_| situation.policy().checks_kinds_of_rates && situation.is_rollout)
+        && situation.policy().checks_kinds_of_rates
+        && situation.is_rollout
     {
         let percent = crate::report::names::digits(100.0 * value, 3);
         let fix = "report 1 for a failure and 0 for a success, or guard its mean";
