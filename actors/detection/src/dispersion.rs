@@ -18,6 +18,35 @@ const SLOW_MINUTES: f64 = 10.0;
 /// Its variance is then at most this multiple of what consecutive changes show of it.
 const SLOW_FACTOR: f64 = 10.0;
 
+/// Observations that the initial shared estimate, sampling error alone, is worth.
+const INITIAL_SHARED_COUNT: f64 = 20.0;
+/// A metric that is up to this many times as noisy as the others still gets the full `PRIOR_WEIGHT`.
+const SIMILAR_NOISE_RATIO: f64 = 3.0;
+
+/// The difference of two independent z-scores has this many times the variance of one.
+const VARIANCES_PER_CHANGE: f64 = 2.0;
+/// Without an effect, each side of zero holds half of the variance, so the harmless side counts twice.
+const SIDES: f64 = 2.0;
+/// Until a metric has this many changes its variance is a guess, so `MAX_CHANGE` is `EARLY_LIMIT_FACTOR` times as wide.
+const EARLY_CHANGES: f64 = 2.0;
+const EARLY_LIMIT_FACTOR: f64 = 10.0;
+/// Added to a squared change, so that the logarithm is finite when two z-scores are equal.
+const LOG_OFFSET: f64 = 0.1;
+/// The mean of squared normal values is about 3.6 times their geometric mean. Beyond this multiple, a few spikes are the cause.
+const MAX_MEAN_TO_GEOMETRIC_MEAN: f64 = 4.0;
+
+/// Estimates of slow noise are raised by this factor, because false alarms come from the metrics whose noise is underestimated.
+const SAFETY_FACTOR: f64 = 1.5;
+/// Underestimates are most common early on. The safety factor of the shared estimate is therefore higher by 1 after about
+/// this many observations of the metric, and the addition shrinks in proportion to their number.
+const METRIC_WARM_UP: f64 = 8.0;
+/// A second addition to that factor, which is 1 after this many observations of all metrics together.
+const SHARED_WARM_UP: f64 = 200.0;
+/// The addition to the safety factor of an unusually noisy metric is 1 after about this many of its observations.
+const NOISY_METRIC_WARM_UP: f64 = 50.0;
+/// A metric is unusually noisy beyond this multiple of a typical metric's variance.
+const UNUSUAL_NOISE_RATIO: f64 = 2.0;
+
 /// The noise of all metrics together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SharedNoise {
@@ -30,7 +59,7 @@ pub struct SharedNoise {
 impl Default for SharedNoise {
     fn default() -> Self {
         Self {
-            count: 20.0,
+            count: INITIAL_SHARED_COUNT,
             variance: 1.0,
             harmless: 1.0,
         }
@@ -61,42 +90,60 @@ impl Noise {
         let prior = shared.variance.max(1.0);
         // A metric that is far from the others gets little from them.
         let ratio = self.variance.max(1.0) / prior;
-        let weight = PRIOR_WEIGHT * (3.0 / ratio).min(ratio).min(1.0);
+        let weight = PRIOR_WEIGHT * (SIMILAR_NOISE_RATIO / ratio).min(ratio).min(1.0);
         ((weight * prior + self.count * self.variance) / (weight + self.count)).max(1.0)
     }
 
     /// The variance of the mean of consecutive z-scores, including slow noise such as one busy host.
     pub fn variance_of_mean(&self, minutes: f64, shared: &SharedNoise) -> f64 {
         let fast = self.variance(shared);
-        let typical = shared.variance.max(1.0);
-        let robust = self.variance.min(4.0 * libm::exp(self.log_variance));
-        // A real improvement also fills the harmless side, so that counts only as far as the changes confirm it.
-        let shared_ratio = (shared.harmless - 1.0).min(SLOW_FACTOR * (1.0 - 1.0 / typical));
-        let estimates = [
-            // Raised, because false alarms come from the metrics whose noise is underestimated, mostly early on.
-            (1.5 + 8.0 / (1.0 + self.count) + 200.0 / shared.count)
-                * shared_ratio
-                * fast.min(robust.max(typical)),
-            (self.harmless - fast).min(SLOW_FACTOR * (fast - 1.0)),
-            // An unusually noisy metric may not have shown its harmless side yet.
-            (1.5 + 50.0 / (1.0 + self.count)) * (robust - 2.0 * typical),
-        ];
-        fast / minutes
-            + estimates.into_iter().fold(0.0, f64::max) * SLOW_MINUTES
-                / (SLOW_MINUTES + minutes - 1.0)
+        let slow = self.slow_variance(fast, shared);
+        // Fast noise averages out with every minute, and slow noise only over `SLOW_MINUTES`.
+        fast / minutes + slow * SLOW_MINUTES / (SLOW_MINUTES + minutes - 1.0)
     }
 
+    /// The variance of slow noise: the largest of three estimates, and at least 0. `fast` is the result of [`Self::variance`].
+    fn slow_variance(&self, fast: f64, shared: &SharedNoise) -> f64 {
+        let typical = shared.variance.max(1.0);
+        let without_spikes = self
+            .variance
+            .min(MAX_MEAN_TO_GEOMETRIC_MEAN * libm::exp(self.log_variance));
+
+        // A real improvement also fills the harmless side, so that counts only as far as the changes confirm it.
+        let shared_ratio = (shared.harmless - 1.0).min(SLOW_FACTOR * (1.0 - 1.0 / typical));
+        let shared_safety =
+            SAFETY_FACTOR + METRIC_WARM_UP / (1.0 + self.count) + SHARED_WARM_UP / shared.count;
+        let from_all_metrics = shared_safety * shared_ratio * fast.min(without_spikes.max(typical));
+        let from_harmless_side = (self.harmless - fast).min(SLOW_FACTOR * (fast - 1.0));
+
+        // An unusually noisy metric may not have shown its harmless side yet.
+        let noisy_safety = SAFETY_FACTOR + NOISY_METRIC_WARM_UP / (1.0 + self.count);
+        let from_unusual_noise = noisy_safety * (without_spikes - UNUSUAL_NOISE_RATIO * typical);
+
+        [from_all_metrics, from_harmless_side, from_unusual_noise]
+            .into_iter()
+            .fold(0.0, f64::max)
+    }
+
+    /// Learns from one more minute's z-score, which is positive on the harmful side.
     pub fn update(&mut self, z: f64, shared: &mut SharedNoise) {
         let Some(previous) = self.previous.replace(z) else {
             return;
         };
-        let change = square(z - previous) / 2.0;
-        let harmless = 2.0 * square(z.min(0.0));
-        let limit = MAX_CHANGE * self.variance(shared) * if self.count < 2.0 { 10.0 } else { 1.0 };
+        let change = square(z - previous) / VARIANCES_PER_CHANGE;
+        let harmless = SIDES * square(z.min(0.0));
+        let widening = if self.count < EARLY_CHANGES {
+            EARLY_LIMIT_FACTOR
+        } else {
+            1.0
+        };
+        let limit = MAX_CHANGE * self.variance(shared) * widening;
+
+        // Each estimate is a running mean until its memory is full, and a moving average after that.
         self.count = (self.count + 1.0).min(METRIC_MEMORY);
         let step = 1.0 / self.count;
         self.variance += step * (change.min(limit) - self.variance);
-        self.log_variance += step * (libm::log(change + 0.1) - self.log_variance);
+        self.log_variance += step * (libm::log(change + LOG_OFFSET) - self.log_variance);
         self.harmless += step * (harmless - self.harmless);
 
         shared.count = (shared.count + 1.0).min(SHARED_MEMORY);

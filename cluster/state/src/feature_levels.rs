@@ -1,16 +1,17 @@
-//! Feature levels: from which level of the cluster on its log may hold which command.
+//! Feature levels, which let nodes of two releases run in one cluster during an upgrade.
 //!
-//! ```text
-//!   a build knows levels up to FEATURE_LEVEL      the cluster has one, in the log: RaiseLevel, once every member knows it
-//!   command above the cluster's level -> refused   level above the build's -> this node halts, and says why
-//! ```
+//! A new release may add commands that an older node cannot decode, or change what a command does. Each such change belongs
+//! to a feature level, and takes effect only when the cluster has reached that level. [`levels`] lists them.
 //!
-//! A change of what a command does is chosen by the level, too. The first level is that of release 0.1 and nothing before it: builds
-//! that say no level were never released, and a cluster of them is stopped as a whole and started with this one.
+//! - A build supports all levels up to [`FEATURE_LEVEL`].
+//! - The cluster's level is stored in the log. An operator raises it with `RaiseLevel`, once every member supports the new one.
+//! - A command that needs more than the cluster's level is rejected.
+//! - A node halts, and says why, if the log raises the cluster to a level that its build does not support.
 //!
-//! So a release may bring commands that the one before cannot read, and both run in one cluster while it is upgraded. A
-//! cluster of before there were levels is at the first. The level of the peer protocol is another number: that one says
-//! how nodes speak, this one what they may write down for each other.
+//! Level 1 is that of release 0.1, and a cluster whose log has no level is at level 1. Builds without levels were never
+//! released. To upgrade a cluster of them, stop all its nodes and start them with this build.
+//!
+//! The peer protocol has a separate level. That one governs the messages between nodes, and this one the log's content.
 
 use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
@@ -26,15 +27,16 @@ use crate::experiments::optimizer::{AUTOPILOT_LEVEL, PHASES_LEVEL};
 use crate::members::MAX_MEMBERS;
 use crate::store::STORE_LEVEL;
 
-/// The level of a cluster that never had another.
+/// The lowest feature level. A cluster is at this level if its log names no other.
 pub const FIRST_FEATURE_LEVEL: u32 = levels::FIRST;
 /// The highest level that this build knows.
 pub const FEATURE_LEVEL: u32 = levels::NEWEST;
 
-/// From which on a cluster may be one that was restored.
+/// The level that can record a restore from a backup. A restore raises a cluster to at least this level.
 pub(crate) const RESTORED_LEVEL: u32 = levels::RESTORED_CLUSTERS;
 
-/// What each of the first nine levels brings, in one sentence. Its length is part of its type, so it does not grow.
+/// A one-sentence summary of each of the first nine levels. The array's length is part of its public type, so later levels
+/// are only in [`levels::SUMMARIES`].
 pub const FEATURE_LEVELS: [(u32, &str); 9] = *levels::SUMMARIES
     .first_chunk()
     .expect("released levels stay in the table");
@@ -261,22 +263,22 @@ fn needed(kind: &C) -> u32 {
     }
 }
 
-/// The level that a command brings about, if it does.
+/// The level to which a command sets the cluster, or 0 if it sets none.
 fn brought(kind: &C) -> u32 {
     match kind {
         C::Initialize(c) => c.feature_level,
-        // One that says nothing of the members is refused, and raises nothing.
+        // A raise is rejected unless it lists the members and all support the level. It must not halt this node then.
         C::RaiseLevel(c) if is_said(c) && behind(c).is_none() => c.feature_level,
         _ => 0,
     }
 }
 
-/// Whether it says of a bounded number of members what each knows.
+/// Whether a raise lists the supported level of at least one member, and of at most `MAX_MEMBERS`.
 pub fn is_said(raise: &RaiseLevel) -> bool {
     (1..=MAX_MEMBERS).contains(&raise.members.len())
 }
 
-/// The first member that does not know the level; `None` when all that are named do.
+/// The first listed member whose build does not support the new level. `None` if all of them support it.
 pub fn behind(raise: &RaiseLevel) -> Option<&log::MemberLevel> {
     raise
         .members
@@ -291,13 +293,13 @@ impl State {
         self.feature_level.max(FIRST_FEATURE_LEVEL)
     }
 
-    /// Whether the log may hold marks of who is up.
+    /// Whether the log may record which members are up, which decides where experiments' owners run.
     #[must_use]
     pub fn may_hold_marks(&self) -> bool {
         self.feature_level() >= levels::LIVENESS_MARKS
     }
 
-    /// Whether a change is held to its author's rights, and to the flag, as they are when it takes effect.
+    /// Whether a scheduled change is checked again when it runs, against its author's rights and the flag at that time.
     pub(crate) fn rechecks(&self) -> bool {
         self.feature_level() >= levels::RECHECKS
     }
@@ -308,7 +310,7 @@ impl State {
         self.feature_level() >= levels::OPERATOR_COMMANDS
     }
 
-    /// Whether the founder is told from the members that were let in.
+    /// Whether the cluster's first member is recorded as its founder, and not as a node that somebody admitted.
     pub(crate) fn knows_founder(&self) -> bool {
         self.feature_level() >= levels::FOUNDER
     }
@@ -328,10 +330,10 @@ impl State {
         self.level_max.unwrap_or(FEATURE_LEVEL).min(FEATURE_LEVEL)
     }
 
-    /// Takes over what the state before it was limited to, which no snapshot holds.
+    /// Copies the limit of [`Self::limited_to`] from the state that this one replaces, because a snapshot does not store it.
     ///
     /// # Errors
-    /// The cluster is at a level beyond it.
+    /// The cluster's level is above that limit.
     pub fn limit_as(&mut self, before: &Self) -> Result<(), String> {
         self.level_max = before.level_max;
         check_known(self.feature_level(), self.feature_level_max())
@@ -343,7 +345,7 @@ impl State {
         self.stopped_at_level.as_deref()
     }
 
-    /// What stops this build at a command that leads beyond the levels it knows.
+    /// The reason to halt, if a command sets the cluster to a level that this build does not support.
     pub(crate) fn beyond(&self, kind: &C) -> Option<String> {
         check_known(brought(kind), self.feature_level_max()).err()
     }
@@ -356,7 +358,7 @@ impl State {
         self.check_level(command)
     }
 
-    /// Refuses what the cluster's level does not allow yet.
+    /// Rejects a command that needs a higher level than the cluster has.
     pub(crate) fn check_level(&self, kind: &C) -> Result<(), Refusal> {
         let needed = needed(kind);
         let level = self.feature_level();
@@ -381,7 +383,7 @@ impl State {
 /// Refuses a level that the build does not know.
 ///
 /// # Errors
-/// It is beyond `level_max`; the text names both, and the fix.
+/// `level` is above `level_max`. The message names both levels, and the fix.
 pub fn check_known(level: u32, level_max: u32) -> Result<(), String> {
     if level <= level_max {
         return Ok(());

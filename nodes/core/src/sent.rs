@@ -1,8 +1,10 @@
-//! What a client sent, as far as a request id stands for it.
+//! Hashes a write request, so that the cluster can tell a retry from a different request with the same request id.
 //!
-//! A command is completed on its way into the log: a mask is merged, a seed drawn, a document compiled. So an honest repeat
-//! may come into the log completed otherwise, and its content is compared as it was sent: without the id itself, without
-//! `validate_only`, without etags (who reads again before repeating has a new one), and without what only the server fills.
+//! The log's command cannot be compared for this. The server completes a request before it proposes it: it merges an update
+//! mask, draws a seed or compiles a document. A retry may therefore become a different command.
+//!
+//! The hash covers the request as the client sent it, except for what may differ in a retry: the request id, `validate_only`,
+//! etags (a client that reads again before it retries has a new one), and fields that only the server fills.
 
 use std::sync::Arc;
 
@@ -19,30 +21,30 @@ use crate::definition;
 
 /// A request that changes something.
 pub trait Meant: Message + Clone {
-    /// Its message's name.
+    /// The name of the request's protobuf message, such as `SetFlagRequest`.
     const KIND: &'static str;
 
-    /// Its id.
+    /// The id that the client chose for the request. Empty if it gave none.
     fn request_id(&self) -> &str;
 
-    /// What it means: the part that an honest repeat has in common with it.
+    /// The request with every field cleared that may differ in a retry.
     #[must_use]
     fn meant(self) -> Self;
 }
 
-/// Whence a command comes, and what was asked for.
+/// Who sent a write request, and the hash of its content.
 #[derive(Debug, Default)]
 pub struct Sent {
-    /// The request's metadata; it names the principal.
+    /// The request's headers, which name the caller.
     pub metadata: MetadataMap,
-    /// XXH3-64 over what was meant; none without a request id, which nobody compares.
+    /// The XXH3-64 hash of [`Meant::meant`]. `None` without a request id, because a retry cannot be recognized then.
     pub hash: Option<u64>,
-    /// What the caller was let in as; it names the principal where there are tokens.
+    /// The caller's authenticated identity and rights. If the cluster has tokens, this names the caller.
     pub grant: Option<Arc<Grant>>,
 }
 
 impl Sent {
-    /// That of a request that did not come by gRPC.
+    /// Describes a request from its parts. For a gRPC request, use [`sent`].
     pub fn of(metadata: MetadataMap, extensions: &Extensions, request: &impl Meant) -> Self {
         let hash = (!request.request_id().is_empty()).then(|| hash_of(request.clone()));
         Self {
@@ -61,7 +63,8 @@ impl Sent {
         })
     }
 
-    /// This value, told apart by what the request's secrets were turned into.
+    /// Adds a message to the hash. A request with user ids is hashed without them, and its handler passes the log's command
+    /// here, which has only the hashes of those ids.
     #[must_use]
     pub fn with(self, turned: &impl Message) -> Self {
         Self {
@@ -71,7 +74,7 @@ impl Sent {
     }
 }
 
-/// Takes a request apart.
+/// Splits a gRPC request into its description and its message.
 pub fn sent<T: Meant>(request: Request<T>) -> (Sent, T) {
     let (metadata, extensions, request) = request.into_parts();
     (Sent::of(metadata, &extensions, &request), request)
@@ -81,11 +84,13 @@ fn hash(message: &impl Message) -> u64 {
     xxh3_64(&message.encode_to_vec())
 }
 
-/// Of a request, told apart from one of another kind with the same fields.
+/// Hashes a request's content and its kind, because an approval and a rejection, for example, encode to the same bytes.
 fn hash_of<T: Meant>(request: T) -> u64 {
     hash(&request.meant()) ^ xxh3_64(T::KIND.as_bytes())
 }
 
+/// Implements [`Meant`] for each listed request. The braces name the request's etag field, if it has one. After a `;` they
+/// name the field that holds a resource, and a function that removes what the server fills in that resource.
 macro_rules! meant {
     ($($request:ident { $($etag:ident)? $(; $field:ident: $define:expr)? })*) => {$(
         impl Meant for v1::$request {
@@ -214,7 +219,7 @@ impl Meant for v1::SetFlagRequest {
         self.validate_only = false;
         self.etag = String::new();
 
-        // Of a flag written by a mask only what that names was meant: the rest is as it was read.
+        // With an update mask, only the named fields count. The client read the others, and they may differ in a retry.
         let named = self
             .update_mask
             .as_ref()
@@ -230,7 +235,7 @@ impl Meant for v1::SetFlagRequest {
                 ..Flag::default()
             };
 
-            // What the mask names wrongly is refused further on, under any id.
+            // The handler rejects an invalid mask later, so the hash of such a request does not matter.
             self.flag = definition::merge(none, written, named).ok();
         }
 
@@ -246,7 +251,8 @@ impl Meant for v1::UpdateSegmentUnitsRequest {
         &self.request_id
     }
 
-    /// Without the units: a hash of few of them, in the log, could be tried out. [`Sent::with`] adds them as the log has them.
+    /// Leaves out the user ids. The hash is stored in the log, where a reader could check guessed ids against it.
+    /// [`Sent::with`] adds the ids in the hashed form that the log already has.
     fn meant(mut self) -> Self {
         self.request_id = String::new();
         self.validate_only = false;
@@ -263,7 +269,7 @@ impl Meant for v1::EraseUnitRequest {
         &self.request_id
     }
 
-    /// Without the unit, as above.
+    /// Leaves out the user id, so that a reader of the log cannot check a guessed id against the hash.
     fn meant(self) -> Self {
         Self {
             parent: self.parent,
@@ -272,6 +278,7 @@ impl Meant for v1::EraseUnitRequest {
     }
 }
 
+/// A schedule without the fields that the server fills.
 fn scheduled(mut schedule: v1::Schedule) -> v1::Schedule {
     if let Some(Action::Change(change)) = &mut schedule.action {
         change.flag = change.flag.take().map(definition::flag);

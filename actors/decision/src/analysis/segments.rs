@@ -39,13 +39,13 @@ pub const VALUES_MAX: usize = 20;
 /// Maximum number of units; callers sample by hash.
 pub const UNITS_MAX: usize = 1 << 20;
 /// How strongly the proposing half's z affects the weights. Tuned by simulation; flat between 1 and 2.
-const BOLDNESS: f64 = 1.5;
+const WEIGHT_PER_Z: f64 = 1.5;
 /// Cap on the z used for weighting.
-const STANDS_OUT_MAX: f64 = 5.0;
+const WEIGHTED_Z_MAX: f64 = 5.0;
 /// From this z of the overall effect on, segments are compared with all other units instead of with zero.
-const OVERALL_SHOWS: f64 = 1.0;
+const OVERALL_EFFECT_Z: f64 = 1.0;
 /// The z by which a segment tested against zero must also exceed the other units, to exclude uniform effects.
-const BEYOND_OTHERS: f64 = 1.645;
+const BEYOND_OTHERS_Z: f64 = 1.645;
 /// Share of alpha for single-dimension segments.
 const SIMPLE_SHARE: f64 = 0.8;
 /// Design targets of the confirmatory experiment.
@@ -169,84 +169,99 @@ pub fn discover(units: &Units, search: Search) -> Result<Discovery, SearchError>
     check(units, search)?;
 
     // Use bits independent of those that chose the sample and the arm.
-    let second: Vec<bool> = units
+    let in_second_half: Vec<bool> = units
         .hashes
         .iter()
         .map(|hash| crate::chance::Chance::from_seed(*hash).bits() & 1 == 1)
         .collect();
 
-    let mut found: Vec<Told> = Vec::new();
-    let mut looked_at = 0;
+    let mut found: Vec<CodedFinding> = Vec::new();
+    let mut tested = 0;
 
     // Each unit's score from the model that was not trained on it.
-    let mut honest = vec![0.0; units.outcomes.len()];
-    for proposing in [false, true] {
-        let scores = scores(units, search.treated_share, &second, proposing);
-        for ((honest_score, score), _) in honest
+    let mut held_out_scores = vec![0.0; units.outcomes.len()];
+    for second_half_proposes in [false, true] {
+        let scores = scores(
+            units,
+            search.treated_share,
+            &in_second_half,
+            second_half_proposes,
+        );
+        for ((held_out_score, score), _) in held_out_scores
             .iter_mut()
             .zip(&scores)
-            .zip(&second)
-            .filter(|(_, half)| **half != proposing)
+            .zip(&in_second_half)
+            .filter(|(_, is_in_second_half)| **is_in_second_half != second_half_proposes)
         {
-            *honest_score = *score;
+            *held_out_score = *score;
         }
 
-        let (whole, candidates) = candidates(units, &scores, &second, proposing);
-        looked_at = looked_at.max(candidates.len());
+        let (whole, candidates) = candidates(units, &scores, &in_second_half, second_half_proposes);
+        tested = tested.max(candidates.len());
         let overall = whole.proposing.mean() / whole.proposing.error();
-        let against = if search.steady && overall.abs() < OVERALL_SHOWS {
+        let against = if search.steady && overall.abs() < OVERALL_EFFECT_Z {
             Against::Nothing
         } else {
             Against::Others
         };
 
-        let each = Each {
+        let direction = Direction {
             against,
             alpha: 0.5 * search.alpha,
             search,
             whole,
         };
-
-        found.extend(each.confirm(units, &candidates));
+        found.extend(direction.confirm(units, &candidates));
     }
 
-    found.sort_by(|(_, left), (_, right)| left.adjusted_p.total_cmp(&right.adjusted_p));
-    let mut told: Vec<Told> = Vec::new();
-    for (conditions, finding) in found {
-        if told
-            .iter()
-            .any(|(before, _)| within(before, &conditions) || within(&conditions, before))
-        {
-            continue;
-        }
-
-        // Of two complementary segments, keep the one with the larger effect.
-        match told
-            .iter_mut()
-            .find(|(before, _)| is_the_rest(units, before, &conditions))
-        {
-            Some(before) if finding.effect.abs() > before.1.effect.abs() => {
-                *before = (conditions, finding)
-            }
-            Some(_) => {}
-            None => told.push((conditions, finding)),
-        }
-    }
-
-    let told = without_echoes(units, &honest, told);
+    let reported = without_explained(units, &held_out_scores, without_overlaps(units, found));
     Ok(Discovery {
-        findings: told.into_iter().map(|(_, finding)| finding).collect(),
-        candidates: looked_at as u64,
+        findings: reported.into_iter().map(|coded| coded.finding).collect(),
+        candidates: tested as u64,
         units: units.outcomes.len() as u64,
     })
 }
 
-/// A finding and its conditions: (dimension, code).
-type Told = (Vec<(usize, u16)>, Finding);
+/// A finding, with its segment in the form that [`Units::codes`] can be compared with.
+struct CodedFinding {
+    /// Each condition is the index of a dimension and the code of a value.
+    conditions: Vec<(usize, u16)>,
+    finding: Finding,
+}
+
+/// Orders findings by their p-values, and keeps only one of any that are nested or complementary.
+fn without_overlaps(units: &Units, mut found: Vec<CodedFinding>) -> Vec<CodedFinding> {
+    found.sort_by(|left, right| left.finding.adjusted_p.total_cmp(&right.finding.adjusted_p));
+
+    let mut kept: Vec<CodedFinding> = Vec::new();
+    for next in found {
+        let is_nested = kept.iter().any(|stronger| {
+            is_subset(&stronger.conditions, &next.conditions)
+                || is_subset(&next.conditions, &stronger.conditions)
+        });
+        if is_nested {
+            continue;
+        }
+
+        // Of two complementary segments, keep the one with the larger effect.
+        let complement = kept
+            .iter_mut()
+            .find(|stronger| are_complements(units, &stronger.conditions, &next.conditions));
+        match complement {
+            Some(complement) if next.finding.effect.abs() > complement.finding.effect.abs() => {
+                *complement = next;
+            }
+            Some(_) => {}
+            None => kept.push(next),
+        }
+    }
+
+    kept
+}
 
 /// Drops segments that differ from the other units only because those include a stronger finding. A segment
 /// must still stand out against the units in no stronger finding. This can only remove findings.
-fn without_echoes(units: &Units, scores: &[f64], told: Vec<Told>) -> Vec<Told> {
+fn without_explained(units: &Units, scores: &[f64], found: Vec<CodedFinding>) -> Vec<CodedFinding> {
     let holds = |conditions: &[(usize, u16)], at: usize| {
         let one = |(dimension, code): &(usize, u16)| {
             units
@@ -255,26 +270,25 @@ fn without_echoes(units: &Units, scores: &[f64], told: Vec<Told>) -> Vec<Told> {
                 .and_then(|column| column.get(at))
                 == Some(code)
         };
-
         conditions.iter().all(one)
     };
 
-    let mut kept: Vec<Told> = Vec::with_capacity(told.len());
-    for (conditions, finding) in told {
+    let mut kept: Vec<CodedFinding> = Vec::with_capacity(found.len());
+    for next in found {
         let mut segment = sums::Sums::default();
         let mut others = sums::Sums::default();
         for (at, score) in scores.iter().enumerate() {
-            if holds(&conditions, at) {
+            if holds(&next.conditions, at) {
                 segment.add(*score);
-            } else if !kept.iter().any(|(stronger, _)| holds(stronger, at)) {
+            } else if !kept.iter().any(|stronger| holds(&stronger.conditions, at)) {
                 others.add(*score);
             }
         }
 
         let error = libm::hypot(segment.error(), others.error());
         let lead = (segment.mean() - others.mean()).abs() / error;
-        if kept.is_empty() || lead > BEYOND_OTHERS {
-            kept.push((conditions, finding));
+        if kept.is_empty() || lead > BEYOND_OTHERS_Z {
+            kept.push(next);
         }
     }
 
@@ -326,45 +340,43 @@ fn check(units: &Units, search: Search) -> Result<(), SearchError> {
     }
 }
 
-/// One direction of the sample split.
-struct Each {
+/// One direction of the sample split: one half proposes segments, and the other confirms them.
+struct Direction {
     against: Against,
+    /// This direction's half of the search's alpha.
     alpha: f64,
     search: Search,
+    /// The sums over all units, in each half.
     whole: Candidate,
 }
 
-impl Each {
+impl Direction {
     /// The tested contrast and its standard error in one half.
-    fn stands_out(&self, segment: &sums::Sums, whole: &sums::Sums) -> (f64, f64) {
+    fn contrast(&self, segment: &sums::Sums, whole: &sums::Sums) -> (f64, f64) {
         match self.against {
             Against::Nothing => (segment.mean(), segment.error()),
             Against::Others => beyond_others(segment, whole),
         }
     }
 
-    fn confirm(
-        &self,
-        units: &Units,
-        candidates: &[Candidate],
-    ) -> Vec<(Vec<(usize, u16)>, Finding)> {
-        let proposed: Vec<f64> = candidates
+    /// Tests each candidate on the confirming half, for an effect of the sign that the proposing half showed.
+    fn confirm(&self, units: &Units, candidates: &[Candidate]) -> Vec<CodedFinding> {
+        let proposing_z: Vec<f64> = candidates
             .iter()
             .map(|candidate| {
-                let (effect, error) = self.stands_out(&candidate.proposing, &self.whole.proposing);
+                let (effect, error) = self.contrast(&candidate.proposing, &self.whole.proposing);
                 if error > 0.0 { effect / error } else { 0.0 }
             })
             .collect();
 
-        let weights = weights(candidates, &proposed);
+        let weights = weights(candidates, &proposing_z);
 
         // The weighted procedure is the plain one applied to p / weight.
-        let tests: Vec<f64> = candidates
+        let p_values: Vec<f64> = candidates
             .iter()
-            .zip(&proposed)
+            .zip(&proposing_z)
             .map(|(candidate, side)| {
-                let (effect, error) =
-                    self.stands_out(&candidate.confirming, &self.whole.confirming);
+                let (effect, error) = self.contrast(&candidate.confirming, &self.whole.confirming);
                 let known = error > 0.0 && *side != 0.0;
                 if known {
                     normal_cdf(-side.signum() * effect / error)
@@ -374,7 +386,7 @@ impl Each {
             })
             .collect();
 
-        let weighted: Vec<f64> = tests
+        let weighted: Vec<f64> = p_values
             .iter()
             .zip(&weights)
             .map(|(p_value, weight)| (p_value / weight).min(1.0))
@@ -382,15 +394,18 @@ impl Each {
 
         let corrected = correct(&weighted, self.alpha, Correction::BenjaminiHochberg);
         let mut found = Vec::new();
-        let results = candidates.iter().zip(weights.iter().zip(&proposed));
-        for ((candidate, (weight, side)), (believed, adjusted)) in
+        let results = candidates.iter().zip(weights.iter().zip(&proposing_z));
+        for ((candidate, (weight, side)), (is_significant, adjusted)) in
             results.zip(corrected.reject.iter().zip(&corrected.adjusted))
         {
-            if *believed && self.is_its_own(candidate, side.signum()) {
+            if *is_significant && self.exceeds_others(candidate, side.signum()) {
                 let bound =
                     -normal_quantile((self.alpha * weight / candidates.len() as f64).min(0.5));
                 let finding = self.finding(units, candidate, bound, *adjusted);
-                found.push((candidate.conditions.clone(), finding));
+                found.push(CodedFinding {
+                    conditions: candidate.conditions.clone(),
+                    finding,
+                });
             }
         }
 
@@ -399,14 +414,14 @@ impl Each {
 
     /// Whether a segment tested against zero also exceeds the other units, over both halves. This can only
     /// remove findings.
-    fn is_its_own(&self, candidate: &Candidate, side: f64) -> bool {
+    fn exceeds_others(&self, candidate: &Candidate, side: f64) -> bool {
         let lead = |segment: &sums::Sums, whole: &sums::Sums| {
             let (lead, error) = beyond_others(segment, whole);
             side * lead / error
         };
         let both = lead(&candidate.proposing, &self.whole.proposing)
             + lead(&candidate.confirming, &self.whole.confirming);
-        self.against == Against::Others || both * core::f64::consts::FRAC_1_SQRT_2 > BEYOND_OTHERS
+        self.against == Against::Others || both * core::f64::consts::FRAC_1_SQRT_2 > BEYOND_OTHERS_Z
     }
 
     fn finding(&self, units: &Units, candidate: &Candidate, bound: f64, adjusted: f64) -> Finding {
@@ -417,8 +432,8 @@ impl Each {
         // The score's variance is that of the outcome over e (1 - e).
         let share = self.search.treated_share;
         let spread = libm::sqrt(candidate.confirming.variance() * share * (1.0 - share));
-        let worth = corrected(effect, error, bound);
-        let per_arm = units_for_means(worth / spread, GOAL).ok();
+        let corrected_effect = corrected(effect, error, bound);
+        let per_arm = units_for_means(corrected_effect / spread, GOAL).ok();
         Finding {
             conditions: candidate
                 .conditions
@@ -455,15 +470,14 @@ fn beyond_others(segment: &sums::Sums, whole: &sums::Sums) -> (f64, f64) {
 }
 
 /// Test weights with mean 1. Each level has a fixed share, which the proposing half distributes.
-fn weights(candidates: &[Candidate], proposed: &[f64]) -> Vec<f64> {
-    let bold = |side: &f64| libm::exp(BOLDNESS * side.abs().min(STANDS_OUT_MAX));
+fn weights(candidates: &[Candidate], proposing_z: &[f64]) -> Vec<f64> {
+    let raw_weight = |side: &f64| libm::exp(WEIGHT_PER_Z * side.abs().min(WEIGHTED_Z_MAX));
     let sum_of = |level: usize| {
         let at_level = candidates
             .iter()
-            .zip(proposed)
+            .zip(proposing_z)
             .filter(|(candidate_segment, _)| candidate_segment.conditions.len() == level);
-
-        at_level.map(|(_, side)| bold(side)).sum::<f64>()
+        at_level.map(|(_, side)| raw_weight(side)).sum::<f64>()
     };
 
     let sums = [sum_of(1), sum_of(2)];
@@ -476,19 +490,19 @@ fn weights(candidates: &[Candidate], proposed: &[f64]) -> Vec<f64> {
     let weight = |(candidate, side): (&Candidate, &f64)| {
         let level = usize::from(candidate.conditions.len() > 1);
         let of = |levels: &[f64; 2]| levels.get(level).copied().unwrap_or(1.0);
-        all * of(&shares) * bold(side) / of(&sums)
+        all * of(&shares) * raw_weight(side) / of(&sums)
     };
 
-    candidates.iter().zip(proposed).map(weight).collect()
+    candidates.iter().zip(proposing_z).map(weight).collect()
 }
 
-/// Whether one list of conditions is a subset of the other.
-fn within(inner: &[(usize, u16)], outer: &[(usize, u16)]) -> bool {
+/// Whether every condition of `inner` is also one of `outer`.
+fn is_subset(inner: &[(usize, u16)], outer: &[(usize, u16)]) -> bool {
     inner.iter().all(|one| outer.contains(one))
 }
 
 /// Whether the two segments are complements.
-fn is_the_rest(units: &Units, left: &[(usize, u16)], right: &[(usize, u16)]) -> bool {
+fn are_complements(units: &Units, left: &[(usize, u16)], right: &[(usize, u16)]) -> bool {
     match (left, right) {
         ([(dimension, _)], [(other, _)]) => {
             dimension == other

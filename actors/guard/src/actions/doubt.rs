@@ -5,7 +5,8 @@ use featureops_proto::v1::{GuardInputs, GuardReading, RolloutBaseline};
 
 use crate::ALL_TRAFFIC;
 use crate::actions::course;
-use crate::actions::protect::{Assessment, of_gate};
+use crate::actions::harms::of_gate;
+use crate::actions::protect::Assessment;
 use crate::data::periods::{BLIP_PERIODS, LASTING_DOUBT_PERIODS};
 use crate::versions::Policy;
 

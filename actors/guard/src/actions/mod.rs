@@ -5,6 +5,7 @@ pub mod backtest;
 pub mod course;
 #[doc(hidden)]
 pub mod doubt;
+mod harms;
 pub mod protect;
 pub(crate) mod record;
 pub(crate) mod replay;

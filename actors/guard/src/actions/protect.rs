@@ -10,21 +10,18 @@
 use featureops_detection::canary::next_stage;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::OnMissing;
-use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{
-    Decision, GateCheck, GuardAction, GuardArm, GuardBaseline, GuardCoverage, GuardDecision,
-    GuardEvidence, GuardInputs, GuardProgress, GuardReading, GuardSeries, GuardStage, Sentence,
-    decision,
+    Decision, GuardAction, GuardArm, GuardCoverage, GuardDecision, GuardEvidence, GuardInputs,
+    GuardProgress, GuardReading, GuardSeries, GuardStage, Sentence, decision,
 };
-use featureops_proto::{timestamp, unix_ms};
 use prost::Message as _;
 
 use crate::ALL_TRAFFIC;
 use crate::actions::record::{ENGINE, MAX_FINDINGS, render};
-use crate::actions::{course, record};
+use crate::actions::{course, harms, record};
 use crate::checks::harm::{Harm, Verdict};
 use crate::checks::judge::judge;
-use crate::checks::{seasonal, shift};
+use crate::checks::shift;
 use crate::data::periods::{GRACE_PERIODS, HORIZON, LASTING_DOUBT_PERIODS};
 use crate::data::readings::{reading, with_all_traffic};
 use crate::report::{reasons, rollout_notice};
@@ -43,28 +40,6 @@ pub struct Assessment {
     pub verdicts: Vec<(String, Verdict)>,
 }
 
-/// Reports harm for a metric that left its normal level soon after the flag changed, and has not returned to it.
-fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Harm> {
-    let reading = seasonal::against_baseline(baseline, inputs.period_ms)?;
-    let onset_ms = unix_ms(reading.onset_time.as_ref()?);
-    let change_ms = inputs.change_ms.max(
-        inputs
-            .progress
-            .as_ref()
-            .map_or(0, |progress| progress.reset_ms),
-    );
-    let blamed = change_ms + 1 - inputs.period_ms
-        ..=change_ms.max(inputs.grown_ms) + HORIZON * inputs.period_ms;
-    // The totals catch abrupt and gross shifts. A seasonal baseline adds subtle ones, which a person must confirm.
-    let has_lasted = inputs.log_time_ms - onset_ms >= (GRACE_PERIODS + 1) * inputs.period_ms;
-    let reading = GuardReading {
-        evidence: GuardEvidence::Totals.into(),
-        ..reading
-    };
-    (blamed.contains(&onset_ms) && has_lasted && !baseline.ambiguous)
-        .then(|| Harm::rollback(reading, "only timing links the shift to the flag", false))
-}
-
 /// Whether a person has already rejected a proposal about this harm. A rejection covers the same metric and variant,
 /// until the harm has doubled.
 fn is_excused(reading: &GuardReading, rejected: &GuardReading) -> bool {
@@ -73,121 +48,16 @@ fn is_excused(reading: &GuardReading, rejected: &GuardReading) -> bool {
         && harm(reading) <= 2.0 * harm(rejected)
 }
 
-/// Reports the harm that the gate found while it checked for a traffic increase. This can reduce the variant's share,
-/// but rolls it back only from the smallest share, because the gate has more false alarms than the other tests.
-pub(crate) fn of_gate(inputs: &GuardInputs, check: &GateCheck) -> Harm {
-    let onset_ms = inputs
-        .change_ms
-        .max(inputs.log_time_ms - 4 * HORIZON * inputs.period_ms);
-    let GateCheck {
-        rule,
-        variant,
-        value,
-        expected,
-        events,
-        ..
-    } = check.clone();
-
-    let evidence = GuardEvidence::Split.into();
-    let onset_time = Some(timestamp(onset_ms));
-    let reading = GuardReading {
-        rule,
-        variant,
-        value,
-        expected,
-        events,
-        evidence,
-        onset_time,
-        ..GuardReading::default()
-    };
-
-    let harm = Harm::rollback(reading, "", false);
-    Harm {
-        action: harm.action.min(GuardAction::StepDown),
-        ..harm
-    }
-}
-
 /// Judges each variant, and all traffic.
 #[must_use]
 pub fn assess(inputs: &GuardInputs) -> Assessment {
-    let variants = inputs.arms.iter().skip(1).map(|arm| {
-        let mut verdict = judge(inputs, &arm.variant);
-        let harmed_users = inputs
-            .harmed_users
-            .iter()
-            .filter(|counts| counts.variant == arm.variant);
+    let all_traffic = judge_all_traffic(inputs);
+    let mut verdicts = Vec::new();
+    for arm in inputs.arms.iter().skip(1) {
+        verdicts.push((arm.variant.clone(), judge_variant(inputs, &arm.variant)));
+    }
+    verdicts.push((ALL_TRAFFIC.to_owned(), all_traffic));
 
-        verdict.harms.splice(
-            ..0,
-            harmed_users.flat_map(crate::checks::harmed_users::harms),
-        );
-        let per_user = inputs
-            .user_checks
-            .iter()
-            .filter(|check| check.variant == arm.variant);
-        verdict
-            .harms
-            .extend(per_user.filter_map(crate::gate::users::harm));
-
-        let harmful_checks = inputs
-            .gate
-            .iter()
-            .filter(|check| check.harmful && check.variant == arm.variant);
-
-        verdict
-            .harms
-            .extend(harmful_checks.map(|check| of_gate(inputs, check)));
-        (arm.variant.clone(), verdict)
-    });
-
-    let mut all = judge(inputs, ALL_TRAFFIC);
-
-    // A rollout's second comparison covers all totals but counts, which have a caveat.
-    let totals = inputs
-        .totals
-        .iter()
-        .filter(|totals| course::of(inputs).is_none() || !totals.caveat.is_empty());
-
-    all.harms
-        .extend(totals.filter_map(|totals| shift::find(inputs, totals)));
-    let held = inputs
-        .totals_checks
-        .iter()
-        .filter(|check| check.outcome() == Outcome::Breached && course::only_holds(check));
-
-    all.harms
-        .extend(held.filter_map(|check| Some(Harm::rollback(check.reading.clone()?, "", false))));
-    all.harms
-        .extend(course::broken_routes(inputs).map(|reading| {
-            Harm::rollback(reading.clone(), "no control ran it at the same time", false)
-        }));
-
-    let after_completion = inputs
-        .totals_checks
-        .iter()
-        .filter(|_| inputs.is_completed)
-        .flat_map(|check| &check.reading);
-
-    let caveat = "the rollout has completed, so no control shows that the flag is the cause";
-
-    // Nothing is left to hold, so a guardrail that only holds makes a proposal too.
-    let proposal = |reading: &GuardReading| Harm {
-        action: GuardAction::Rollback,
-        ..Harm::rollback(reading.clone(), caveat, false)
-    };
-
-    all.harms.extend(after_completion.map(proposal));
-    all.harms.extend(
-        inputs
-            .baselines
-            .iter()
-            .filter_map(|baseline| against_baseline(inputs, baseline)),
-    );
-
-    all.harms
-        .sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
-    let mut verdicts: Vec<_> = variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect();
     for (_, verdict) in &mut verdicts {
         verdict.harms.retain(|harm| {
             !inputs
@@ -198,6 +68,34 @@ pub fn assess(inputs: &GuardInputs) -> Assessment {
     }
 
     Assessment { verdicts }
+}
+
+/// Collects one variant's harms. Their order is part of a recorded decision, so it must not change.
+fn judge_variant(inputs: &GuardInputs, variant: &str) -> Verdict {
+    let mut verdict = judge(inputs, variant);
+    verdict
+        .harms
+        .splice(..0, harms::of_harmed_users(inputs, variant));
+    verdict
+        .harms
+        .extend(harms::of_per_user_metrics(inputs, variant));
+    verdict.harms.extend(harms::of_gate_checks(inputs, variant));
+    verdict
+}
+
+/// Collects the harms that show only in the totals over all variants, strongest first.
+fn judge_all_traffic(inputs: &GuardInputs) -> Verdict {
+    let mut verdict = judge(inputs, ALL_TRAFFIC);
+    verdict.harms.extend(harms::of_shifted_totals(inputs));
+    verdict.harms.extend(harms::of_hold_only_guardrails(inputs));
+    verdict.harms.extend(harms::of_broken_routes(inputs));
+    verdict.harms.extend(harms::after_completion(inputs));
+    verdict.harms.extend(harms::of_seasonal_baselines(inputs));
+
+    verdict
+        .harms
+        .sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
+    verdict
 }
 
 impl Assessment {

@@ -13,13 +13,18 @@ use super::Units;
 const SHRINKAGE_UNITS: f64 = 20.0;
 const ROUNDS: usize = 2;
 
-/// One score per unit.
-pub fn scores(units: &Units, share: f64, second: &[bool], proposing: bool) -> Vec<f64> {
+/// One score per unit, from outcome models that are trained on the proposing half.
+pub fn scores(
+    units: &Units,
+    share: f64,
+    in_second_half: &[bool],
+    second_half_proposes: bool,
+) -> Vec<f64> {
     let [control, treatment] = [false, true].map(|arm| {
-        let learns: Vec<bool> = second
+        let learns: Vec<bool> = in_second_half
             .iter()
             .zip(&units.treated)
-            .map(|(half, treated)| *half == proposing && *treated == arm)
+            .map(|(half, treated)| *half == second_half_proposes && *treated == arm)
             .collect();
 
         predictions(units, &learns)

@@ -112,13 +112,15 @@ const RARE: u8 = u8::MAX;
 pub fn candidates(
     units: &Units,
     scores: &[f64],
-    second: &[bool],
-    proposing: bool,
+    in_second_half: &[bool],
+    second_half_proposes: bool,
 ) -> (Candidate, Vec<Candidate>) {
     let rows = || {
-        scores
-            .iter()
-            .zip(second.iter().map(move |half| *half == proposing))
+        scores.iter().zip(
+            in_second_half
+                .iter()
+                .map(move |half| *half == second_half_proposes),
+        )
     };
 
     let mut whole = Candidate::default();
