@@ -9,6 +9,7 @@
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
+use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ChangeRollout, Refusal, SetFlag, StartRollout};
 use featureops_proto::v1::change_rollout_request::Action;
@@ -416,6 +417,19 @@ impl State {
         }
     }
 
+    /// Whether resuming a rollout also sets aside its open incidents and what its guardrails have seen.
+    /// A resume that is exempt from required approval must not, because one person could then raise the share.
+    fn resume_overrules(&self, flag: &Key) -> bool {
+        let has_stepped_back = self
+            .active_rollout(flag)
+            .and_then(|(rollout, _)| rollout.course.as_ref())
+            .is_some_and(|course| course.breach.is_some());
+
+        has_stepped_back
+            || !self.requires_approval(&flag.0)
+            || self.feature_level() < levels::APPROVAL_BY_EFFECT
+    }
+
     pub(super) fn change_rollout(
         &mut self,
         ctx: &Context,
@@ -489,7 +503,11 @@ impl State {
                     rollout.note = String::new();
                 }
 
-                self.overrule_course(ctx.now_ms, &flag);
+                if self.resume_overrules(&flag) {
+                    self.overrule_course(ctx.now_ms, &flag);
+                } else {
+                    self.note_share_reached(ctx.now_ms, &flag);
+                }
             }
             Action::Advance => {
                 let step = self.check_advance(&flag)?;

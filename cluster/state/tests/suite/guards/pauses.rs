@@ -279,6 +279,31 @@ fn resuming_a_rollout_needs_approval_only_after_a_step_back() {
 }
 
 #[test]
+fn a_resume_that_is_exempt_from_approval_overrules_no_guardrail() {
+    let level = levels::APPROVAL_BY_EFFECT;
+    for (level, is_protected, overrules) in [
+        (level, true, false),
+        (level, false, true),
+        (level - 1, true, true),
+    ] {
+        let mut driver = rolling_out(level);
+        if is_protected {
+            require_approval(&mut driver);
+        }
+        let overruled_ms = |driver: &Driver| {
+            let rollout = driver.state.rollout("production", "checkout").unwrap();
+            rollout.course.unwrap().overruled_ms
+        };
+        let before = overruled_ms(&driver);
+
+        driver.tick(MINUTE_MS);
+        driver.done(change_rollout(RolloutAction::Pause));
+        driver.done(change_rollout(RolloutAction::Resume));
+        assert_eq!(overruled_ms(&driver) > before, overrules, "{level}");
+    }
+}
+
+#[test]
 fn a_revert_needs_approval_if_a_variant_gets_traffic_back() {
     for (weights, needs_approval) in [([7_000, 3_000], true), ([3_000, 7_000], false)] {
         let mut driver = Driver::new();
