@@ -1,13 +1,17 @@
 //! Whether a flag's new definition can give a user a variant other than the safe one, which they do not get now.
 //!
-//! The answer is yes in doubt. It limits what an agent may do in a freeze or a guardrail's pause.
+//! The answer is yes in doubt. It limits what an agent may do in a freeze or a guardrail's pause, and which schedules run in a pause.
 
-use featureops_proto::internal::flag::{fixed_variant, off_variant, serving};
+use featureops_proto::internal::flag::{FIELDS, copy, fixed_variant, off_variant, serving};
+use featureops_proto::internal::levels;
+use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{Flag, Prerequisite, Rule, ScheduledChange};
 
 use crate::State;
 use crate::experiments::allocation::BUCKETS;
+use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages;
 use crate::guards::shares;
 use crate::state::Key;
@@ -24,6 +28,27 @@ pub(super) fn starts_safe(flag: &Flag) -> bool {
         && flag.forced.is_empty()
         && flag.default_variant == flag.safe_variant
         && flag.variants.get(flag.default_variant()) != Some(&true.into())
+}
+
+/// The definition with the fields that a scheduled change writes.
+fn as_scheduled(present: &Flag, change: &ScheduledChange) -> Flag {
+    let mut after = present.clone();
+    let Some(written) = &change.flag else {
+        return after;
+    };
+    let paths: Vec<&str> = change
+        .update_mask
+        .iter()
+        .flat_map(|mask| &mask.paths)
+        .filter_map(|path| path.split('.').next())
+        .collect();
+
+    for (field, _) in FIELDS {
+        if paths.is_empty() || paths.contains(&"*") || paths.contains(field) {
+            copy(&mut after, written, field);
+        }
+    }
+    after
 }
 
 /// Two definitions of a flag that have the same safe variant.
@@ -158,5 +183,40 @@ impl State {
 
         self.widens_flag(flag, definition)
             || (self.served_now(flag) != Some(serving(definition)) && has_inverse_dependent())
+    }
+
+    /// Whether a schedule can give a user another variant than the safe one, which that user does not get now.
+    fn schedule_widens(&self, record: &ScheduleRecord) -> bool {
+        if self.is_withdrawal(record) {
+            return false;
+        }
+        match intent_of(record) {
+            Some(intent) if intent.is_end => return true,
+            Some(_) if !stages::is_launch(record) => return false,
+            _ => {}
+        }
+
+        let flag = flag_of(record);
+        let action = record
+            .definition
+            .as_ref()
+            .and_then(|schedule| schedule.action.as_ref());
+        let (Some(Action::Change(change)), Some(present)) = (action, self.served_now(&flag)) else {
+            return false;
+        };
+        self.widens_flag(&flag, &as_scheduled(&present, change))
+    }
+
+    /// Whether a guardrail keeps a schedule from running at its time. An overtaken one does not wait, because it will fail.
+    pub(crate) fn guardrail_holds(&self, record: &ScheduleRecord) -> bool {
+        let flag = flag_of(record);
+        let is_paused = self.guard_hold_ms(&flag) > time_ms(record);
+
+        self.feature_level() >= levels::APPROVAL_BY_EFFECT
+            && is_paused
+            && self.schedule_widens(record)
+            && self
+                .overtaking_schedule(&record.environment, &record.schedule)
+                .is_none()
     }
 }

@@ -256,7 +256,9 @@ impl State {
         })
         .filter(|record| {
             let is_next = flags.insert(flag_of(record));
-            self.may_run(record, is_next) && !self.yields_to_end(record)
+            self.may_run(record, is_next)
+                && !self.guardrail_holds(record)
+                && !self.yields_to_end(record)
         })
         .take(limit)
         .map(message)

@@ -157,6 +157,9 @@ impl State {
         let mut together = self.rest_of_change(record);
         together.retain(|other| time_ms(other) == time_ms(record));
         together.push(Arc::clone(record));
+        if together.iter().any(|part| self.guardrail_holds(part)) {
+            return Some(Reason::HeldByGuardrail);
+        }
         let waiting = together.iter().find(|part| !self.may_run(part, true))?;
 
         Some(match self.guard_hold_ms(&flag_of(waiting)) {
@@ -172,7 +175,8 @@ impl State {
         }
 
         let hold_ms = self.guard_hold_ms(&key(&flag.environment, &flag.flag));
-        if hold_ms <= time_ms(record) || self.may_run(record, true) {
+        let is_held_stage = hold_ms > time_ms(record) && !self.may_run(record, true);
+        if !is_held_stage && !self.guardrail_holds(record) {
             return None;
         }
         Some(match &flag.guard {

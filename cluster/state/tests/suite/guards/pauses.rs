@@ -264,6 +264,53 @@ fn a_pause_holds_a_scheduled_override_unless_it_serves_the_safe_variant() {
     }
 }
 
+/// Schedules these rules for a second from now.
+fn schedule_rules(driver: &mut Driver, rules: Vec<v1::Rule>) {
+    let change = v1::ScheduledChange {
+        flag: Some(v1::Flag {
+            rules,
+            ..Default::default()
+        }),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["rules".into()],
+        }),
+        base: None,
+    };
+    let schedule = v1::Schedule {
+        name: "environments/production/schedules/rules".into(),
+        flag: "checkout".into(),
+        time: Some(timestamp(driver.now_ms + 1_000)),
+        action: Some(v1::schedule::Action::Change(change)),
+        ..Default::default()
+    };
+    driver.done(Command::CreateSchedule(log::CreateSchedule {
+        schedule: Some(schedule),
+    }));
+}
+
+#[test]
+fn a_pause_holds_a_smaller_share_that_reaches_other_users() {
+    for (variant, attribute, due) in [("on", "", 1), ("beta", "", 0), ("on", "account", 0)] {
+        let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
+        let command = edited(&driver, |flag| {
+            flag.variants.insert("beta".into(), true.into());
+        });
+        driver.done(command);
+
+        let mut smaller = split(3_000);
+        if let Serve::Split(smaller) = &mut smaller {
+            smaller.variants[0].variant = variant.into();
+            smaller.attribute = attribute.into();
+        }
+        schedule_rules(&mut driver, vec![rule("all", smaller)]);
+        pause(&mut driver);
+
+        driver.tick(2_000);
+        let found = driver.state.due_schedules(10).len();
+        assert_eq!(found, due, "{variant} {attribute}");
+    }
+}
+
 #[test]
 fn resuming_a_rollout_needs_approval_only_after_a_step_back() {
     let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
