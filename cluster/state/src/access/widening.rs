@@ -13,7 +13,7 @@ use crate::State;
 use crate::experiments::allocation::BUCKETS;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages;
-use crate::guards::shares;
+use crate::guards::{rollouts, shares};
 use crate::state::Key;
 
 /// The variant that a rollback gives to everyone.
@@ -210,7 +210,16 @@ impl State {
     /// Whether a guardrail keeps a schedule from running at its time. An overtaken one does not wait, because it will fail.
     pub(crate) fn guardrail_holds(&self, record: &ScheduleRecord) -> bool {
         let flag = flag_of(record);
-        let is_paused = self.guard_hold_ms(&flag) > time_ms(record);
+
+        // A rollout stores its own step back or undo, which is no hold of the flag.
+        let is_taken_back = self
+            .flag_record(&flag.0, &flag.1)
+            .and_then(rollouts::active)
+            .is_some_and(|rollout| {
+                rollout.undone.is_some()
+                    || rollout.course.iter().any(|course| course.breach.is_some())
+            });
+        let is_paused = is_taken_back || self.guard_hold_ms(&flag) > time_ms(record);
 
         self.feature_level() >= levels::APPROVAL_BY_EFFECT
             && is_paused

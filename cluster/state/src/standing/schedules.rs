@@ -15,6 +15,7 @@ use crate::State;
 use crate::access::changes::change_of;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages::{ends_a_change, is_launch};
+use crate::guards::rollouts;
 use crate::state::key;
 
 fn action_of(record: &ScheduleRecord) -> Option<&Action> {
@@ -180,6 +181,7 @@ impl State {
             return None;
         }
         Some(match &flag.guard {
+            _ if rollouts::is_undone(flag) => Reason::Undone,
             Some(progress) if progress.action() > GuardAction::Hold => Reason::Reduced,
             _ if time_ms(record) <= self.log_time_ms() => Reason::HeldByGuardrail,
             _ => Reason::GuardrailPause,

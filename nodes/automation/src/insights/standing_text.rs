@@ -174,6 +174,9 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
             format!("it was to end at {}, which has passed", time_text(*end_ms))
         }
         Reason::Tripped => format!("the kill switch of {flag} is on"),
+        Reason::Undone if standing.subject == Subject::Schedule => {
+            format!("a guardrail has undone the rollout of {flag}")
+        }
         Reason::Undone => "a guardrail has undone it".to_owned(),
         Reason::Paused => "it is paused".to_owned(),
         Reason::Suspect => "service-wide metrics got worse during it twice".to_owned(),

@@ -115,10 +115,11 @@ fn as_sentence(clause: &str) -> String {
     sentence
 }
 
-/// Whether the kill switch or the proposal has the item in the inbox.
+/// Whether the kill switch, the undone rollout or the proposal has the item in the inbox.
 fn is_listed_elsewhere(standing: &Standing, reason: &Reason) -> bool {
     match reason {
         Reason::Tripped => standing.subject != Subject::KillSwitch,
+        Reason::Undone => standing.subject == Subject::Schedule,
         Reason::Proposal { .. } => true,
         _ => false,
     }

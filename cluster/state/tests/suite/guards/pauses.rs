@@ -312,6 +312,23 @@ fn a_pause_holds_a_smaller_share_that_reaches_other_users() {
 }
 
 #[test]
+fn a_scheduled_increase_waits_while_a_rollout_is_taken_back() {
+    let protections: [fn(&mut Driver); 2] = [step_back, undo];
+    for protect in protections {
+        for (serve, due) in [(split(9_000), 0), (Serve::Variant("off".into()), 1)] {
+            let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
+            schedule_rules(&mut driver, vec![rule("all", serve)]);
+            protect(&mut driver);
+
+            driver.tick(2_000);
+            assert_eq!(driver.state.due_schedules(10).len(), due);
+            driver.done(change_rollout(RolloutAction::Cancel));
+            assert_eq!(driver.state.due_schedules(10).len(), 1);
+        }
+    }
+}
+
+#[test]
 fn resuming_a_rollout_needs_approval_only_after_a_step_back() {
     let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
     require_approval(&mut driver);
