@@ -4,6 +4,7 @@
 //! move someone. It stays silent about a change that can only let more users in, such as a narrower rule or a wider audience.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use featureops_proto::internal::value::string_of;
@@ -15,7 +16,7 @@ use featureops_proto::v1::{Allocation, Condition, Flag, Prerequisite, Rule, Segm
 use super::Mover;
 use super::flags::live;
 use crate::State;
-use crate::experiments::allocation::BUCKETS;
+use crate::experiments::allocation::{BUCKETS, runs_of};
 use crate::experiments::layers::share_of;
 use crate::flags::segments::Units;
 use crate::guards::shares;
@@ -53,12 +54,14 @@ impl Members {
 }
 
 /// The users for whom these conditions are the first that hold, and the share of them that passes, in basis points.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 struct Band<'a> {
     rule: &'a str,
     conditions: &'a [Condition],
     passing: u32,
     draw: Draw<'a>,
+    /// The buckets that pass, in order, if a split or a ramp decides.
+    buckets: Vec<Range<u32>>,
 }
 
 /// What picks the users who pass, where only some do. Another draw picks others, even at the same share.
@@ -66,7 +69,21 @@ struct Band<'a> {
 enum Draw<'a> {
     /// A hash of this attribute, or of the targeting key if it is empty.
     Split(&'a str),
+    /// Another product's hash: its function, its seed and its attributes.
+    Imported(i32, &'a str, &'a [String]),
     Experiment(u32),
+}
+
+impl<'a> Draw<'a> {
+    fn of(rule: &'a Rule) -> Self {
+        let Some(Serve::Split(split)) = &rule.serve else {
+            return Self::Split("");
+        };
+        match &split.hashing {
+            Some(hashing) => Self::Imported(hashing.function, &hashing.seed, &hashing.attributes),
+            None => Self::Split(&split.attribute),
+        }
+    }
 }
 
 impl Band<'_> {
@@ -76,12 +93,18 @@ impl Band<'_> {
             conditions: &[],
             passing,
             draw: Draw::Split(""),
+            buckets: Vec::new(),
         }
     }
 
     /// Whether a user who passed in `source` can fail here.
     fn can_lose(&self, source: &Band<'_>) -> bool {
-        let is_redrawn = source.passing > 0 && self.passing < BUCKETS && source.draw != self.draw;
+        let is_kept = |old: &Range<u32>| {
+            let mut kept = self.buckets.iter();
+            kept.any(|new| new.start <= old.start && old.end <= new.end)
+        };
+        let keeps_users = source.draw == self.draw && source.buckets.iter().all(is_kept);
+        let is_redrawn = source.passing > 0 && self.passing < BUCKETS && !keeps_users;
         source.passing > self.passing || is_redrawn
     }
 }
@@ -294,13 +317,12 @@ impl Required {
         }
 
         let by_rule = |rule: &Rule| match &rule.serve {
-            Some(Serve::Variant(variant)) => all_if_wanted(variant),
-            _ => shares::weights(flag, rule, "", now_ms)
-                .iter()
-                .filter(|part| is_wanted(&part.variant))
-                .fold(0_u32, |sum, part| {
-                    sum.saturating_add(part.weight_basis_points)
-                }),
+            Some(Serve::Variant(variant)) => (all_if_wanted(variant), Vec::new()),
+            _ => {
+                let buckets = wanted_buckets(flag, rule, wanted, now_ms);
+                let passing: u32 = buckets.iter().map(|range| range.end - range.start).sum();
+                (passing, buckets)
+            }
         };
         let by_default = all_if_wanted(flag.default_variant());
         let Some(allocation) = &self.allocation else {
@@ -322,6 +344,33 @@ impl Required {
         };
         bands(flag, by_rule, rest)
     }
+}
+
+/// The buckets in which a split, or a ramp at this time, serves a wanted variant. Neighboring ranges are joined.
+fn wanted_buckets(flag: &Flag, rule: &Rule, wanted: &[String], now_ms: i64) -> Vec<Range<u32>> {
+    let weights = shares::weights(flag, rule, "", now_ms);
+    let runs = match &rule.serve {
+        Some(Serve::Split(split)) if !split.runs.is_empty() => split.runs.clone(),
+        _ => {
+            let lengths = weights.iter().map(|part| part.weight_basis_points);
+            runs_of(&Vec::from_iter(lengths))
+        }
+    };
+
+    let mut buckets: Vec<Range<u32>> = Vec::new();
+    let mut start = 0_u32;
+    for run in runs {
+        let end = start.saturating_add(run.length);
+        let served = weights.get(run.arm as usize);
+        if served.is_some_and(|part| wanted.contains(&part.variant)) {
+            match buckets.last_mut() {
+                Some(last) if last.end == start => last.end = end,
+                _ => buckets.push(start..end),
+            }
+        }
+        start = end;
+    }
+    buckets
 }
 
 /// The share of an audience that an experiment's layer and holdouts leave to it, in basis points.
@@ -357,21 +406,24 @@ fn stricter_prerequisites<'a>(old: &'a Flag, new: &'a Flag) -> impl Iterator<Ite
 
 /// A user passes by matching no rule.
 fn experiment_bands(flag: &Flag) -> Vec<Band<'_>> {
-    bands(flag, |_| 0, Band::everyone(BUCKETS))
+    bands(flag, |_| (0, Vec::new()), Band::everyone(BUCKETS))
 }
 
 /// A flag's rules, and then the users whom none serves. The bands end with the first that has no conditions.
-fn bands<'a>(flag: &'a Flag, passing: impl Fn(&Rule) -> u32, rest: Band<'a>) -> Vec<Band<'a>> {
+fn bands<'a>(
+    flag: &'a Flag,
+    passing: impl Fn(&Rule) -> (u32, Vec<Range<u32>>),
+    rest: Band<'a>,
+) -> Vec<Band<'a>> {
     let mut bands = Vec::new();
     for rule in &flag.rules {
+        let (passing, buckets) = passing(rule);
         bands.push(Band {
             rule: &rule.id,
             conditions: &rule.conditions,
-            passing: passing(rule),
-            draw: Draw::Split(match &rule.serve {
-                Some(Serve::Split(split)) => split.attribute.as_str(),
-                _ => "",
-            }),
+            passing,
+            draw: Draw::of(rule),
+            buckets,
         });
         if rule.conditions.is_empty() {
             return bands;
@@ -403,7 +455,7 @@ fn losing_bands<'a>(old: &[Band<'_>], new: &[Band<'a>]) -> Vec<Band<'a>> {
     new.iter()
         .enumerate()
         .filter(|(position, band)| loses(*position, band))
-        .map(|(_, band)| *band)
+        .map(|(_, band)| band.clone())
         .collect()
 }
 

@@ -214,3 +214,16 @@ fn the_console_says_what_a_kill_switch_has_disturbed() {
         assert!(!browser.open("flags/wallet").contains(DOOMED));
     });
 }
+
+#[test]
+fn a_prerequisite_whose_split_shifts_moves_enrolled_users() {
+    const MOVED: &str = "comes before experiment cart-test";
+    let serve = |split: &str| format!("flag set wallet --update --rule 'all: always -> {split}'");
+    play(|_, operator| {
+        operator.run(&serve("split off=50%,on=50%"));
+        test_cart_behind_wallet(operator);
+        assert_omits(operator, &serve("split off=40%,on=60%"), MOVED);
+        assert_omits(operator, &serve("sticky on=60%,off=40%"), MOVED);
+        assert_warns(operator, &serve("split on=60%,off=40%"), MOVED);
+    });
+}
