@@ -22,6 +22,9 @@ use crate::flags::segments::Units;
 use crate::guards::shares;
 use crate::state::key;
 
+/// A time at which every ramp has its final share.
+const AFTER_RAMPS_MS: i64 = i64::MAX;
+
 /// What decides whether a user reaches the experiment of a flag.
 #[derive(Debug)]
 pub(super) struct Audience {
@@ -220,8 +223,14 @@ impl Audience {
                         && (new.targeting.is_empty() || new.disabled && !old.disabled))
                     || stricter_prerequisites(old, new).next().is_some()
             });
-        let loses = !losing_bands(&old.bands(&wanted.variants, self.now_ms), &bands).is_empty();
-        if has_new_logic || loses {
+        let loses = |old_ms: i64, new_ms: i64| {
+            let old_bands = old.bands(&wanted.variants, old_ms);
+            !losing_bands(&old_bands, &new.bands(&wanted.variants, new_ms)).is_empty()
+        };
+
+        // A ramp takes its users later. That is news only if the flag would otherwise have kept them.
+        let loses_later = loses(self.now_ms, AFTER_RAMPS_MS) && loses(AFTER_RAMPS_MS, AFTER_RAMPS_MS);
+        if has_new_logic || loses(self.now_ms, self.now_ms) || loses_later {
             movers.push(Mover::Prerequisite(wanted.flag.clone()));
         }
         movers

@@ -227,3 +227,17 @@ fn a_prerequisite_whose_split_shifts_moves_enrolled_users() {
         assert_warns(operator, &serve("split on=60%,off=40%"), MOVED);
     });
 }
+
+#[test]
+fn a_ramp_that_phases_a_prerequisite_out_moves_enrolled_users() {
+    const MOVED: &str = "comes before experiment cart-test";
+    const PHASE_OUT: &str = r#"flag set wallet --update --rule 'always -> ramp off from 0% at "2070-01-01T00:00:00Z" to 100% at "2075-01-01T00:00:00Z" else on'"#;
+    play(|_, operator| {
+        operator.run("flag on wallet");
+        test_cart_behind_wallet(operator);
+        assert_warns(operator, PHASE_OUT, MOVED);
+
+        operator.run(PHASE_OUT);
+        assert_omits(operator, "flag set wallet --update --owner ana", MOVED);
+    });
+}
