@@ -23,7 +23,7 @@ use crate::State;
 use crate::access::changes::part;
 use crate::flags::schedules::{intent_of, time_ms};
 use crate::guards::{rollouts, shares};
-use crate::standing::{Reason, Standing, Subject};
+use crate::standing::{Reason, Standing, Subject, turns_off};
 use crate::state::key;
 
 /// `now` is the flag as the write has left it.
@@ -52,68 +52,87 @@ pub(super) fn compare(
     findings
 }
 
-/// The first schedule of each flag that will disturb the rollout or experiment which the write has started.
-pub(super) fn ahead(state: &State, old: Option<&FlagPicture>, now: &FlagPicture) -> Vec<Finding> {
-    if old.is_some_and(|old| flags::goes_on(old, now)) {
+/// The first schedule of each flag that will disturb a release which the write has started, or has given a prerequisite.
+pub(super) fn ahead(
+    state: &State,
+    before: &Picture,
+    old: Option<&FlagPicture>,
+    now: &FlagPicture,
+) -> Vec<Finding> {
+    if state.schedules.pending() == 0 {
         return Vec::new();
     }
     let flag = &now.record;
-    let (subject, end_ms) = match (rollouts::active(flag), &now.experiment) {
-        (Some(rollout), _) => (
-            rollouts::name(&flag.environment, &flag.flag),
-            state.rollout_end_ms(flag, rollout),
-        ),
-        (None, Some(experiment)) => (
-            Name::format(
-                &flag.environment,
-                Collection::Experiments,
-                &experiment.record.experiment,
-            ),
-            state.enrollment_end_ms(&experiment.record),
-        ),
-        (None, None) => return Vec::new(),
-    };
+    let goes_on = old.is_some_and(|old| flags::goes_on(old, now));
+    let requires_more = old.is_some_and(|old| {
+        prerequisites(flag).any(|wanted| prerequisites(&old.record).all(|known| known != wanted))
+    });
 
-    scheduled_flags(state, now)
-        .into_iter()
-        .filter_map(|record| first_ahead(state, now, record, end_ms))
-        .map(|kind| Finding {
-            subject: subject.clone(),
+    let mut findings = Vec::new();
+    for release in state.flag_standings(&flag.environment, &flag.flag) {
+        let is_new = match release.subject {
+            Subject::Rollout | Subject::Experiment => !goes_on,
+            Subject::Ramp | Subject::Campaign => {
+                let id = (release.subject, release.name.clone());
+                !before.standings.contains_key(&id)
+            }
+            _ => continue,
+        };
+        if !is_new && !requires_more {
+            continue;
+        }
+
+        let kinds = with_required(state, flag)
+            .into_iter()
+            .filter(|record| is_new || record.flag != flag.flag)
+            .filter_map(|record| first_ahead(state, now, &release, record));
+        findings.extend(kinds.map(|kind| Finding {
+            subject: release.name.clone(),
             flag: flag.flag.clone(),
             kind,
-        })
-        .collect()
+        }));
+    }
+    findings
 }
 
-fn first_ahead(state: &State, now: &FlagPicture, record: &FlagRecord, end_ms: i64) -> Option<Kind> {
+/// Until when a release can be expected to run. A campaign has no end, and [`stopped`] knows that of a ramp.
+fn end_ms(state: &State, now: &FlagPicture, subject: Subject) -> i64 {
+    match (subject, rollouts::active(&now.record), &now.experiment) {
+        (Subject::Rollout, Some(rollout), _) => state.rollout_end_ms(&now.record, rollout),
+        (Subject::Experiment, _, Some(experiment)) => state.enrollment_end_ms(&experiment.record),
+        _ => i64::MAX,
+    }
+}
+
+fn first_ahead(
+    state: &State,
+    now: &FlagPicture,
+    release: &Standing,
+    record: &FlagRecord,
+) -> Option<Kind> {
     let is_own = record.flag == now.record.flag;
+    let last_ms = end_ms(state, now, release.subject);
     let queue = state
         .schedules
         .queue_of(&key(&record.environment, &record.flag));
 
-    // A switch of the release's own flag fails or cuts the release short, which other findings say.
+    // A switch of the release's own flag fails or cuts the release short.
+    // Other findings say so, unless it turns off a ramp or a campaign.
+    let is_told = |schedule: &ScheduleRecord| {
+        let has_ending = matches!(release.subject, Subject::Rollout | Subject::Experiment);
+        is_own && intent_of(schedule).is_some() && (has_ending || !turns_off(schedule))
+    };
     let due = queue.iter().filter(|schedule| {
-        time_ms(schedule) <= end_ms
-            && !(is_own && intent_of(schedule).is_some())
-            && !state.lacks_rights(schedule)
+        time_ms(schedule) <= last_ms && !is_told(schedule) && !state.lacks_rights(schedule)
     });
 
     let mut then = Arc::new(record.clone());
     for schedule in due {
         then = Arc::new(applied(state, &then, schedule)?);
-        let found = effects(state, now, &then, time_ms(schedule));
-        let changes_value = found.iter().any(|finding| {
-            matches!(
-                finding.kind,
-                Kind::ExperimentValueChanged { .. } | Kind::RolloutValueChanged { .. }
-            )
-        });
-        let takes_users = found.iter().any(|finding| {
-            matches!(
-                finding.kind,
-                Kind::EnrolledUsersMoved { .. } | Kind::Worse(..)
-            )
-        });
+        let (changes_value, takes_users) = match release.subject {
+            Subject::Campaign => harm_to_campaign(state, &now.record, &then),
+            _ => harm_to_release(state, now, release, &then, time_ms(schedule)),
+        };
 
         if changes_value || takes_users {
             return Some(Kind::ScheduleAhead {
@@ -125,6 +144,45 @@ fn first_ahead(state: &State, now: &FlagPicture, record: &FlagRecord, end_ms: i6
         }
     }
     None
+}
+
+/// Whether the record `then` changes a variant's value, and whether it takes users from the release.
+fn harm_to_release(
+    state: &State,
+    now: &FlagPicture,
+    release: &Standing,
+    then: &Arc<FlagRecord>,
+    at_ms: i64,
+) -> (bool, bool) {
+    let (mut changes_value, mut takes_users) = (false, false);
+    for finding in effects(state, now, then, at_ms) {
+        match finding.kind {
+            _ if finding.subject != release.name => {}
+            Kind::ExperimentValueChanged { .. } | Kind::RolloutValueChanged { .. } => {
+                changes_value = true;
+            }
+            Kind::EnrolledUsersMoved { .. } | Kind::Worse(..) => takes_users = true,
+            // Rules that were scheduled before a ramp are merged with it, so only an archive is sure to end it.
+            Kind::Ended(_) => takes_users |= then.archived,
+            _ => {}
+        }
+    }
+    (changes_value, takes_users)
+}
+
+/// The same for a campaign on the flag `now`, whose rounds have yet to start.
+fn harm_to_campaign(state: &State, now: &FlagRecord, then: &FlagRecord) -> (bool, bool) {
+    let is_open = state.barrier_with(now, None, None).is_none();
+    if then.flag != now.flag {
+        let barrier = state.barrier_with(now, None, Some(then));
+        return (false, is_open && barrier.is_some());
+    }
+
+    let mut variants = live(now).into_iter().flat_map(|flag| flag.variants.keys());
+    (
+        variants.any(|variant| flags::has_new_value(now, then, variant)),
+        is_open && state.barrier_with(then, None, None).is_some(),
+    )
 }
 
 /// The end of a timed change only takes that change back.
@@ -151,10 +209,18 @@ fn scheduled_flags<'a>(state: &'a State, now: &'a FlagPicture) -> Vec<&'a FlagRe
         return Vec::new();
     }
 
+    match now.guardrails {
+        Some(_) => with_required(state, &now.record),
+        None => vec![now.record.as_ref()],
+    }
+}
+
+/// A flag, and those that it requires at any depth.
+fn with_required<'a>(state: &'a State, flag: &'a FlagRecord) -> Vec<&'a FlagRecord> {
     let mut found: BTreeMap<&str, &FlagRecord> = BTreeMap::new();
-    let mut waiting: Vec<&FlagRecord> = vec![now.record.as_ref()];
+    let mut waiting: Vec<&FlagRecord> = vec![flag];
     while let Some(record) = waiting.pop() {
-        if found.insert(&record.flag, record).is_some() || now.guardrails.is_none() {
+        if found.insert(&record.flag, record).is_some() {
             continue;
         }
         for wanted in prerequisites(record) {

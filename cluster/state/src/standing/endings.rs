@@ -39,7 +39,7 @@ fn written<'a>(change: &'a ScheduledChange, field: &str) -> Option<&'a Flag> {
     }
 }
 
-fn turns_off(record: &ScheduleRecord) -> bool {
+pub(crate) fn turns_off(record: &ScheduleRecord) -> bool {
     match intent_of(record) {
         Some(end) if end.is_end => end.before.as_ref().is_some_and(|before| before.disabled),
         Some(start) => edits(start)

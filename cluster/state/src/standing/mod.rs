@@ -17,6 +17,7 @@ use featureops_proto::v1::campaign::State as CampaignState;
 use featureops_proto::{Collection, Name, unix_ms};
 use prost::Message as _;
 
+pub(crate) use self::endings::turns_off;
 pub use self::retention::Shortfall;
 use crate::State;
 use crate::store::Resource as _;

@@ -3,8 +3,8 @@
 use featureops_automation::insights::standing_text;
 use featureops_core::gather::gaps_text;
 use featureops_proto::internal::PRODUCTION;
+use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
-use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
 use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
@@ -201,9 +201,11 @@ fn schedule_ahead(
     time_ms: i64,
     changes_value: bool,
 ) -> String {
-    let release = match Name::parse(&finding.subject, Collection::Experiments) {
-        Ok(name) => format!("experiment {}", name.id),
-        Err(_) => format!("the rollout of {}", finding.flag),
+    let release = match finding.subject.split('/').nth(2) {
+        Some("experiments") => format!("experiment {}", key_of(&finding.subject)),
+        Some("campaigns") => format!("the campaign on {}", finding.flag),
+        Some("flags") => format!("the ramp of {}", finding.flag),
+        _ => format!("the rollout of {}", finding.flag),
     };
     let effect = if changes_value {
         "will give a variant another value during"

@@ -241,3 +241,27 @@ fn a_ramp_that_phases_a_prerequisite_out_moves_enrolled_users() {
         assert_omits(operator, "flag set wallet --update --owner ana", MOVED);
     });
 }
+
+#[test]
+fn ramps_campaigns_and_new_prerequisites_name_the_schedules_ahead() {
+    play(|_, operator| {
+        operator.run("flag on wallet --share 5%");
+        let ramp = format!("flag set wallet --update {RAMP}");
+        assert_omits(operator, &ramp, "scheduled change");
+        operator.run("flag off wallet --at +2d");
+        assert_warns(operator, &ramp, "can take users out of the ramp of wallet");
+
+        operator.run("flag create cart");
+        operator.run("rollout start cart --by-time --stage-time 1d");
+        let require = "flag set cart --update --prerequisite wallet=on";
+        assert_warns(operator, require, "take users out of the rollout of cart");
+
+        operator.run("flag create label --variant old --variant new");
+        operator.run("metric set errors --kind proportion --direction lower");
+        let campaign =
+            "campaign create label --metric purchase --guardrail errors --idea new --no-generation";
+        assert_omits(operator, campaign, "scheduled change");
+        operator.run("flag off label --at +2d");
+        assert_warns(operator, campaign, "users out of the campaign on label");
+    });
+}
