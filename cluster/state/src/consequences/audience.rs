@@ -229,7 +229,8 @@ impl Audience {
         };
 
         // A ramp takes its users later. That is news only if the flag would otherwise have kept them.
-        let loses_later = loses(self.now_ms, AFTER_RAMPS_MS) && loses(AFTER_RAMPS_MS, AFTER_RAMPS_MS);
+        let loses_later =
+            loses(self.now_ms, AFTER_RAMPS_MS) && loses(AFTER_RAMPS_MS, AFTER_RAMPS_MS);
         if has_new_logic || loses(self.now_ms, self.now_ms) || loses_later {
             movers.push(Mover::Prerequisite(wanted.flag.clone()));
         }

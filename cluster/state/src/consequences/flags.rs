@@ -6,7 +6,7 @@ use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::log::{FlagRecord, MetricRecord};
 use featureops_proto::v1::rollout::State as Phase;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{AutonomyLevel, Flag};
+use featureops_proto::v1::{AutonomyLevel, Flag, GuardRule};
 use featureops_proto::{Collection, Name};
 
 use super::picture::{FlagPicture, Guardrails};
@@ -169,9 +169,34 @@ fn loses_rule(before: &Guardrails, after: &Guardrails, metric: &str) -> bool {
             (&new.metric, &new.statistic, &new.per) == (&old.metric, &old.statistic, &old.per)
                 && new.higher_is_better() == old.higher_is_better()
                 && new.filters.iter().all(|part| old.filters.contains(part))
+                && keeps_options(old, new)
                 && !is_redefined(old_denominator.as_deref(), new_denominator.as_deref())
         })
     })
+}
+
+/// Whether the new guardrail still acts on the query, the statuses, the routes and the senders of the old one.
+fn keeps_options(old: &GuardRule, new: &GuardRule) -> bool {
+    let [old_statuses, new_statuses] = [old, new].map(|rule| {
+        if rule.error_statuses.is_empty() {
+            vec!["5xx"]
+        } else {
+            Vec::from_iter(rule.error_statuses.iter().map(String::as_str))
+        }
+    });
+    let is_counted = |status: &str| {
+        new_statuses
+            .iter()
+            .any(|kept| match kept.strip_suffix("xx") {
+                Some(class) => status.starts_with(class),
+                None => *kept == status,
+            })
+    };
+
+    old.query == new.query
+        && old_statuses.into_iter().all(is_counted)
+        && (new.by_route || !old.by_route)
+        && (new.trust_browsers || !old.trust_browsers)
 }
 
 /// Choosing a direction that was only assumed completes a definition.

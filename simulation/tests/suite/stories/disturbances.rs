@@ -265,3 +265,29 @@ fn ramps_campaigns_and_new_prerequisites_name_the_schedules_ahead() {
         assert_warns(operator, campaign, "users out of the campaign on label");
     });
 }
+
+#[test]
+fn a_guardrail_that_loses_an_option_is_named() {
+    const CHANGED: &str = "changes what its guardrail on";
+    let guard = |metrics: [&str; 3]| {
+        let metrics = metrics.join(" --metric ");
+        format!("guardrail set wallet --replace --metric {metrics}")
+    };
+    play(|_, operator| {
+        let trusting = "purchase:trust-browsers";
+        let errors = "server_spans.error:errors=429+5xx";
+        let routes = "server_spans.duration:by-route";
+        operator.run(&guard([trusting, errors, routes]));
+        operator.run("rollout start wallet --by-time");
+
+        let wider = guard([trusting, "server_spans.error:errors=4xx+5xx", routes]);
+        assert_omits(operator, &wider, CHANGED);
+        for narrower in [
+            ["purchase", errors, routes],
+            [trusting, "server_spans.error", routes],
+            [trusting, errors, "server_spans.duration"],
+        ] {
+            assert_warns(operator, &guard(narrower), CHANGED);
+        }
+    });
+}
