@@ -63,7 +63,7 @@ pub fn keep_meaning(flag: &mut Flag, held: &Flag, paths: &[String]) {
 }
 
 /// The rule for the users outside an experiment's audience stands in for the default, so it follows a new one.
-fn follow_default(flag: &mut Flag, held: &Flag) {
+pub(crate) fn follow_default(flag: &mut Flag, held: &Flag) {
     let (Some(allocation), Some(old), Some(new)) = (
         &held.allocation,
         &held.default_variant,

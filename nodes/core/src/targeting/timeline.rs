@@ -415,6 +415,7 @@ impl Timeline {
         let is_expected = |conflict: &Conflict| self.is_meant_to_replace(change, conflict);
         let mut ended = partial_end::take_back(sides, paths, is_expected)?;
         let lowered = keep_lowered_shares(&mut ended.flag, &sides.base.rules, &self.flag);
+        definition::keep_meaning(&mut ended.flag, &self.flag, paths);
 
         if !ended.kept.is_empty() {
             let mut written =
@@ -493,7 +494,13 @@ impl Timeline {
         let mut remark = String::new();
         let flag = match (&schedule.intent, &schedule.action) {
             _ if self.flag.archived => return Err("the flag is archived".to_owned()),
-            (Some(end), Some(Action::Change(_))) if end.is_end => self.end(end, &mut revised)?,
+            (Some(end), Some(Action::Change(_))) if end.is_end => {
+                let mut ended = self.end(end, &mut revised)?;
+                if self.feature_level >= levels::EXACT_UNDO {
+                    definition::follow_default(&mut ended, &self.flag);
+                }
+                ended
+            }
             (Some(start), Some(Action::Change(_))) => {
                 definition::keep_buckets(self.start(start, &mut revised)?, &self.flag)
             }

@@ -348,3 +348,37 @@ fn an_end_fails_whole_if_a_part_of_it_is_invalid_or_raises_exposure() {
         }
     });
 }
+
+#[test]
+fn an_end_reaches_the_users_outside_an_experiments_audience() {
+    Story::play(1, |story| {
+        let cook = story.operator();
+        let start_test = |key: &str| {
+            cook.run(&format!(
+                r#"experiment run {key} --metric order --for 'country = "DE"' --variant stew"#
+            ));
+        };
+        for key in ["lunch", "dinner"] {
+            cook.run(&format!(
+                "flag create {key} --variant pie --variant stew --variant goose"
+            ));
+        }
+
+        cook.run("flag on lunch --variant goose --until +1h");
+        start_test("lunch");
+        start_test("dinner");
+        let mut dinner = flag(&cook, "dinner");
+        dinner.default_variant = Some("goose".to_owned());
+        Timed::new(story, "feast", dinner, &["default_variant"], 1)
+            .submit(&cook)
+            .unwrap();
+
+        let outside = || {
+            ["lunch", "dinner"]
+                .map(|key| cook.json(&format!("flag get {key}"))["rules"][0]["variant"].clone())
+        };
+        assert_eq!(outside(), ["goose", "goose"]);
+        story.skip(HOUR + 5 * MINUTE);
+        assert_eq!(outside(), ["pie", "pie"]);
+    });
+}
