@@ -21,6 +21,14 @@ pub(crate) fn rule_id(experiment: u32) -> String {
     format!("{RULE_PREFIX}{experiment}")
 }
 
+/// Removes the last rule if `is_meant` accepts its id, and it only stands in for the default. Returns whether it did.
+fn remove_stand_in(flag: &mut Flag, is_meant: impl Fn(&str) -> bool) -> bool {
+    let default = flag.default_variant.clone().map(Serve::Variant);
+    let is_unneeded =
+        |last: &mut Rule| is_meant(&last.id) && (default.is_none() || last.serve == default);
+    flag.rules.pop_if(is_unneeded).is_some()
+}
+
 /// Refuses a flag that could not be evaluated with the audience's rule.
 fn check_has_room(flag: &Flag, audience: &str) -> Result<(), Refusal> {
     let message = if !flag.targeting.is_empty() {
@@ -54,10 +62,7 @@ impl State {
         }
 
         let id = rule_id(number);
-        let default = definition.default_variant.clone().map(Serve::Variant);
-        let is_unneeded =
-            |last: &mut Rule| last.id == id && (default.is_none() || last.serve == default);
-        if definition.rules.pop_if(is_unneeded).is_none() {
+        if !remove_stand_in(&mut definition, |last| last == id) {
             return false;
         }
         self.define(flag, Some(definition));
@@ -65,6 +70,7 @@ impl State {
     }
 
     /// Gives an earlier definition the rule of the flag's present experiment. Without it, a revert would enroll everyone.
+    /// The rule of an experiment that has ended since stays gone, because nothing would remove it again.
     pub(super) fn keep_audience_rule(&self, flag: &Key, earlier: &mut Flag) -> Result<(), Refusal> {
         if self.feature_level() < levels::EXACT_UNDO {
             return Ok(());
@@ -72,6 +78,12 @@ impl State {
         let Some(record) = self.flags.get(flag) else {
             return Ok(());
         };
+        remove_stand_in(earlier, |last| {
+            last.strip_prefix(RULE_PREFIX)
+                .and_then(|number| number.parse::<u32>().ok())
+                .is_some_and(|number| number != record.experiment)
+        });
+
         let id = rule_id(record.experiment);
         let mut present = record.definition.iter().flat_map(|held| &held.rules);
         let Some(mut rule) = present.find(|rule| rule.id == id).cloned() else {

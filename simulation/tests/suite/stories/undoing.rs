@@ -469,3 +469,19 @@ fn a_new_default_reaches_the_users_outside_an_experiments_audience() {
         assert!(operator.json("flag get f")["rules"].is_null());
     });
 }
+
+#[test]
+fn a_revert_brings_back_no_audience_of_an_ended_experiment() {
+    with_flag(|_, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        operator.run("flag set f --update --owner web");
+        let during = operator.json("flag get f")["flagVersion"].clone();
+        operator.run("experiment stop f-test");
+        operator.run("flag set f --update --owner mobile");
+
+        operator.run(&format!("flag revert f --to {}", during.as_str().unwrap()));
+        assert_eq!(operator.json("flag get f")["owner"], "web");
+        operator.run("flag set f --update --default on");
+        assert_eq!(count_on(&crowd(operator), |_| true), 120);
+    });
+}
