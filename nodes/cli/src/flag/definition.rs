@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Flags;
-use featureops_proto::internal::flag::has_whole_floats;
+use featureops_proto::internal::flag::{FIELDS, has_whole_floats};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::render::split_pair;
@@ -245,20 +245,10 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
     let named_flag = flag.clone();
 
-    if let Some(before) = before
-        .as_ref()
-        .filter(|_| args.update && mask.iter().all(|path| path != "default_variant"))
-        && let Ok(mut after) =
-            featureops_core::definition::merge(before.clone(), flag.clone(), &mask)
-        && featureops_text::internal::review::gate_by_prerequisites(before, &mut after)
-    {
-        progress(
-            "note: users who fail a prerequisite get the default, so that is off now, and a last rule serves the others",
-        );
-        flag.rules = after.rules;
-        flag.default_variant = after.default_variant;
-        mask.retain(|path| path != "rules");
-        mask.extend(["rules", "default_variant"].map(str::to_owned));
+    match (args.update, &before, replaced) {
+        (true, Some(before), _) => gate_by_prerequisites(before, &mut flag, &mut mask),
+        (false, _, Some(before)) => follow_default(before, &mut flag),
+        _ => {}
     }
 
     let revives = args.update && before.as_ref().is_some_and(|stored| stored.archived);
@@ -298,6 +288,29 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
 
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
+}
+
+/// Adds what a flag's first prerequisites need in order to take effect, unless the options name the default.
+fn gate_by_prerequisites(before: &v1::Flag, flag: &mut v1::Flag, mask: &mut Vec<String>) {
+    if mask.iter().all(|path| path != "default_variant")
+        && let Ok(mut after) =
+            featureops_core::definition::merge(before.clone(), flag.clone(), mask)
+        && featureops_text::internal::review::gate_by_prerequisites(before, &mut after)
+    {
+        progress(
+            "note: users who fail a prerequisite get the default, so that is off now, and a last rule serves the others",
+        );
+        flag.rules = after.rules;
+        flag.default_variant = after.default_variant;
+        mask.retain(|path| path != "rules");
+        mask.extend(["rules", "default_variant"].map(str::to_owned));
+    }
+}
+
+/// Gives the kept rule of an experiment's audience a whole definition's default. The node does that only for an update.
+fn follow_default(before: &v1::Flag, flag: &mut v1::Flag) {
+    let every_path = Vec::from_iter(FIELDS.iter().map(|(path, _)| (*path).to_owned()));
+    featureops_core::definition::keep_meaning(flag, before, &every_path);
 }
 
 /// The flag the options describe, and the fields they name.

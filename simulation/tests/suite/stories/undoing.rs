@@ -465,6 +465,11 @@ fn a_new_default_reaches_the_users_outside_an_experiments_audience() {
         assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 60);
         assert_eq!(in_spain(), enrolled);
 
+        operator.run(
+            "flag set f --type boolean --variant on=true --variant off=false --default off --safe off",
+        );
+        assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 0);
+
         operator.run("experiment stop f-test");
         assert!(operator.json("flag get f")["rules"].is_null());
     });
