@@ -35,6 +35,8 @@ pub struct Context {
     pub is_over: bool,
     /// The variant that was shipped, if any.
     pub shipped: String,
+    /// The arm of a campaign's holdout, which the headline is about only if it wins. Automatic decisions never set it.
+    pub holdout: Option<usize>,
     /// A further reason not to trust the data.
     pub block: Option<v1::ResultNote>,
     /// The segment behind a sample ratio mismatch, from the ledger's sample. Otherwise the history names it.

@@ -33,6 +33,7 @@ pub(super) struct Oversight {
     block: Option<ResultNote>,
     tripped: String,
     shipped: String,
+    holdout: Option<usize>,
     retired: Vec<usize>,
     dropped: Vec<usize>,
     excluded: Vec<usize>,
@@ -65,6 +66,7 @@ impl Oversight {
                 .map(|optimizer| optimizer.tripped_variant.clone())
                 .unwrap_or_default(),
             shipped: context.shipped.clone(),
+            holdout: context.holdout,
             retired: (1..inputs.arms.len())
                 .filter(|arm| is_retired(inputs, *arm))
                 .collect(),
@@ -338,6 +340,7 @@ pub(super) fn decide(
     let rank = |arm: usize, variant: &VariantResult| {
         (
             variant.variant == oversight.shipped,
+            oversight.holdout != Some(arm) || variant.reading() == Reading::Better,
             prominence(variant.reading()),
             winner == Some(arm),
             !variant.dropped,

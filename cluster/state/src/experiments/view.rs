@@ -227,6 +227,15 @@ impl State {
         self.ledgers.get(&number).map_or(0, Ledger::moved_users)
     }
 
+    /// Whether the experiment is a campaign's round whose last arm is the campaign's holdout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_holdout_arm(&self, environment: &str, experiment: &str) -> bool {
+        self.experiment_record(environment, experiment)
+            .and_then(|record| record.optimizer.as_ref())
+            .is_some_and(|optimizer| optimizer.holdout)
+    }
+
     /// The committed state of an experiment.
     #[must_use]
     pub fn experiment_view(&self, environment: &str, experiment: &str) -> Option<ExperimentView> {

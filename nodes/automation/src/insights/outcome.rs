@@ -62,6 +62,8 @@ impl Outcome {
 
         context.is_over = view.experiment.state() == Phase::Stopped;
         context.shipped.clone_from(&view.experiment.shipped_variant);
+        let has_holdout = inputs.optimizer.iter().any(|optimizer| optimizer.holdout);
+        context.holdout = has_holdout.then(|| inputs.arms.len().saturating_sub(1));
         context.block = findings
             .iter()
             .find(|finding| finding.blocks)

@@ -108,7 +108,7 @@ fn ended(state: &State, environment: &str) -> Vec<ExperimentOutcome> {
 
     stored
         .chain(just_ended)
-        .map(|summary| summary::describe(&summary))
+        .map(|summary| summary::describe(state, environment, summary))
         .filter(|outcome| outcome.start_time.is_some())
         .collect()
 }

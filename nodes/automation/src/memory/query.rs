@@ -157,7 +157,7 @@ impl Run<'_> {
         with_result: bool,
     ) -> (MemoryEntry, ExperimentOutcome) {
         let summary = summary::of_now(self.state, self.environment, experiment, with_result);
-        let mut outcome = summary::describe(&summary);
+        let mut outcome = summary::describe(self.state, self.environment, summary);
 
         (outcome.entry.take().unwrap_or_default(), outcome)
     }

@@ -2,6 +2,7 @@
 
 use featureops_core::replication::replica::Replica;
 use featureops_memory::{opportunities, outcome};
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
     AnalyzeExperimentRequest, Experiment, ExperimentOutcome, ExperimentSummary, SegmentBaseline,
@@ -136,10 +137,38 @@ pub fn up_to_date(
     summary
 }
 
-pub(super) fn describe(summary: &ExperimentSummary) -> ExperimentOutcome {
+/// A campaign's holdout is meant to be worse than the champion, so it counts as a variant only if it wins or ships.
+fn leave_out_holdout(state: &State, environment: &str, summary: &mut ExperimentSummary) {
+    let (Some(experiment), Some(analysis)) = (&summary.experiment, &mut summary.analysis) else {
+        return;
+    };
+    let Some(holdout) = experiment.arms.last().map(|arm| &arm.variant) else {
+        return;
+    };
+    if *holdout == experiment.shipped_variant
+        || !state.has_holdout_arm(environment, key_of(&experiment.name))
+    {
+        return;
+    }
+
+    let phases = analysis.earlier_phases.iter_mut();
+    let earlier = phases.filter_map(|phase| phase.result.as_mut());
+    for result in analysis.result.iter_mut().chain(earlier) {
+        result
+            .variants
+            .retain(|one| one.variant != *holdout || one.reading() == Reading::Better);
+    }
+}
+
+pub(super) fn describe(
+    state: &State,
+    environment: &str,
+    mut summary: ExperimentSummary,
+) -> ExperimentOutcome {
+    leave_out_holdout(state, environment, &mut summary);
     let result = summary.analysis.as_ref().map(fallback::of_analysis);
     let result = result.unwrap_or_default();
-    let mut described = outcome::of_summary(summary, &result);
+    let mut described = outcome::of_summary(&summary, &result);
 
     if let (Some(experiment), Some(analysis)) = (&summary.experiment, &summary.analysis)
         && let Some(phase) = deciding_phase(experiment, &result, &analysis.earlier_phases)

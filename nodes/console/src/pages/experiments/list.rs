@@ -102,7 +102,12 @@ pub async fn show(cx: &Context) -> Result<Page> {
         let name = cx.name("experiments", &entry.id);
         let experiment = &cx.read(v1::GetExperimentRequest { name }).await?;
         cx.read_flag_names(vec![&experiment.flag]).await?;
-        let result = cx.names.in_result(&result(cx, experiment).await?);
+
+        // The query leaves out a campaign's holdout.
+        let mut measured = result(cx, experiment).await?;
+        let is_tested = |variant: &str| outcome.variants.iter().any(|one| one.variant == variant);
+        measured.variants.retain(|one| is_tested(&one.variant));
+        let result = cx.names.in_result(&measured);
         let finding = match outcome.effect.as_ref().filter(|effect| effect.secondary) {
             Some(effect) => ui::titled(
                 ui::reading(effect.reading()),

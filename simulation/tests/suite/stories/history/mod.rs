@@ -303,3 +303,34 @@ fn a_token_for_one_flag_counts_only_its_experiments() {
         );
     });
 }
+
+#[test]
+fn the_holdout_of_a_campaign_is_no_losing_variant() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --window 1m");
+        admin.run("flag create offer --variant coupon=A --variant gift=B --variant wrap=C");
+        admin.run(
+            "campaign create offer --metric purchase --no-generation --idea gift --holdout 20% --min-duration 1m",
+        );
+        story.wait(10 * SECOND);
+        admin.run("experiment stop offer-round-1 --ship gift");
+        story.wait(10 * SECOND);
+        admin.run("campaign resume offer --idea wrap");
+        story.wait(10 * SECOND);
+        company::visit(story, &admin, "offer", |_, variant| match variant {
+            "coupon" => 1,
+            _ => 8,
+        });
+        story.wait(150 * SECOND);
+
+        let status = admin.run("experiment status offer-round-2");
+        assert_says(&status, "'coupon' is worse than 'gift'");
+        let lost = admin.run("experiment find --outcome lost");
+        assert!(!lost.contains("offer-round-2"), "{lost}");
+        assert_says(
+            &admin.run("ask 'Which tests were inconclusive?'"),
+            "offer-round-2",
+        );
+    });
+}
