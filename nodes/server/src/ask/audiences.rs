@@ -1,5 +1,6 @@
 //! Answers who is in a segment, and what an audience gets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_api::rpc::segment_service_server::SegmentService as _;
@@ -92,7 +93,7 @@ pub fn groups(caller: &Caller, intent: &Intent, values: &Values) -> Vec<Group> {
         .iter()
         .map(|condition| values.condition(condition))
         .collect();
-    let attributes: std::collections::BTreeSet<_> =
+    let attributes: BTreeSet<_> =
         all.iter().map(|condition| &condition.attribute).collect();
     if attributes.len() == all.len() {
         vec![Group::new(all, &segments)]
@@ -102,10 +103,9 @@ pub fn groups(caller: &Caller, intent: &Intent, values: &Values) -> Vec<Group> {
     }
 }
 
-/// What the parts of a group get, and whether any of them and all of them get more than "off".
-fn served(flag: &Flag, group: &[Condition], now: i64) -> (String, [bool; 2]) {
+/// The parts into which a flag's rules divide a group. Prerequisites are left aside.
+fn parts_of(described: &Serving<'_>, group: &[Condition]) -> Vec<lint::Part> {
     const INSIDE: &str = "inside";
-    const MAX_PARTS: usize = 8;
     let serve = Some(v1::rule::Serve::Variant(INSIDE.to_owned()));
     let probe = Flag {
         rules: vec![Rule {
@@ -116,11 +116,73 @@ fn served(flag: &Flag, group: &[Condition], now: i64) -> (String, [bool; 2]) {
         ..Flag::default()
     };
 
-    let described = Serving::of(flag, now * 1_000);
     let mut parts = lint::partition(&probe, described.fixed());
     parts.retain(|part| part.before.contains_key(INSIDE));
-    let off = off_variant(flag).filter(|_| !is_setting(flag));
-    let is_off = |variant: &String| variant.is_empty() || Some(variant) == off;
+    parts
+}
+
+/// Follows chains of prerequisites for one group.
+struct Chains<'a> {
+    flags: &'a [Flag],
+    group: &'a [Condition],
+    now: i64,
+    /// How many more flags may be read. Beyond that, any variant is taken to be possible.
+    steps: usize,
+}
+
+impl Chains<'_> {
+    /// `None` if that differs within the group, or is not known.
+    fn meets(&mut self, prerequisite: &v1::Prerequisite) -> Option<bool> {
+        self.steps = self.steps.checked_sub(1)?;
+        let flags = self.flags;
+        let other = flags
+            .iter()
+            .find(|other| key_of(&other.name) == prerequisite.flag)?;
+
+        let variants = self.variants(other)?;
+        let is_wanted = |variant: &String| prerequisite.variants.contains(variant);
+        let meets_all = variants.iter().all(is_wanted);
+        (meets_all == variants.iter().any(is_wanted)).then_some(meets_all)
+    }
+
+    /// The variants that someone in the group gets. `None` if they are not known.
+    fn variants(&mut self, flag: &Flag) -> Option<BTreeSet<String>> {
+        let described = Serving::of(flag, self.now * 1_000);
+        let mut variants = BTreeSet::new();
+        if described.qualifiers.contains(&Qualifier::Prerequisites) {
+            for prerequisite in &flag.prerequisites {
+                let met = self.meets(prerequisite);
+                if met != Some(true) {
+                    variants.insert(flag.default_variant().to_owned());
+                }
+                if met == Some(false) {
+                    return Some(variants);
+                }
+            }
+        }
+
+        // Enrolled users can have variants that the shares do not name.
+        let is_ruled = |rule: &Rule| lint::covers(&rule.conditions, self.group);
+        if !described.qualifiers.is_empty() && !flag.rules.iter().any(is_ruled) {
+            let arms = flag.allocation.iter().flat_map(|split| &split.variants);
+            variants.extend(arms.cloned());
+        }
+        for part in parts_of(&described, self.group) {
+            if part.after.is_empty() {
+                return None;
+            }
+            variants.extend(part.after.into_keys());
+        }
+        Some(variants)
+    }
+}
+
+/// What the parts of a group get by a flag's own rules, and whether any of them and all of them get more than "off".
+fn served(described: &Serving<'_>, group: &[Condition]) -> (String, [bool; 2]) {
+    const MAX_PARTS: usize = 8;
+    let flag = described.flag();
+    let mut parts = parts_of(described, group);
+    let is_off = |variant: &String| means_off(flag, variant);
     let reach = [
         parts
             .iter()
@@ -160,49 +222,65 @@ fn served(flag: &Flag, group: &[Condition], now: i64) -> (String, [bool; 2]) {
         let closed = serving::clause(&Qualifier::ClosedEnrollment);
         return (format!("{text}, but {closed}"), [true, false]);
     }
-
-    let required = flag.prerequisites.iter().map(|prerequisite| {
-        format!(
-            "{} from {}",
-            prerequisite.variants.join(" or "),
-            prerequisite.flag
-        )
-    });
-
-    match Vec::from_iter(required.filter(|_| reach[0])).join(" and ") {
-        required if required.is_empty() => (text, reach),
-        required => (
-            format!("{text}, but only for those who get {required}"),
-            [true, false],
-        ),
-    }
+    (text, reach)
 }
 
-/// As [`served`], but a flag reaches none of a group that fails its prerequisite. `flags` are the environment's.
-pub fn served_among(flag: &Flag, flags: &[Flag], group: &Group, now: i64) -> (String, [bool; 2]) {
-    let (text, reach) = served(flag, &group.known, now);
-    let is_unmet = |prerequisite: &v1::Prerequisite| {
-        let other = flags
-            .iter()
-            .find(|other| key_of(&other.name) == prerequisite.flag);
-        other.is_some_and(|other| {
-            !served(other, &group.known, now).1[0]
-                && off_variant(other).is_some_and(|off| !prerequisite.variants.contains(off))
-        })
-    };
+fn means_off(flag: &Flag, variant: &str) -> bool {
+    variant.is_empty() || off_variant(flag).is_some_and(|off| off == variant)
+}
 
-    let is_blocked = flag.default_variant.as_ref() == off_variant(flag)
-        && flag.prerequisites.iter().any(is_unmet);
-    (text, if is_blocked { [false, false] } else { reach })
+/// As [`served`], but those who fail a prerequisite get the default. `flags` are the environment's.
+pub fn served_among(flag: &Flag, flags: &[Flag], group: &Group, now: i64) -> (String, [bool; 2]) {
+    const MAX_STEPS: usize = 64;
+    let described = Serving::of(flag, now * 1_000);
+    let (text, [any, all]) = served(&described, &group.known);
+    if !described.qualifiers.contains(&Qualifier::Prerequisites) {
+        return (text, [any, all]);
+    }
+
+    let mut chains = Chains {
+        flags,
+        group: &group.known,
+        now,
+        steps: MAX_STEPS,
+    };
+    let default = flag.default_variant();
+    let is_on = !means_off(flag, default);
+    let mut open = Vec::new();
+    for prerequisite in &flag.prerequisites {
+        let variants = prerequisite.variants.join(" or ");
+        let required = format!("{variants} from {}", prerequisite.flag);
+        match chains.meets(prerequisite) {
+            Some(true) => {}
+            Some(false) => {
+                let shares = serving::shares(flag, &[(default.to_owned(), 1.0)].into());
+                let text =
+                    format!("{shares}, because its rules are only for those who get {required}");
+                return (text, [is_on, is_on]);
+            }
+            None => open.push(required),
+        }
+    }
+
+    if open.is_empty() || !(any || is_on) {
+        return (text, [any, all]);
+    }
+    let text = format!("{text}, but only for those who get {}", open.join(" and "));
+    (text, [true, all && is_on])
 }
 
 pub fn of_flag(caller: &Caller, flag: &Flag, intent: &Intent, values: &Values) -> Vec<String> {
+    let flags = if flag.prerequisites.is_empty() {
+        Vec::new()
+    } else {
+        caller.flags(false)
+    };
     let line = |group: &Group| {
         format!(
             "If {}, {} serves: {}",
             words::conditions(&group.named),
             key_of(&flag.name),
-            served(flag, &group.known, caller.now()).0
+            served_among(flag, &flags, group, caller.now()).0
         )
     };
     groups(caller, intent, values)

@@ -204,3 +204,35 @@ fn a_question_about_targeted_flags_does_not_list_all() {
         );
     });
 }
+
+#[test]
+fn an_answer_about_an_audience_follows_prerequisites() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        let flags = ["ballot", "cookies", "diners", "expenses", "quarter"];
+        for flag in flags {
+            person.run(&format!("flag create {flag}"));
+        }
+        person.run(r#"flag on ballot --for 'country = "US"'"#);
+        person.run("flag on expenses");
+        for (flag, required) in [
+            ("cookies", "ballot"),
+            ("diners", "cookies"),
+            ("quarter", "expenses"),
+        ] {
+            person.run(&format!("flag on {flag}"));
+            person.run(&format!(
+                "flag set {flag} --update --prerequisite {required}=on"
+            ));
+        }
+
+        let on = person.run("ask 'Active flags in Germany'");
+        for flag in flags {
+            let is_on = users_in_country_with(&person, "DE", flag, 5) > 0;
+            assert_eq!(on.contains(&format!("  {flag}: ")), is_on, "{flag}: {on}");
+        }
+        let germans = person.run("ask 'Which flags are on in Germany?'");
+        assert_says(&germans, "On (2)");
+        assert_says(&germans, "diners: 100% off, because");
+    });
+}
