@@ -270,7 +270,10 @@ fn is_served_as_asked(
     groups: &[Group],
     now: i64,
 ) -> Option<bool> {
-    if intent.audience.is_empty() || is_setting(flag) {
+    // A value that is the same for all users is neither on nor off.
+    let is_plain_value =
+        || is_setting(flag) && state(&Serving::of(flag, now * 1_000)) == FlagState::Full;
+    if intent.audience.is_empty() || is_plain_value() {
         return None;
     }
     // Whether any of the users get the flag, and whether all do.

@@ -236,3 +236,18 @@ fn an_answer_about_an_audience_follows_prerequisites() {
         assert_says(&germans, "diners: 100% off, because");
     });
 }
+
+#[test]
+fn a_search_by_state_and_audience_reads_text_flags() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        person.run("flag create layout --variant old=old --variant new=new");
+        person.run(r#"experiment run layout --metric purchase --for 'country = "US"'"#);
+        let on = person.run("ask 'Active flags in Germany'");
+        assert!(!on.contains("layout"), "{on}");
+        assert_says(
+            &person.run("ask 'List flags that are disabled for users in Germany'"),
+            "layout",
+        );
+    });
+}
