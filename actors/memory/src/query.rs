@@ -314,12 +314,13 @@ impl Candidate<'_> {
             && keys.all(|key| *key != self.entry.shipped_variant)
     }
 
-    /// `None`: an import does not say.
+    /// `None`: an import does not say, and neither does an experiment that another system assigned.
     fn is_shipped_as_asked(&self, filter: &ExperimentFilter) -> Option<bool> {
         let has_shipped = !self.entry.shipped_variant.is_empty() && !self.has_kept_control();
+        let ships_elsewhere = self.is_imported() || self.entry.flag.is_empty();
         match filter.shipped {
             None => Some(true),
-            Some(_) if self.is_imported() && !has_shipped => None,
+            Some(_) if ships_elsewhere && self.has_ended() && !has_shipped => None,
             Some(wanted) => Some(self.has_ended() && self.has_started() && has_shipped == wanted),
         }
     }

@@ -267,8 +267,8 @@ fn unjudged_notes(unjudged: Unjudged) -> impl Iterator<Item = String> {
         ),
         (
             unjudged.shipping,
-            "imported result",
-            "with no record of shipping",
+            "result",
+            "from an import or another system, with no record of shipping",
         ),
         (
             unjudged.person,

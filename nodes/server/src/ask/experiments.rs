@@ -95,10 +95,13 @@ fn heading(experiment: &Experiment) -> String {
     } else {
         format!("; it shipped {}", experiment.shipped_variant)
     };
+    let flag = match experiment.flag.as_str() {
+        "" => String::new(),
+        flag => format!(" on {flag}"),
+    };
     format!(
-        "{} on {}, decided by {}{shipped}",
+        "{}{flag}, decided by {}{shipped}",
         word(experiment.state().as_str_name()),
-        experiment.flag,
         experiment.primary_metric
     )
 }

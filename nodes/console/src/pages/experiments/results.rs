@@ -123,6 +123,9 @@ fn outcome(
     let is_warned = |id: &str| result.warnings.iter().any(|note| note.id == id);
     html! {
         @match (experiment.state(), experiment.shipped_variant.as_str()) {
+            (State::Stopped, "") if experiment.external.is_some() => p {
+                strong { "Ended." } " The system that assigned the users decides what ships."
+            },
             (State::Stopped, "") => p { strong { "Ended without shipping." } },
             (State::Stopped, shipped) => p {
                 strong { "Shipped " (cx.variant_name(shipped)) "." } " " (flag("See the flag"))

@@ -113,6 +113,10 @@ fn an_end_a_dimension_and_a_cap_can_be_added_later() {
         );
 
         operator.run("experiment stop test");
+        let unshipped = operator.json("experiment find --not-shipped").to_string();
+        assert!(!unshipped.contains("Fewer steps"), "{unshipped}");
+        assert!(unshipped.contains("no record of shipping"), "{unshipped}");
+
         let one_look = operator.run("experiment analyze test --method fixed");
         assert!(!one_look.to_lowercase().contains("blocked"), "{one_look}");
     });
