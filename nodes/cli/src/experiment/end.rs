@@ -1,6 +1,7 @@
 //! `experiment stop`: ends an experiment and says what its users get from now on.
 
 use featureops_proto::Collection::Experiments;
+use featureops_proto::internal::flag::fixed_variant;
 use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::{PERSONALIZED_ARM, v1};
@@ -9,6 +10,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, progress, verb};
 use featureops_text::check::is_personalized_rule;
+use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
 use featureops_text::results::fallback;
 use featureops_text::rule::describe_rule_in_percent;
 
@@ -79,15 +81,7 @@ pub async fn run(
         }
 
         let default = default.as_deref().unwrap_or("the fallback value");
-        let served = match &flag.safe_variant {
-            Some(safe) if flag.trip.is_some() => {
-                format!("{safe} while it is tripped, and {default} once resumed")
-            }
-            _ if flag.disabled => {
-                format!("the fallback value while it is disabled, and {default} once enabled")
-            }
-            _ => format!("{default} by default"),
-        };
+        let served = served_text(flag, default);
 
         page.line(
             Tone::Plain,
@@ -110,6 +104,9 @@ pub async fn run(
 
     if flag.is_some() {
         session.say(|page| {
+            if let Some(phase) = deciding_phase(&stopped, &result, &current.earlier_phases) {
+                page.line(Tone::Plain, deciding_phase_text(phase));
+            }
             results::describe(page, &result, current.log_time);
             phases::table(page, &current.earlier_phases);
         })?;
@@ -153,6 +150,17 @@ pub async fn run(
     }
 
     Ok(())
+}
+
+fn served_text(flag: &v1::Flag, default: &str) -> String {
+    let fixed = fixed_variant(flag).map_or("the fallback value", String::as_str);
+    if flag.trip.is_some() {
+        format!("{fixed} while it is tripped, and {default} once resumed")
+    } else if flag.disabled {
+        format!("{fixed} while it is disabled, and {default} once enabled")
+    } else {
+        format!("{default} by default")
+    }
 }
 
 /// The rules that a contextual bandit leaves in its flag. A dry run has only the tree's `leaves`.

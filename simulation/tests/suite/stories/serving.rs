@@ -251,3 +251,17 @@ fn a_search_by_state_and_audience_reads_text_flags() {
         );
     });
 }
+
+#[test]
+fn a_stop_names_what_a_flag_that_is_off_serves() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        person.run("flag create dark");
+        person.run("experiment run dark --metric purchase");
+        person.run("flag off dark");
+        assert_says(
+            &person.run("experiment stop dark-test"),
+            "now serves off while it is disabled",
+        );
+    });
+}
