@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use featureops_proto::PERSONALIZED_ARM;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
@@ -33,6 +34,8 @@ pub enum Qualifier {
     Held(HeldVariant),
     /// A guardrail has removed this variant from the experiment, and its users get control.
     RemovedVariant(String),
+    /// A contextual bandit's model divides this arm's share among the variants.
+    Personalized,
     /// A guardrail has taken back what the rollout gave.
     UndoneRollout,
     /// The shares are those of new users. Enrolled users keep their variant.
@@ -328,6 +331,9 @@ impl<'f> Serving<'f> {
             if allocation.removed_arms.contains(&arm) {
                 served = allocation.variants.first().unwrap_or(variant);
                 self.note(Qualifier::RemovedVariant(variant.clone()));
+            }
+            if served == PERSONALIZED_ARM && !self.flag.variants.contains_key(served) {
+                self.note(Qualifier::Personalized);
             }
             division.give(served, admitted * fraction(*weight));
         }

@@ -93,8 +93,7 @@ pub fn groups(caller: &Caller, intent: &Intent, values: &Values) -> Vec<Group> {
         .iter()
         .map(|condition| values.condition(condition))
         .collect();
-    let attributes: BTreeSet<_> =
-        all.iter().map(|condition| &condition.attribute).collect();
+    let attributes: BTreeSet<_> = all.iter().map(|condition| &condition.attribute).collect();
     if attributes.len() == all.len() {
         vec![Group::new(all, &segments)]
     } else {

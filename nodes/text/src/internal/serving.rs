@@ -114,6 +114,9 @@ fn named_clause(qualifier: &Qualifier, name: Name<'_>) -> String {
         Qualifier::RemovedVariant(variant) => {
             format!("a guardrail has removed {} from the experiment, and its users get control", name(variant))
         }
+        Qualifier::Personalized => {
+            "a model gives each personalized user one of the other variants, on top of its share".to_owned()
+        }
         Qualifier::UndoneRollout => "a guardrail has undone the rollout".to_owned(),
         Qualifier::ClosedEnrollment => {
             "enrollment is closed, so the shares leave out enrolled users, who keep their variant until the experiment ends".to_owned()
