@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Row, Table};
 use featureops_proto::v1;
-use featureops_text::format::value_of_json;
 use featureops_text::nearest::suggestion;
 use prost_types::Timestamp;
 use serde_json::Value as Json;
@@ -123,14 +122,14 @@ impl Columns {
     }
 
     fn attributes(&self, row: Row<'_>) -> Result<BTreeMap<String, prost_types::Value>, String> {
-        let mut attributes: BTreeMap<String, Json> = match self
+        let mut attributes: serde_json::Map<String, Json> = match self
             .index(row, "attributes")
             .and_then(|index| row.text(index))
         {
             Some(text) => {
                 serde_json::from_str(text).map_err(|_| "attributes must be a JSON object")?
             }
-            None => BTreeMap::new(),
+            None => serde_json::Map::new(),
         };
 
         for (name, index) in self.attributes.iter().filter(|(_, index)| row.has(*index)) {
@@ -140,10 +139,7 @@ impl Columns {
             );
         }
 
-        Ok(attributes
-            .into_iter()
-            .map(|(name, value)| (name, value_of_json(&value)))
-            .collect())
+        Ok(featureops_text::json::context(attributes).fields)
     }
 
     pub fn outcome(&self, row: Row<'_>, metric: Option<&str>) -> Result<v1::Outcome, String> {
@@ -186,6 +182,7 @@ impl Columns {
 #[cfg(test)]
 mod tests {
     use featureops_datafile::Options;
+    use featureops_text::format::value_of_json;
     use serde_json::json;
 
     use super::*;

@@ -85,7 +85,9 @@ impl Call {
         // Ignoring a misspelled `validateOnly` or `etag` would be dangerous. flagd's clients may be newer than this server.
         let options = DeserializeOptions::new().deny_unknown_fields(self.is_native());
         let json = match self.method.parent_service().name() {
-            "EvaluationService" | "TrackingService" => featureops_text::json::quote_long_ids(json),
+            "EvaluationService" | "TrackingService" | "FactService" => {
+                featureops_text::json::quote_long_ids(json)
+            }
             _ => json.into(),
         };
 

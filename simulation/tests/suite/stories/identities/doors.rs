@@ -3,6 +3,7 @@
 use axum::http::Request;
 use featureops_proto::{timestamp, v1};
 use featureops_simulation::story::{DAY, MINUTE, SECOND, Story};
+use serde_json::json;
 
 use super::shop::track;
 
@@ -190,5 +191,43 @@ fn exposures_that_arrive_after_the_stop_follow_sign_ins() {
         });
         track(story, orders.into());
         assert_eq!(counts(story), [(1, 1), (1, 1)]);
+    });
+}
+
+#[test]
+fn a_long_numeric_id_names_its_account_at_every_door() {
+    play(|story| {
+        let operator = story.operator();
+        operator.run("flag create cart");
+        operator.run("experiment run cart --name test --metric order --randomize-by accountId");
+        story.wait(2 * SECOND);
+        let [first, second] = [7_100_200_300_400_500_601_u64, 7_100_200_300_400_500_602];
+        let rows = format!("ada,off,{first}\nbob,on,{second}\n");
+        send_exposures(story, format!("unit,variant,attribute.accountId\n{rows}"));
+        story.wait(2 * SECOND);
+
+        let time = timestamp(story.now_ms()).to_string();
+        story.wait(2 * SECOND);
+        let row = json!({"id": 1, "user_id": "clerk", "account_id": first, "time": time});
+        let file = story.file("orders.jsonl", format!("{row}\n"));
+        operator.run(&format!("event load {file} --event order"));
+
+        let account = json!({"accountId": second});
+        let message = json!({"event": "order", "userId": "billing", "properties": account});
+        let outcome = json!({"metric": "order", "unit": "support", "attributes": account});
+        let batch = json!({"environment": "production", "outcomes": [outcome]});
+        for (path, body) in [
+            ("v1/track", message),
+            ("featureops.v1.FactService/ReportOutcomes", batch),
+        ] {
+            let request = Request::post(format!("http://127.0.0.1:7400/{path}"))
+                .header("content-type", "application/json")
+                .body(body.to_string().into_bytes())
+                .unwrap();
+            let connection = operator.connection();
+            let response = story.block_on(connection.http(request));
+            assert!(response.status().is_success(), "{path}");
+        }
+        assert_eq!(counts(story), [(1, 1), (1, 2)]);
     });
 }
