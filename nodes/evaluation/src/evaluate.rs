@@ -157,6 +157,40 @@ pub fn rollout_exposure<'s>(
     }
 }
 
+/// Whether the flag's experiment would take this user if the flag were on and the enrollment open.
+#[must_use]
+pub fn is_eligible(
+    snapshot: &Snapshot,
+    flag: &CompiledFlag,
+    context: &Context<'_>,
+    now_ms: i64,
+) -> bool {
+    let Some(allocation) = &flag.allocation else {
+        return false;
+    };
+    let now = Now::of(snapshot, now_ms);
+    let is_usable = matches!(flag.state, State::Serving | State::Off | State::Disabled);
+    let is_forced = context
+        .unit()
+        .is_some_and(|unit| prerequisite::forced_for(flag, unit).is_some());
+    if !is_usable || is_forced || hold(flag, context, now, &mut Untraced) != Some(true) {
+        return false;
+    }
+
+    let evaluation = after_prerequisites(flag, context, now, &mut Untraced);
+    let is_only_closed = || {
+        allocation.is_closed
+            && evaluation.reason == Reason::Default
+            && serve_held(flag, None, context, &mut Untraced).is_none()
+            && !is_unchecked(snapshot, flag, context)
+            && allocation
+                .placement
+                .as_ref()
+                .is_none_or(|placement| placement.admits(flag, context, &mut Untraced))
+    };
+    evaluation.assignment.is_some() || is_only_closed()
+}
+
 /// The variant that a percentage rule gives the user, with that variant's share of the rule.
 /// `None` unless the rule divides its users between `control` and another variant.
 #[must_use]

@@ -74,7 +74,7 @@ pub use unit::UnitKey;
 
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::evaluate::{counts_users, rollout_exposure};
+    pub use crate::evaluate::{counts_users, is_eligible, rollout_exposure};
     pub use crate::holdout::{met_after_ship, shipped_experiments, slots_to_remember};
     pub use crate::inputs::{UNAVAILABLE_ATTRIBUTE, is_unchecked};
     pub use crate::local::{LocalLimits, local_limits};

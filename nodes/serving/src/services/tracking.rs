@@ -1,5 +1,6 @@
 //! The tracking service: turns the SDKs' local evaluations into usage and exposures, and records their outcomes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
@@ -12,6 +13,7 @@ use featureops_core::publish::publisher::Published;
 use featureops_core::publish::view::View;
 use featureops_core::request::Reply;
 use featureops_core::{refusal, usage};
+use featureops_evaluation::internal::is_eligible;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{
     ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
@@ -37,6 +39,35 @@ use crate::services::facts::Facts;
 
 pub struct Tracking(pub Arc<Host>);
 
+/// When an experiment took new users.
+#[derive(Clone, Copy, Default)]
+struct Enrollment {
+    close_ms: Option<i64>,
+}
+
+/// What tells whether the reads of a batch were served by an experiment, although its flag may have changed since.
+#[derive(Default)]
+struct Past {
+    /// A relay reports only what an experiment chose.
+    is_relayed: bool,
+    /// By experiment number.
+    enrollments: BTreeMap<u32, Enrollment>,
+}
+
+impl Past {
+    fn enrollment(&mut self, host: &Host, number: u32) -> Enrollment {
+        *self.enrollments.entry(number).or_insert_with(|| {
+            let experiment = host
+                .replica
+                .read(|state| state.experiment_by_number(number))
+                .unwrap_or_default();
+            Enrollment {
+                close_ms: experiment.enrollment_close_time.as_ref().map(unix_ms),
+            }
+        })
+    }
+}
+
 /// The exposure to the variant that the client served, if an experiment chose it.
 ///
 /// A value that a node evaluated comes with its receipt, which holds the arm and propensity of that moment. An in-process
@@ -49,8 +80,10 @@ async fn exposure(
     overlay: &Struct,
     local: &mut LocalEvaluation,
     ended: Option<&StoppedExperiment>,
+    past: &mut Past,
 ) -> Option<Exposure> {
     let flag = view.flag(&local.flag)?;
+    let read_ms = local.event_time.as_ref().map_or(i64::MAX, unix_ms);
     let attributes = local.context.as_mut()?;
     let is_remote = attributes.fields.contains_key(RECEIPT_ATTRIBUTE);
     let overlay = if is_remote {
@@ -74,7 +107,14 @@ async fn exposure(
 
             // An experiment takes the users whom no rule has taken.
             let has_no_rule = matches!(now.reason, Reason::Default | Reason::Static);
+
+            // The flag may have been turned off, or the enrollment closed, while the read was queued.
+            let enrollment = past.enrollment(host, number);
+            let may_be_outdated = past.is_relayed
+                || read_ms < flag.update_ms()
+                || enrollment.close_ms.is_some_and(|close_ms| read_ms <= close_ms);
             now.assignment.is_some()
+                || (may_be_outdated && is_eligible(&published.snapshot, flag, &context, view.now_ms()))
                 || ended.is_some_and(|stopped_experiment| {
                     has_no_rule
                         || stopped_experiment.is_flag_changed
@@ -277,6 +317,10 @@ impl Tracking {
             false => Vec::new(),
         };
 
+        let mut past = Past {
+            is_relayed: is_counted,
+            ..Past::default()
+        };
         for (local, is_in_process) in evaluations.iter_mut().zip(&in_process) {
             local
                 .context
@@ -286,7 +330,7 @@ impl Tracking {
             let ended = stopped.iter().find(|experiment| {
                 experiment.flag == local.flag && experiment.span_ms.contains(&read_ms)
             });
-            let found = exposure(&self.0, &view, &published, &overlay, local, ended).await;
+            let found = exposure(&self.0, &view, &published, &overlay, local, ended, &mut past).await;
 
             // A relay reports only what an experiment chose, and a receipt proves it.
             if found.is_some()

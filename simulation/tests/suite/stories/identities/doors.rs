@@ -231,3 +231,42 @@ fn a_long_numeric_id_names_its_account_at_every_door() {
         assert_eq!(counts(story), [(1, 1), (1, 2)]);
     });
 }
+
+/// Reports what a provider served in process at `read_ms`: `off` to one user and `on` to another.
+fn report_reads(story: &Story, users: [&str; 2], read_ms: i64) {
+    let read = |(user, variant): (&str, &str)| v1::LocalEvaluation {
+        flag: "cart".into(),
+        variant: variant.into(),
+        context: Some(prost_types::Struct {
+            fields: [("targetingKey".to_owned(), user.into())].into(),
+        }),
+        event_time: Some(timestamp(read_ms)),
+        ..Default::default()
+    };
+    let request = v1::ReportActivityRequest {
+        environment: "production".into(),
+        batch_id: format!("queued-reads-of-{read_ms}"),
+        evaluations: users.into_iter().zip(["off", "on"]).map(read).collect(),
+        ..Default::default()
+    };
+    story.operator().call(request).unwrap();
+}
+
+fn only_earlier_reads_count(story: &Story, command: &str) {
+    start_test(story);
+    let read_ms = story.now_ms();
+    story.wait(5 * SECOND);
+    story.operator().run(command);
+    story.wait(5 * SECOND);
+
+    report_reads(story, ["ada", "bob"], read_ms);
+    report_reads(story, ["cy", "dee"], story.now_ms());
+    order(story, "bob");
+    assert_eq!(counts(story), [(1, 0), (1, 1)], "{command}");
+}
+
+#[test]
+fn queued_reads_count_after_a_close_or_a_switch() {
+    play(|story| only_earlier_reads_count(story, "experiment close test"));
+    play(|story| only_earlier_reads_count(story, "flag off cart"));
+}
