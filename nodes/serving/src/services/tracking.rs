@@ -42,6 +42,7 @@ pub struct Tracking(pub Arc<Host>);
 /// When an experiment took new users.
 #[derive(Clone, Copy, Default)]
 struct Enrollment {
+    start_ms: i64,
     close_ms: Option<i64>,
 }
 
@@ -62,6 +63,7 @@ impl Past {
                 .read(|state| state.experiment_by_number(number))
                 .unwrap_or_default();
             Enrollment {
+                start_ms: experiment.start_time.as_ref().map_or(0, unix_ms),
                 close_ms: experiment.enrollment_close_time.as_ref().map(unix_ms),
             }
         })
@@ -103,13 +105,16 @@ async fn exposure(
         if is_remote {
             context.receipt()?.fields().experiment == number
         } else {
+            let enrollment = past.enrollment(host, number);
+            if read_ms < enrollment.start_ms {
+                return None;
+            }
             let now = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
 
             // An experiment takes the users whom no rule has taken.
             let has_no_rule = matches!(now.reason, Reason::Default | Reason::Static);
 
             // The flag may have been turned off, or the enrollment closed, while the read was queued.
-            let enrollment = past.enrollment(host, number);
             let may_be_outdated = past.is_relayed
                 || read_ms < flag.update_ms()
                 || enrollment.close_ms.is_some_and(|close_ms| read_ms <= close_ms);

@@ -270,3 +270,15 @@ fn queued_reads_count_after_a_close_or_a_switch() {
     play(|story| only_earlier_reads_count(story, "experiment close test"));
     play(|story| only_earlier_reads_count(story, "flag off cart"));
 }
+
+#[test]
+fn a_read_from_before_the_start_enrolls_nobody() {
+    play(|story| {
+        let read_ms = story.now_ms();
+        story.wait(5 * SECOND);
+        start_test(story);
+        report_reads(story, ["ada", "bob"], read_ms);
+        report_reads(story, ["cy", "dee"], story.now_ms());
+        assert_eq!(counts(story), [(1, 0), (1, 0)]);
+    });
+}
