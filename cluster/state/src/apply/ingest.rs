@@ -596,8 +596,10 @@ impl State {
 
             // What an event names itself decides before any link, and was tried when it arrived.
             let is_due = match units {
-                Units::Attribute(_) if held.group != 0 => has_enrolled && held.group == unit,
-                Units::Attribute(_) => !has_enrolled,
+                Units::Attribute(attribute) => match held.account(attribute) {
+                    Some(account) => has_enrolled && account == unit,
+                    None => !has_enrolled,
+                },
                 Units::Links if held.anonymous != 0 && is_enrolled(held.anonymous) => {
                     held.anonymous == unit
                 }

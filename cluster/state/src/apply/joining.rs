@@ -22,7 +22,7 @@ use super::replies::Verdicts;
 use crate::State;
 use crate::events::metrics::{late_limit_ms, window_minutes};
 use crate::experiments::optimizer::follow_up_end_ms;
-use crate::ledger::{Event, Held, Occurrence};
+use crate::ledger::{Accounts, Event, Held, Occurrence};
 
 /// Experiments from which on it pays to take a run's outcomes in the order of the ledgers' tables.
 const SORTED_FROM: usize = 4;
@@ -494,6 +494,11 @@ impl State {
                 .next()
                 .map_or(0, |group| group.hash),
             untrusted: joining.is_limited(),
+            accounts: if self.unifies_ids() {
+                Accounts::of(groups_of(joining.outcome, &joining.sent.groups))
+            } else {
+                Accounts::default()
+            },
         };
 
         if let Some(gone) = self.waiting.hold(held)

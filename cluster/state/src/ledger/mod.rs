@@ -57,7 +57,7 @@ pub use series::{HOURS as SERIES_HOURS, Series, SeriesCell};
 pub use shape::{COUNTER_BIT, MAX_COVARIATES, MAX_PRODUCTS, NO_CAP, Shape};
 pub use strata::{Cell, Strata, Stratum};
 pub use table::{Exposed, Ledger, SHARDS, Shard, Side, key_of, shard_of};
-pub use waiting::{Held, Waiting};
+pub use waiting::{Accounts, Held, Waiting};
 
 /// XXH3-64 of the strata's canonical encoding, used to compare a decision's inputs.
 #[must_use]

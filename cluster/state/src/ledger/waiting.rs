@@ -2,12 +2,38 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::log::GroupFact;
+
 /// Outcomes held.
 pub const MAX_HELD: usize = 65_536;
 /// How long, in log time.
 pub const HELD_MS: i64 = 60_000;
 /// An exposure implied by an evaluation reaches the log within this time, even across a leader change.
 const IN_FLIGHT_MS: i64 = 5_000;
+
+/// An event's accounts, each after its attribute's id. Unused places are 0. An account that finds no place is found
+/// through the event's user.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Accounts([(u32, u64); 4]);
+
+impl Accounts {
+    pub(crate) fn of<'g>(groups: impl IntoIterator<Item = &'g GroupFact>) -> Self {
+        let mut accounts = Self::default();
+        for (place, group) in accounts.0.iter_mut().zip(groups) {
+            *place = (group.attribute, group.hash);
+        }
+        accounts
+    }
+
+    pub(crate) fn groups(self) -> impl Iterator<Item = GroupFact> {
+        let used = self.0.into_iter().filter(|(_, hash)| *hash != 0);
+        used.map(|(attribute, hash)| GroupFact {
+            index: 0,
+            attribute,
+            hash,
+        })
+    }
+}
 
 /// An outcome of a unit that is not enrolled yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -33,6 +59,19 @@ pub struct Held {
     pub group: u64,
     /// Its sender may not trip every flag.
     pub untrusted: bool,
+    /// Empty below feature level 10, where `group` stands for every attribute.
+    pub accounts: Accounts,
+}
+
+impl Held {
+    /// The account that the event names in this attribute.
+    pub(crate) fn account(&self, attribute: u32) -> Option<u64> {
+        if self.accounts == Accounts::default() {
+            return (self.group != 0).then_some(self.group);
+        }
+        let mut groups = self.accounts.groups();
+        Some(groups.find(|group| group.attribute == attribute)?.hash)
+    }
 }
 
 /// The waiting outcomes, oldest first, with an index by unit.

@@ -278,6 +278,7 @@ impl State {
                 anonymous: held.anonymous_hash,
                 group: held.group_hash,
                 untrusted: held.untrusted,
+                accounts: crate::ledger::Accounts::of(&held.groups),
             });
         }
 
@@ -509,6 +510,7 @@ fn held_record(held: &Held) -> HeldRecord {
         second: held.second.into(),
         anonymous_hash: held.anonymous,
         group_hash: held.group,
+        groups: held.accounts.groups().collect(),
         untrusted: held.untrusted,
     }
 }

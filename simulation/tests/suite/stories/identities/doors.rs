@@ -282,3 +282,33 @@ fn a_read_from_before_the_start_enrolls_nobody() {
         assert_eq!(counts(story), [(1, 0), (1, 0)]);
     });
 }
+
+#[test]
+fn a_waiting_event_counts_for_each_of_its_accounts() {
+    play(|story| {
+        let operator = story.operator();
+        let tests = [("billing", "accountId"), ("chat", "teamId")];
+        for (key, attribute) in tests {
+            operator.run(&format!("flag create {key}"));
+            operator.run(&format!(
+                "experiment run {key} --name {key} --metric order --randomize-by {attribute}"
+            ));
+        }
+        story.wait(2 * SECOND);
+        let time = timestamp(story.now_ms());
+        story.wait(2 * SECOND);
+
+        let columns = "attribute.accountId,attribute.teamId";
+        let orders = format!("unit,metric,{columns}\nada,order,acme,sales\n");
+        let file = story.file("orders.csv", orders);
+        operator.run(&format!("outcome send --file {file}"));
+        let exposures = format!("unit,variant,event_time,{columns}\nada,on,{time},acme,sales\n");
+        let file = story.file("exposures.csv", exposures);
+        for (key, _) in tests {
+            operator.run(&format!("exposure send --file {file} --experiment {key}"));
+            let status = operator.json(&format!("experiment status {key}"));
+            // The exposure and the order.
+            assert_eq!(status["verdicts"]["COUNTED"], "2", "{key}");
+        }
+    });
+}

@@ -58,6 +58,7 @@ pub fn held() -> HeldRecord {
         position: 0,
         anonymous_hash: Default::default(),
         group_hash: Default::default(),
+        groups: Default::default(),
         second: Default::default(),
         untrusted: Default::default(),
     }
