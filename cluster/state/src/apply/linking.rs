@@ -3,6 +3,7 @@
 //! A link always points at an enrolled unit, so an event counts at most once even if links form a chain or a cycle. A link
 //! that arrives before either of its ids is enrolled is remembered in [`crate::events::sign_ins`], and applied when one is.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_proto::internal::ids::Ids;
@@ -95,11 +96,22 @@ impl State {
         if batch.message_ids.is_empty() {
             return;
         }
+
+        // An event from the future counts nowhere, so its sender may correct its time.
+        let exposures = batch.exposures.iter().map(|event| (event.index, event.minute));
+        let outcomes = batch.outcomes.iter().map(|event| (event.index, event.minute));
+        let early: BTreeSet<u32> = exposures
+            .chain(outcomes)
+            .filter(|(_, minute)| self.timed(*minute, 0) == Err(Verdict::Early) && self.unifies_ids())
+            .map(|(index, _)| index)
+            .collect();
+
         let mut repeated = Vec::new();
         for (index, id) in (0u32..).zip(&batch.message_ids).filter(|(_, id)| **id != 0) {
             let key = scoped(&batch.environment, *id);
             match self.message_ids.get(key) {
                 Some(()) => repeated.push(index),
+                None if early.contains(&index) => {}
                 None => self.message_ids.insert(key, ()),
             }
         }

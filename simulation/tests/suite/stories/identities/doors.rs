@@ -312,3 +312,21 @@ fn a_waiting_event_counts_for_each_of_its_accounts() {
         }
     });
 }
+
+#[test]
+fn an_event_from_the_future_can_be_corrected_under_its_id() {
+    play(|story| {
+        start_test(story);
+        send_exposures(story, "unit,variant\nada,off\nbob,on\n".to_owned());
+        story.wait(2 * SECOND);
+        for ahead_ms in [7_200_000, 0, 0] {
+            let order = v1::Outcome {
+                id: "order-1".into(),
+                event_time: Some(timestamp(story.now_ms() + ahead_ms)),
+                ..event("order", "bob", None)
+            };
+            track(story, vec![order]);
+        }
+        assert_eq!(counts(story), [(1, 0), (1, 1)]);
+    });
+}
