@@ -98,11 +98,19 @@ impl State {
         }
 
         // An event from the future counts nowhere, so its sender may correct its time.
-        let exposures = batch.exposures.iter().map(|event| (event.index, event.minute));
-        let outcomes = batch.outcomes.iter().map(|event| (event.index, event.minute));
+        let exposures = batch
+            .exposures
+            .iter()
+            .map(|event| (event.index, event.minute));
+        let outcomes = batch
+            .outcomes
+            .iter()
+            .map(|event| (event.index, event.minute));
         let early: BTreeSet<u32> = exposures
             .chain(outcomes)
-            .filter(|(_, minute)| self.timed(*minute, 0) == Err(Verdict::Early) && self.unifies_ids())
+            .filter(|(_, minute)| {
+                self.timed(*minute, 0) == Err(Verdict::Early) && self.unifies_ids()
+            })
             .map(|(index, _)| index)
             .collect();
 

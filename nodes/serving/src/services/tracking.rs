@@ -117,9 +117,12 @@ async fn exposure(
             // The flag may have been turned off, or the enrollment closed, while the read was queued.
             let may_be_outdated = past.is_relayed
                 || read_ms < flag.update_ms()
-                || enrollment.close_ms.is_some_and(|close_ms| read_ms <= close_ms);
+                || enrollment
+                    .close_ms
+                    .is_some_and(|close_ms| read_ms <= close_ms);
             now.assignment.is_some()
-                || (may_be_outdated && is_eligible(&published.snapshot, flag, &context, view.now_ms()))
+                || (may_be_outdated
+                    && is_eligible(&published.snapshot, flag, &context, view.now_ms()))
                 || ended.is_some_and(|stopped_experiment| {
                     has_no_rule
                         || stopped_experiment.is_flag_changed
@@ -335,7 +338,10 @@ impl Tracking {
             let ended = stopped.iter().find(|experiment| {
                 experiment.flag == local.flag && experiment.span_ms.contains(&read_ms)
             });
-            let found = exposure(&self.0, &view, &published, &overlay, local, ended, &mut past).await;
+            let found = exposure(
+                &self.0, &view, &published, &overlay, local, ended, &mut past,
+            )
+            .await;
 
             // A relay reports only what an experiment chose, and a receipt proves it.
             if found.is_some()

@@ -130,8 +130,12 @@ impl Property {
             Type::Id if row.is_untyped(column) => row.text(column).map(without_fraction).into(),
             // As a number, a long id would be rounded.
             Type::Id => match row.json(column) {
-                Json::Number(id) if id.as_u64().is_some_and(|id| id >= 1 << 53) => id.to_string().into(),
-                Json::Number(id) if id.as_i64().is_some_and(|id| id <= -(1 << 53)) => id.to_string().into(),
+                Json::Number(id) if id.as_u64().is_some_and(|id| id >= 1 << 53) => {
+                    id.to_string().into()
+                }
+                Json::Number(id) if id.as_i64().is_some_and(|id| id <= -(1 << 53)) => {
+                    id.to_string().into()
+                }
                 other => other,
             },
             Type::Boolean if row.is_untyped(column) => row.boolean(column)?.into(),
