@@ -1,6 +1,7 @@
 //! Checks the workspace's structure: crate dependencies, file sizes, names, packed code and banned text.
 
 mod code;
+mod filters;
 mod levels;
 mod tokens;
 
@@ -208,6 +209,36 @@ fn no_rust_code_has_a_form_that_is_hard_to_read() {
         }
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn no_filter_ignores_its_argument_in_the_code_that_decides() {
+    const CRATES: [&str; 5] = [
+        "actors/decision",
+        "actors/detection",
+        "actors/guard",
+        "cluster/state",
+        "nodes/evaluation",
+    ];
+
+    let mut problems = Vec::new();
+    for path in tracked().iter().filter(|path| is(path, "rs")) {
+        let decides = CRATES.iter().any(|folder| path.starts_with(folder));
+        // Retired code only replays old decisions, and stays as it was released.
+        let is_retired = path.iter().any(|part| part == "retired");
+        if !decides || is_retired {
+            continue;
+        }
+        let text = std::fs::read_to_string(root().join(path)).unwrap();
+        for line in filters::ignoring_their_argument(&text) {
+            problems.push(format!("{}:{line}", path.display()));
+        }
+    }
+
+    assert!(
+        problems.is_empty(),
+        "state the condition with an early return or an `if`, and not in a filter: {problems:#?}"
+    );
 }
 
 #[test]
