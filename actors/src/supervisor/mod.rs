@@ -109,6 +109,17 @@ impl Task {
     pub fn deadline(self, deadline: Duration) -> Self {
         Self { deadline, ..self }
     }
+
+    /// The span of one run, which adds the task's kind and flag to its log lines. It has the highest level, so that a
+    /// filter such as `warn` keeps it.
+    fn span(&self) -> tracing::Span {
+        let environment = self
+            .flag
+            .as_ref()
+            .map(|(environment, _)| environment.as_str());
+        let flag = self.flag.as_ref().map(|(_, flag)| flag.as_str());
+        tracing::error_span!(parent: None, "task", kind = self.kind, environment, flag)
+    }
 }
 
 /// The state of one task.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
+use tracing::Instrument as _;
 
 use super::progress::Progress;
 use super::{Entry, FlagKey, Restarts, Run, STOP_TIMEOUT, SUSPENSION, Standing, Wrapper};
@@ -248,8 +249,10 @@ impl Children {
                 self.workers.insert(worker.get_id(), id);
                 entry.health.lock().standing = Standing::Running;
                 let kind = entry.task.kind;
+                let span = entry.task.span();
                 // Called inside the worker, because it can panic too.
-                let run: Run = Box::pin(async move { (entry.task.start)().await });
+                let run = async move { (entry.task.start)().await };
+                let run: Run = Box::pin(run.instrument(span));
                 let _ = worker.cast(progress.watch((self.settings.wrapper)(kind, run)));
             }
             Err(error) => self.crashed(id, &error.to_string()),

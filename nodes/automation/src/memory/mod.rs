@@ -49,6 +49,14 @@ pub struct Cache {
     embeddings: embeddings::Cache,
     files: search_model::Files,
     proposals: proposals::Kept,
+    /// Why the latest request for a prior got no memory. `None` if it got one.
+    prior_failure: Mutex<Option<PriorFailure>>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct PriorFailure {
+    environment: String,
+    cause: String,
 }
 
 impl Cache {
@@ -176,25 +184,47 @@ fn lift_prior(forecast: MemoryForecast) -> LiftPrior {
     }
 }
 
-/// The prior on a treatment's relative improvement. `None` without enough history.
+/// The memory from which a prior is taken. A bandit works without a prior, so a failure is only logged, when it is new.
+async fn for_prior(automation: &Arc<Automation>, environment: &str) -> Option<Arc<Memory>> {
+    let memory = current(automation, environment).await;
+    let failure = memory.as_ref().err().map(|status| PriorFailure {
+        environment: environment.to_owned(),
+        cause: status.message().to_owned(),
+    });
+
+    let mut last_failure = automation.memory.prior_failure.lock();
+    if failure != *last_failure
+        && let Some(failure) = &failure
+    {
+        tracing::warn!(
+            environment = failure.environment.as_str(),
+            error = failure.cause.as_str(),
+            "cannot build the memory of past experiments, so a bandit gets no prior"
+        );
+    }
+    *last_failure = failure;
+    memory.ok()
+}
+
+/// The prior on a treatment's relative improvement. `None` without enough history, or if the memory cannot be built.
 pub async fn prior(
     automation: &Arc<Automation>,
     environment: &str,
     experiment: &Experiment,
 ) -> Option<LiftPrior> {
-    let memory = current(automation, environment).await.ok()?;
+    let memory = for_prior(automation, environment).await?;
     memory
         .forecast(&describe(experiment), &experiment.primary_metric)
         .map(lift_prior)
 }
 
-/// The prior of each arm after control. Empty without enough history.
+/// The prior of each arm after control. Empty without enough history, or if the memory cannot be built.
 pub async fn arm_priors(
     automation: &Arc<Automation>,
     environment: &str,
     experiment: &Experiment,
 ) -> Vec<LiftPrior> {
-    let Ok(memory) = current(automation, environment).await else {
+    let Some(memory) = for_prior(automation, environment).await else {
         return Vec::new();
     };
     let shared = memory.pattern_of(&describe(experiment));

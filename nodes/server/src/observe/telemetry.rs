@@ -30,7 +30,9 @@ use crate::config::{LogFormat, NodeConfig};
 use crate::observe::otlp::{self, Collector, Variables};
 
 /// Spans that are exported: this product's own, down to single evaluations.
-const TRACED: &str = "off,featureops=debug,featureops_cluster=debug,featureops_actors=debug";
+///
+/// A supervised task's span is only for the log. It lasts as long as the task, and would join all its work into one endless trace.
+const TRACED: &str = "off,featureops=debug,featureops_cluster=debug,featureops_actors=debug,featureops_actors::supervisor=off";
 
 /// How long shutdown waits for a collector. A hung one would otherwise add ten seconds to the drain, and
 /// process supervisors kill slow processes.

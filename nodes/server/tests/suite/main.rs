@@ -32,6 +32,7 @@ mod insights;
 mod json_api;
 mod layers;
 mod ledger;
+mod logs;
 mod nesting;
 mod obstacles;
 mod operations;

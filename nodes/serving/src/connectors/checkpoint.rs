@@ -153,11 +153,31 @@ pub fn note_error(host: &Host, status: &mut Connector, error: &str) {
 }
 
 pub(super) async fn run(host: Arc<Host>, job: Job) {
+    let mut last_claim_error: Option<String> = None;
     loop {
         if may_run(&host) {
-            run_once(Arc::clone(&host), job).await;
+            match Checkpoint::claim(&host, job).await {
+                Ok(checkpoint) => {
+                    last_claim_error = None;
+                    run_once(Arc::clone(&host), job, checkpoint).await;
+                }
+                Err(error) => {
+                    log_claim_error(job, &error, last_claim_error.as_deref());
+                    last_claim_error = Some(error);
+                }
+            }
         }
         supervisor::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Warns only of a new cause, because the claim is repeated ten times a second.
+fn log_claim_error(job: Job, error: &str, last_error: Option<&str>) {
+    let connector = job.id();
+    if last_error == Some(error) {
+        tracing::debug!(connector, %error, "connector still cannot claim its checkpoint");
+    } else {
+        tracing::warn!(connector, %error, "connector cannot claim its checkpoint; retrying");
     }
 }
 
@@ -167,10 +187,7 @@ fn may_run(host: &Host) -> bool {
         && host.replica.read(State::feature_level) >= ConnectorCheckpoint::LEVEL
 }
 
-async fn run_once(host: Arc<Host>, job: Job) {
-    let Ok(mut checkpoint) = Checkpoint::claim(&host, job).await else {
-        return;
-    };
+async fn run_once(host: Arc<Host>, job: Job, mut checkpoint: Checkpoint) {
     let work: featureops_cluster::environment::BoxFuture<'_, Result<()>> = match job {
         Job::KafkaIn => Box::pin(kafka_in::run(&host, &mut checkpoint)),
         Job::KafkaOut => Box::pin(kafka_out::run(&host, &mut checkpoint)),
