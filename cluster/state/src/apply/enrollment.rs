@@ -83,7 +83,9 @@ impl State {
             Change::Other(ChangeKind::CloseEnrollment.as_str()),
             "",
         );
-        self.supersede(ctx, flag, effects);
+
+        // Enrolled users keep their variant, so a proposal to protect them still needs an answer.
+        self.supersede_growth(ctx, flag, effects);
         effects.push(flag_changed(flag));
     }
 

@@ -182,7 +182,7 @@ fn a_write_that_drops_a_proposed_rollback_says_so() {
             operator.run(&format!("alarm {flag} --reason Errors --source monitor"));
         }
 
-        assert_warns(operator, "experiment close cart-test", DROPPED);
+        assert_omits(operator, "experiment close cart-test", DROPPED);
         assert_warns(operator, "rollout advance wallet", DROPPED);
         assert_omits(operator, "experiment stop cart-test", DROPPED);
         assert_omits(operator, "rollout cancel wallet", DROPPED);

@@ -140,3 +140,29 @@ fn an_idea_is_tested_again_after_an_outage_has_ended_its_round() {
         assert_eq!(campaign()["rounds"][1]["variants"][0]["variant"], "b");
     });
 }
+
+/// Raises an alarm about `f`, whose rollback then waits for approval as decision 1.
+fn propose_rollback(operator: &Person<'_>) {
+    operator.run("autonomy set f --protection recommend");
+    operator.run("alarm f --source monitor --reason Errors");
+}
+
+#[track_caller]
+fn assert_colleague_can_roll_back(operator: &Person<'_>) {
+    operator.run("--principal human:ana decision approve 1");
+    assert!(operator.json("flag get f")["trip"].is_object());
+}
+
+#[test]
+fn a_proposed_rollback_outlasts_the_end_of_enrollment() {
+    play(|story, operator| {
+        operator.run("experiment run f --name e --metric buy --duration 60s");
+        propose_rollback(operator);
+        story.wait(2 * MINUTE);
+        assert_says(
+            &operator.attempt("experiment close e").stderr,
+            "closed already",
+        );
+        assert_colleague_can_roll_back(operator);
+    });
+}
