@@ -144,7 +144,12 @@ impl State {
 
         let moved = decision.action() == Action::Reallocate
             && allocation_version != record.allocation_version;
-        if decision.generation as usize != record.generations.len() || moved || record.end_ms != 0 {
+
+        // A smaller share of a layer begins a phase in which the harmful variant is still served.
+        let outlasts_phase =
+            decision.action() == Action::Trip && self.feature_level() >= levels::LASTING_GUARDS;
+        let is_of_phase = decision.generation as usize == record.generations.len();
+        if !(is_of_phase || outlasts_phase) || moved || record.end_ms != 0 {
             let message =
                 "the experiment moved on since it was proposed; wait for the next proposal";
             return refuse(

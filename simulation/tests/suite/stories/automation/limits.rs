@@ -6,6 +6,7 @@ use featureops_simulation::story::{MINUTE, Person, SECOND, Story};
 use crate::stories::assert_says;
 
 const AUTOPILOT: &str = "experiment run f --name e --metric buy --autopilot";
+const DRAFT: &str = "experiment create e --flag f --arm a --arm b --primary-metric buy";
 
 /// Plays on a node with the flag `f`.
 fn play(steps: impl FnOnce(&Story, &Person<'_>) + Send) {
@@ -163,6 +164,18 @@ fn a_proposed_rollback_outlasts_the_end_of_enrollment() {
             &operator.attempt("experiment close e").stderr,
             "closed already",
         );
+        assert_colleague_can_roll_back(operator);
+    });
+}
+
+#[test]
+fn a_proposed_rollback_outlasts_a_smaller_share_of_a_layer() {
+    play(|_, operator| {
+        operator.run("layer set page");
+        operator.run(&format!("{DRAFT} --layer page --layer-share 50%"));
+        operator.run("experiment start e");
+        propose_rollback(operator);
+        operator.run("experiment layer-share e 20%");
         assert_colleague_can_roll_back(operator);
     });
 }
