@@ -365,12 +365,18 @@ impl State {
     }
 
     /// A new value of the rollout's variant or control is untested, so the stage starts again, as it does after a deploy.
+    /// So does the step of a ramp experiment whose flag was off, because nobody had its variant meanwhile.
     pub(super) fn restart_stage_for_new_value(
         &mut self,
         ctx: &Context,
         flag: &Key,
         earlier: &Flag,
     ) {
+        if earlier.disabled {
+            let experiment = self.flags.get(flag).map_or(0, |record| record.experiment);
+            self.ramp_allocated(experiment);
+        }
+
         let Some((rollout, definition)) = self.active_rollout(flag) else {
             return;
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_proto::log::{ExperimentRecord, PhaseRecord};
+use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{
     ArmInput, AuditRecord, AutonomyLevel, AutonomyLevels, DecisionInputs, Experiment, MetricInput,
     Stratum, Verdict, VerifyAuditResponse,
@@ -13,7 +14,7 @@ use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::experiments::allocation::weights_of;
 use crate::ledger::{Ledger, strata_digest};
-use crate::state::{Frozen, key};
+use crate::state::{Frozen, Key, key};
 
 /// What an owner is shown: moments frozen at a tick, and what binds it.
 #[derive(Debug, Clone, PartialEq)]
@@ -121,7 +122,11 @@ impl State {
             flag: definition.flag.clone(),
             inputs: self.inputs(record, frozen),
             seed: definition.seed,
-            reallocate: self.effective_level(&flag, ActionClass::Reallocate),
+            reallocate: if self.is_climb_held(&flag, definition) {
+                AutonomyLevel::A0Off
+            } else {
+                self.effective_level(&flag, ActionClass::Reallocate)
+            },
             trip: self.effective_level(&flag, ActionClass::Trip),
             cool_down_until_ms: self
                 .holding(held.cool_down_until_ms.max(self.guard_hold_ms(&flag))),
@@ -130,6 +135,18 @@ impl State {
             epoch: owner.epoch,
             last_sequence: owner.last_sequence,
         })
+    }
+
+    /// Whether a ramp must stay at its step. It climbs by the clock, which also runs while its flag is off or a rollback
+    /// waits for approval.
+    fn is_climb_held(&self, flag: &Key, definition: &Experiment) -> bool {
+        let is_off = self
+            .flags
+            .get(flag)
+            .and_then(|record| record.definition.as_ref())
+            .is_some_and(|served| served.disabled);
+
+        definition.policy() == Policy::Ramp && (is_off || self.awaits_protection(flag))
     }
 
     fn holding(&self, until_ms: i64) -> i64 {

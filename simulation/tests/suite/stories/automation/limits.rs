@@ -179,3 +179,36 @@ fn a_proposed_rollback_outlasts_a_smaller_share_of_a_layer() {
         assert_colleague_can_roll_back(operator);
     });
 }
+
+#[test]
+fn a_ramp_keeps_its_step_while_a_rollback_waits_or_its_flag_is_off() {
+    for (hold, release) in [
+        (
+            "alarm f --source monitor --reason Errors",
+            "decision reject 1",
+        ),
+        ("flag off f", "flag on f --restore"),
+    ] {
+        play(|story, operator| {
+            let steps = "--policy ramp --step 1%:1m --step 10%:1h --cool-down 1s";
+            operator.run(&format!("{DRAFT} {steps}"));
+            operator.run("experiment start e --autonomy A4");
+            operator.run("autonomy set f --protection recommend");
+            let file = story.file("exposures.csv", "unit,variant\nu1,a\nu2,b\n");
+            operator.run(&format!("exposure send --file {file} --experiment e"));
+            let is_at = |split: &str| operator.run("experiment list").contains(split);
+
+            operator.run(hold);
+            story.wait(2 * MINUTE);
+            assert!(is_at("a 99%, b 1%"), "{hold}");
+
+            operator.run(release);
+            if hold == "flag off f" {
+                story.wait(30 * SECOND);
+                assert!(is_at("a 99%, b 1%"));
+            }
+            story.wait(2 * MINUTE);
+            assert!(is_at("a 90%, b 10%"), "{release}");
+        });
+    }
+}
