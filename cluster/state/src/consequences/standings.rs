@@ -71,7 +71,7 @@ fn loses_history_sooner(old: Option<&Standing>, reason: &Reason) -> bool {
     reason.is_about_history() && !old.is_some_and(|old| old.reasons.iter().any(is_as_bad))
 }
 
-/// Whether a schedule that a freeze or a guardrail has held past its time now runs at once.
+/// Whether a schedule that a freeze, a guardrail or a proposed rollback has held past its time now runs at once.
 pub(super) fn is_released(old: &Standing, new: &Standing, now_ms: i64) -> bool {
     let holds = |reason: &Reason| {
         matches!(
@@ -79,6 +79,7 @@ pub(super) fn is_released(old: &Standing, new: &Standing, now_ms: i64) -> bool {
             Reason::Overdue { .. }
                 | Reason::MissedInFreeze { .. }
                 | Reason::HeldByGuardrail
+                | Reason::Proposal { .. }
                 | Reason::Reduced
         )
     };

@@ -246,7 +246,8 @@ impl State {
     }
 
     /// Schedules that may run now, in the order of their times: those whose time has come, outside a freeze window. One that
-    /// may widen a rollout also waits for the flag's guardrails and for the stage before it.
+    /// may widen a rollout also waits for the flag's guardrails, for the answer to a proposed rollback, and for the stage
+    /// before it.
     #[must_use]
     pub fn due_schedules(&self, limit: usize) -> Vec<Schedule> {
         let due = self.schedules.due(self.clock.now_ms());
@@ -255,7 +256,9 @@ impl State {
             self.frozen_until(&record.environment).is_none() || self.is_withdrawal(record)
         })
         .filter(|record| {
-            let is_next = flags.insert(flag_of(record));
+            let flag = flag_of(record);
+            let is_first = flags.insert(flag.clone());
+            let is_next = is_first && !self.awaits_protection(&flag);
             self.may_run(record, is_next)
                 && !self.guardrail_holds(record)
                 && !self.yields_to_end(record)

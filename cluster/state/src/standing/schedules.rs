@@ -161,11 +161,27 @@ impl State {
         if together.iter().any(|part| self.guardrail_holds(part)) {
             return Some(Reason::HeldByGuardrail);
         }
+        if let Some(proposal) = together.iter().find_map(|part| self.holding_rollback(part)) {
+            return Some(proposal);
+        }
         let waiting = together.iter().find(|part| !self.may_run(part, true))?;
 
         Some(match self.guard_hold_ms(&flag_of(waiting)) {
             0 => Reason::Spaced,
             _ => Reason::HeldByGuardrail,
+        })
+    }
+
+    /// The proposed rollback for whose answer a schedule waits. It holds the schedules that must wait their turn.
+    fn holding_rollback(&self, record: &ScheduleRecord) -> Option<Reason> {
+        let flag = flag_of(record);
+        if !self.awaits_protection(&flag) || self.may_run(record, false) {
+            return None;
+        }
+
+        let number = *self.proposed_rollbacks(&flag).first()?;
+        Some(Reason::Proposal {
+            decision: Name::format(&flag.0, Collection::Decisions, number),
         })
     }
 

@@ -212,3 +212,21 @@ fn a_ramp_keeps_its_step_while_a_rollback_waits_or_its_flag_is_off() {
         });
     }
 }
+
+#[test]
+fn a_scheduled_launch_waits_for_the_answer_to_an_alarm() {
+    play(|story, operator| {
+        operator.run("flag create s");
+        operator.run("flag on s --share 10%");
+        operator.run("flag on s --share 50% --at +1m");
+        operator.run("autonomy set s --protection recommend");
+        operator.run("alarm s --source monitor --reason Errors");
+        story.wait(2 * MINUTE);
+        assert_says(&operator.run("flag get s"), "10% on");
+        assert_says(&operator.run("status"), "decision 1 needs approval");
+
+        operator.run("decision reject 1");
+        story.wait(10 * SECOND);
+        assert_says(&operator.run("flag get s"), "50% on");
+    });
+}
