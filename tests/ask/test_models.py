@@ -80,11 +80,12 @@ class Models(unittest.TestCase):
         sentence = "bestow dark mode on 10% of users, or was it 20%"
         self.replies = [completion(), completion(percent=20)]
         ask(node, sentence, "--plan-only")
-        ask(node, sentence, "--yes --trust-model")
+        self.assertTrue(ask(node, sentence, "--yes --trust-model")["reused"])
         self.assertEqual((share(), len(self.requests)), (1000, 1))
 
         # An applied plan is forgotten.
-        ask(node, sentence, "--yes --trust-model")
+        unread = node.attempt(f"ask '{sentence}' --yes --trust-model")
+        self.assertIn("has just written this plan", unread.stderr)
         self.assertEqual((share(), len(self.requests)), (2000, 2))
 
     def test_a_failing_model_changes_nothing_and_sees_no_secret(self) -> None:

@@ -108,7 +108,12 @@ async fn turn(
     let mut pending = String::new();
     let outcome = match &response.plan {
         Some(plan) if !args.plan_only => {
-            let is_confirmed = args.yes && (args.trust_model || response.source != "model");
+            let is_by_model = response.source == "model";
+            if is_by_model && args.trust_model && !args.chat && !response.reused {
+                confirm_new_plan()?;
+            }
+
+            let is_confirmed = args.yes && (args.trust_model || !is_by_model);
             apply(session, plan, is_confirmed, args.yes)
                 .await
                 .map(|done| {
@@ -153,6 +158,19 @@ async fn turn(
     })?;
 
     outcome.map(drop)
+}
+
+/// Whoever has read a plan expects that one, and cannot know that its node has restarted since.
+fn confirm_new_plan() -> Result<(), Failure> {
+    progress(
+        "warning: the language model has just written this plan, because no running node has one that you read for this request",
+    );
+    if agrees_or_is_absent("Apply this plan?") {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        "the plan was not confirmed; nothing was changed",
+    ))
 }
 
 async fn apply(

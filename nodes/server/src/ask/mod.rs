@@ -125,6 +125,7 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
     {
         let note = "This is the plan that you read before. The language model was not asked again.";
         read.notes.push(note.to_owned());
+        read.reused = true;
         return Ok(read);
     }
 

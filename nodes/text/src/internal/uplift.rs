@@ -16,8 +16,9 @@ pub fn add_rules(flag: &mut Flag, audience: &str, rules: &[Rule]) {
         ..Condition::default()
     });
 
-    flag.rules
-        .retain(|rule| !rule.id.starts_with(ID_PREFIX) || audience_of(rule) != in_audience.as_ref());
+    flag.rules.retain(|rule| {
+        !rule.id.starts_with(ID_PREFIX) || audience_of(rule) != in_audience.as_ref()
+    });
 
     for mut rule in rules.iter().cloned() {
         let mut number = 0_usize;
