@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use featureops_proto::v1::{QueryExperimentRequest, QueryPeriod};
 use featureops_proto::{timestamp, unix_ms};
+use featureops_text::internal::zone::Calendar;
 use featureops_text::words;
 
 use crate::Result;
@@ -15,6 +16,8 @@ const MAX_SKIPPED_PERIODS: usize = 100;
 pub struct Dates {
     exposed: Option<Range<i64>>,
     skipped: Vec<Range<i64>>,
+    /// For the days of first exposure.
+    pub(crate) calendar: Calendar,
 }
 
 fn range(period: &QueryPeriod) -> Result<Range<i64>> {
@@ -57,6 +60,8 @@ impl Dates {
                 .iter()
                 .map(range)
                 .collect::<Result<_>>()?,
+            // The result says which zone it is in.
+            calendar: Calendar::named(&request.time_zone).unwrap_or_default(),
         })
     }
 

@@ -442,9 +442,10 @@ impl<'a> Meter<'a> {
             );
         }
 
+        let first_day = self.plan.audience.dates.calendar.day(unit.time_ms);
         self.figures
             .by_day
-            .add(unit.time_ms / DAY_MS, unit.group, unit.arm, row);
+            .add(first_day, unit.group, unit.arm, row);
 
         // A user counts for a day once it has begun for them.
         let begun = ((self.plan.subject.end_ms() - unit.time_ms).max(0) / DAY_MS + 1) as usize;

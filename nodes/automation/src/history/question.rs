@@ -30,6 +30,7 @@ use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
+use featureops_text::internal::zone::Calendar;
 use tonic::Status;
 
 use super::other_experiment::OtherExperiment;
@@ -638,6 +639,17 @@ impl Question {
         }
     }
 
+    /// A node may lack the database of zones that its caller has, which must not fail the whole query.
+    fn name_time_zone(&self, result: &mut QueryResult) {
+        let zone = &self.request.time_zone;
+        if Calendar::named(zone).is_some() {
+            result.time_zone.clone_from(zone);
+        } else if !zone.is_empty() {
+            let text = format!("the node knows no time zone '{zone:.64}', so days are in UTC");
+            result.notes.push(note("time_zone", text));
+        }
+    }
+
     /// Completes an engine's answer.
     ///
     /// # Errors
@@ -678,6 +690,7 @@ impl Question {
         result.gaps.extend(self.load_gaps());
         result.complete = result.gaps.is_empty();
         result.exploratory = self.is_exploratory();
+        self.name_time_zone(&mut result);
         if result.rows.is_empty() {
             result.notes.push(note(
                 "no_users",

@@ -19,12 +19,14 @@ pub fn is_plain(request: &QueryExperimentRequest) -> bool {
         name,
         metrics,
         local,
+        time_zone,
         ..
     } = request;
     let plain = QueryExperimentRequest {
         name: name.clone(),
         metrics: metrics.clone(),
         local: *local,
+        time_zone: time_zone.clone(),
         ..Default::default()
     };
     *request == plain

@@ -170,6 +170,7 @@ pub async fn run(
         local: args.local,
         exposed: args.dates.exposed(args.time_zone.as_ref())?,
         skipped_periods: args.dates.skipped(args.time_zone.as_ref())?,
+        time_zone: args.time_zone.as_ref().map(Zone::to_string).unwrap_or_default(),
         events: Vec::new(),
         activation_event: args.activated_by.unwrap_or_default(),
         since: args
@@ -236,12 +237,6 @@ pub async fn run(
 
     if let Some(warning) = args.time_zone.as_ref().and_then(Zone::warning) {
         progress(&format!("warning: {warning}"));
-    }
-
-    if let Some(zone) = args.time_zone.as_ref().filter(|_| args.days) {
-        progress(&format!(
-            "warning: --days lists days in UTC, while --from, --until and --skip-day are in {zone}; to skip a listed day, write it as 2026-03-09T00:00:00Z"
-        ));
     }
 
     let result = ask(session, query, batches).await?;

@@ -71,7 +71,11 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
     }
 
     if with_days {
-        page.heading("By day of first exposure");
+        let zone = match result.time_zone.as_str() {
+            "" => "UTC",
+            zone => zone,
+        };
+        page.heading(&format!("By day of first exposure, in {zone}"));
         table(page, &result.by_day, Some(("DAY", |row| row.day.clone())));
         page.heading("By days since exposure");
         table(

@@ -1,5 +1,6 @@
 //! Time zones as people name them, and the instants of their local times.
 
+use featureops_proto::internal::units::DAY_MS;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
@@ -129,6 +130,32 @@ pub fn named(name: &str) -> Option<TimeZone> {
     unmistakable(name).or_else(|| unmistakable(&format!("{name} time")))
 }
 
+/// The days of one zone. The default is UTC.
+#[derive(Debug, Clone, Default)]
+pub struct Calendar(Option<TimeZone>);
+
+impl Calendar {
+    /// The database's own names come first, so `EST` is a fixed offset.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        if name.is_empty() {
+            return None;
+        }
+        let zone = TimeZone::get(name).ok().or_else(|| named(name))?;
+        Some(Self(Some(zone)))
+    }
+
+    /// The local date of an instant, as days since 1970-01-01.
+    #[must_use]
+    pub fn day(&self, unix_ms: i64) -> i64 {
+        let offset_seconds = self.0.as_ref().map_or(0, |zone| {
+            Timestamp::from_millisecond(unix_ms)
+                .map_or(0, |instant| zone.to_offset(instant).seconds())
+        });
+        (unix_ms + i64::from(offset_seconds) * 1_000).div_euclid(DAY_MS)
+    }
+}
+
 /// The zones that a name in a sentence may mean. Some abbreviations have several, none of which is the usual one.
 #[must_use]
 pub fn meanings(name: &str) -> Vec<TimeZone> {
@@ -242,6 +269,20 @@ mod tests {
             Some(Err(unclear)) => unclear.to_string(),
             None => "no time".to_owned(),
         }
+    }
+
+    #[test]
+    fn a_local_day_follows_daylight_saving() {
+        let day = |zone: &str, time: &str| {
+            let instant: Timestamp = time.parse().unwrap();
+            Calendar::named(zone).unwrap().day(instant.as_millisecond())
+                - instant.as_millisecond() / DAY_MS
+        };
+        assert_eq!(day("America/Los_Angeles", "2027-01-02T07:30:00Z"), -1);
+        assert_eq!(day("America/Los_Angeles", "2027-07-02T07:30:00Z"), 0);
+        assert_eq!(day("UTC+05:30", "2027-01-02T18:30:00Z"), 1);
+        assert_eq!(day("UTC-05", "2027-01-02T04:59:00Z"), -1);
+        assert!(Calendar::named("Europe/Atlantis").is_none());
     }
 
     #[test]

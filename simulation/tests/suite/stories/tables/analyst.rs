@@ -265,10 +265,14 @@ fn a_query_keeps_to_its_dates_and_can_be_handed_on() {
             control(&format!("--until {} --time-zone +06:00", date(story, 19)))[0],
             75.0
         );
-        let by_day = story
-            .operator()
-            .attempt("experiment query test --days --time-zone +06:00");
-        assert!(by_day.stderr.contains("--days lists days in UTC"));
+        let local = |options: &str| {
+            let query = format!("experiment query test --time-zone +06:00 {options}");
+            story.operator().json(&query)["byDay"].clone()
+        };
+        assert_eq!(local("")[0]["users"], 75);
+        let skipping = local(&format!("--skip-day {}", date(story, 19)));
+        assert_eq!(skipping[0]["day"], date(story, 20));
+        assert_eq!(skipping[2]["day"], date(story, 18));
         assert_eq!(control("--where 'tester != true'")[0], 800.0);
         assert_eq!(test.result().headline, verdict);
 
