@@ -12,6 +12,7 @@ use featureops_history::tables::changes::{Changes, Comparison};
 use featureops_history::tables::splits;
 use featureops_proto::log::HistoryPart;
 use featureops_proto::unix_ms;
+use featureops_proto::internal::levels;
 use featureops_proto::v1::{Experiment, LoadedExperiment, ReplacedRows, ReplacingLoad};
 use featureops_state::State;
 use featureops_state::loads::exposures_id;
@@ -93,7 +94,12 @@ impl History {
         let periods = replaced
             .map(|stored| stored.value.periods)
             .unwrap_or_default();
-        splits::survey(&source, rows, &variants, end_ms, &periods).map_err(unavailable)
+        let mut survey =
+            splits::survey(&source, rows, &variants, end_ms, &periods).map_err(unavailable)?;
+        if state.feature_level() < levels::LOADED_ARRIVALS {
+            survey.daily_users.clear();
+        }
+        Ok(survey)
     }
 
     /// One table of the wanted parts, and the buffer.

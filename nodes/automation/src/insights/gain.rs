@@ -36,8 +36,6 @@ fn users_between(cohorts: &[Stratum], start: f64, end: f64) -> f64 {
 }
 
 /// The new users in a month at the pace of the last week of enrollment.
-///
-/// Regular users all enroll in the first days. So if arrivals fall, it is at most what a test of a month would enroll.
 fn monthly_enrollment(cohorts: &[Stratum], end: f64) -> Option<f64> {
     let first = f64::from(cohorts.first()?.start_minute);
     let start = first.max(end - (WEEK_MINUTES as f64));
@@ -49,7 +47,12 @@ fn monthly_enrollment(cohorts: &[Stratum], end: f64) -> Option<f64> {
         .map(|start| users_between(cohorts, start, start + day))
         .collect();
 
-    Some(users_within(MONTH_DAYS, &daily).map_or(at_recent_pace, |users| users.min(at_recent_pace)))
+    Some(within_audience(at_recent_pace, &daily))
+}
+
+/// Regular users all enroll in the first days. So if arrivals fall, a month has at most what a test of a month would enroll.
+fn within_audience(monthly_users: f64, daily: &[f64]) -> f64 {
+    users_within(MONTH_DAYS, daily).map_or(monthly_users, |users| users.min(monthly_users))
 }
 
 /// `None` for less than a day, because a few hours say too little about a month.
@@ -68,23 +71,22 @@ fn enrolled(view: &ExperimentView) -> Option<f64> {
     Some(monthly_enrollment(&view.strata, end)? * super::external::counted_share(view) / view.kept)
 }
 
-/// All users of a loaded experiment, and the minutes from the first to the last.
-fn loaded(state: &State, environment: &str, view: &ExperimentView) -> Option<(f64, f64)> {
-    let survey =
-        state.stored::<LoadedExperiment>(environment, &view.experiment.number.to_string())?;
+/// The new users in a month at the pace of a loaded experiment's whole period.
+fn loaded(state: &State, environment: &str, view: &ExperimentView) -> Option<f64> {
+    let survey = state
+        .stored::<LoadedExperiment>(environment, &view.experiment.number.to_string())?
+        .value;
     let start_ms = unix_ms(view.experiment.start_time.as_ref()?);
+    let minutes = minute(survey.last_enrollment_ms - start_ms);
+    let daily = Vec::from_iter(survey.daily_users.iter().map(|users| *users as f64));
 
-    Some((
-        view.rows as f64,
-        minute(survey.value.last_enrollment_ms - start_ms),
-    ))
+    Some(within_audience(monthly(view.rows as f64, minutes)?, &daily))
 }
 
 impl Scale {
     pub fn of(state: &State, environment: &str, view: &ExperimentView) -> Self {
         let monthly_users = match view.experiment.external {
-            Some(_) => loaded(state, environment, view)
-                .and_then(|(users, minutes)| monthly(users, minutes)),
+            Some(_) => loaded(state, environment, view),
             None => enrolled(view),
         };
         let metric = state.metric(environment, &view.experiment.primary_metric);

@@ -2,6 +2,7 @@
 //!
 //! The users, in the order of their first exposure, are cut where two multinomial distributions fit far better than one.
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{LoadedExperiment, ReplacedPeriod, TablePeriod, WeightRun};
 use parking_lot::Mutex;
 
@@ -15,6 +16,8 @@ use crate::source::Source;
 /// Of a larger experiment, a sample is read.
 const MAX_USERS: usize = 200_000;
 const MAX_PERIODS: usize = 24;
+/// So that the stored record stays within its size.
+const MAX_DAYS: i64 = 1_000;
 const PERIOD_USERS_MIN: usize = 200;
 /// The log likelihood ratio that a cut needs, besides one for each variant.
 const CUT_EVIDENCE: f64 = 20.0;
@@ -103,6 +106,23 @@ fn skipped(users: &[User], replaced: &[ReplacedPeriod]) -> Option<TablePeriod> {
     })
 }
 
+/// The new users of each whole day since the first. `users` is sorted, and has one of every `one_in`.
+fn daily_users(users: &[User], one_in: u64) -> Vec<u64> {
+    let Some((first, last)) = users.first().zip(users.last()) else {
+        return Vec::new();
+    };
+    let days = last.time_ms.saturating_sub(first.time_ms) / DAY_MS;
+    if days > MAX_DAYS {
+        return Vec::new();
+    }
+
+    let before =
+        |day: i64| users.partition_point(|user| user.time_ms < first.time_ms + day * DAY_MS);
+    (0..days)
+        .map(|day| (before(day + 1) - before(day)) as u64 * one_in)
+        .collect()
+}
+
 /// Reads the exposures up to `end_ms`.
 ///
 /// # Errors
@@ -148,12 +168,14 @@ pub fn survey(
     )?;
 
     require_all_files(source)?;
-    let mut users: Vec<User> = sample.into_inner().0.into_values().collect();
+    let (sampled, last_hash) = sample.into_inner();
+    let mut users: Vec<User> = sampled.into_values().collect();
     users.sort_unstable();
     Ok(LoadedExperiment {
         runs: runs(&users, variants.len()),
         skipped: skipped(&users, replaced),
         last_enrollment_ms: users.last().map_or(0, |user| user.time_ms),
+        daily_users: daily_users(&users, u64::MAX / last_hash.max(1)),
     })
 }
 

@@ -292,6 +292,27 @@ fn a_query_keeps_to_its_dates_and_can_be_handed_on() {
 }
 
 #[test]
+fn a_monthly_gain_counts_a_loaded_audience_that_has_run_out_once() {
+    Story::play(1, |story| {
+        // 2,040 users, half as many on each day as on the day before.
+        let of_day = |day: i64| {
+            let users = 1_024_i64 >> day;
+            let start_ms = midnight_ms(story, 20 - day);
+            (0..users).map(move |user| start_ms + user * DAY_MS / users)
+        };
+        let test = Test {
+            story,
+            exposed_ms: (0..8).flat_map(of_day).collect(),
+        };
+        test.load_conversions("signup", [6, 9]);
+        test.load_exposures("--metric signup");
+
+        let users = test.result().expected_gain.unwrap().monthly_users();
+        assert!((users - 2_048.0).abs() < 1.0, "{users}");
+    });
+}
+
+#[test]
 fn a_winner_has_one_estimate_a_monthly_gain_an_uplift_report_and_a_lesson() {
     Story::play(1, |story| {
         let test = Test::begun(story, 20);
