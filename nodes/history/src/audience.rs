@@ -239,7 +239,7 @@ fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule, Ref
         rules.push(Rule::attribute(&member)?);
     } else if let Some(unknown) = not_kept {
         let message = format!(
-            "cannot tell who was in segment '{key}': it was created or edited after the start, and the history does not keep \
+            "cannot tell who was in segment '{key}': its conditions were set after the start, and the history does not keep \
              '{unknown}'. Put those users' ids on the list of a segment without conditions instead"
         );
         return Err(Refusal::new(

@@ -58,6 +58,11 @@ impl State {
 
         self.check_segments_of_segment(&key, &definition)?;
         let version = held.as_ref().map_or(0, |record| record.version) + 1;
+        let kept = held.as_deref().filter(|record| {
+            let earlier = record.definition.as_ref();
+            earlier.is_some_and(|earlier| earlier.clauses == definition.clauses)
+        });
+        let clauses_ms = self.clauses_ms(kept, ctx.now_ms);
         let (environment, id) = key.clone();
         let record = SegmentRecord {
             environment,
@@ -70,6 +75,7 @@ impl State {
             import_version: held.as_ref().map_or(0, |record| record.import_version),
             create_ms: held.as_ref().map_or(ctx.now_ms, |record| record.create_ms),
             update_ms: ctx.now_ms,
+            clauses_ms,
         };
 
         let units = self.segment_units.get(&key).cloned();
@@ -305,10 +311,12 @@ impl State {
         let unit_count = units.len();
         if took_effect {
             self.check_asked_by_held(ctx, &key)?;
+            let clauses_ms = self.clauses_ms(Some(record.as_ref()), ctx.now_ms);
             let written = Arc::make_mut(&mut record);
             written.version += 1;
             written.units_version = written.version;
             written.update_ms = ctx.now_ms;
+            written.clauses_ms = clauses_ms;
             self.write_segment(&key, Some(Arc::clone(&record)), Some(units));
             effects.push(changed(&key));
         }

@@ -13,7 +13,7 @@ mod units;
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::names;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::internal::value::string_of;
 use featureops_proto::log::{FlagRecord, Refusal, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
@@ -90,6 +90,15 @@ pub fn links_of_segment(
                 User::Segment(record.segment.clone()),
             )
         })
+}
+
+/// A time after which a segment's clauses have not changed. Without a recorded one, any write but the first may have changed them.
+const fn defined_ms(record: &SegmentRecord) -> i64 {
+    match (record.clauses_ms, record.definition_version) {
+        (0, 1) => record.create_ms,
+        (0, _) => record.update_ms,
+        (recorded_ms, _) => recorded_ms,
+    }
 }
 
 /// Whether a condition references segments.
@@ -374,16 +383,20 @@ impl State {
             .map(|record| self.segment_message(record, usize::MAX))
     }
 
-    /// A time after which a segment's definition has not changed. Its list may have.
+    /// A time after which a segment's clauses have not changed. Its labels and its list may have.
     #[doc(hidden)]
     #[must_use]
     pub fn segment_defined_ms(&self, environment: &str, segment: &str) -> Option<i64> {
         let record = self.segments.get(&key(environment, segment))?;
-        Some(if record.definition_version == 1 {
-            record.create_ms
-        } else {
-            record.update_ms
-        })
+        Some(defined_ms(record))
+    }
+
+    /// The time of its clauses that a segment records when it is written. `kept` is its record, if the write keeps the clauses.
+    pub(crate) fn clauses_ms(&self, kept: Option<&SegmentRecord>, now_ms: i64) -> i64 {
+        if self.feature_level() < levels::DATED_CLAUSES {
+            return 0;
+        }
+        kept.map_or(now_ms, defined_ms)
     }
 
     /// Segments of an environment whose id is above `after`, by id.

@@ -387,7 +387,7 @@ fn an_exclusion_that_cannot_be_computed_is_refused_or_blocks() {
 }
 
 #[test]
-fn a_segment_whose_list_has_grown_since_the_start_can_be_excluded() {
+fn a_segment_with_another_list_or_label_since_the_start_can_be_excluded() {
     Story::play(6, |story| {
         let story = &Team::new(story);
         let operator = &story.admin;
@@ -396,6 +396,7 @@ fn a_segment_whose_list_has_grown_since_the_start_can_be_excluded() {
         shop(story, 0..USERS);
 
         let query = "experiment query test --exclude-segment mailed";
+        operator.run("segment set mailed --add-tag staff");
         operator.run("segment add mailed --unit 1");
         let answer = operator.json(query);
         let rows = answer["rows"].as_array().unwrap().iter();
@@ -403,6 +404,6 @@ fn a_segment_whose_list_has_grown_since_the_start_can_be_excluded() {
         assert_eq!(users, 1_799);
 
         operator.run(r#"segment set mailed --clause 'email ends_with "@other.example"'"#);
-        assert_says(&refusal(story, query), "created or edited after the start");
+        assert_says(&refusal(story, query), "conditions were set after the start");
     });
 }
