@@ -117,6 +117,7 @@ audit_actions! {
     ExperimentUpdate = "experiment.update",
     FlagAlarm = "flag.alarm",
     FlagArchive = "flag.archive",
+    FlagChangePrerequisite = "flag.change_prerequisite",
     FlagDemote = "flag.demote",
     FlagImport = "flag.import",
     FlagPromote = "flag.promote",

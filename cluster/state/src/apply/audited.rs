@@ -255,7 +255,7 @@ impl State {
     /// Tells of everything that an accepted command has changed, whichever command it is.
     ///
     /// Its record names every flag that has a new version, and those versions get its reason. A schedule or a segment that
-    /// it has changed without naming it gets a record of its own.
+    /// it has changed without naming it gets a record of its own, and so do the flags that require a changed one.
     pub(super) fn tell_changes(
         &mut self,
         ctx: &Context,
@@ -296,6 +296,7 @@ impl State {
             }
             about.flags.insert(flag.1);
         }
+        self.tell_dependents(ctx, command, about, &credit.description, effects);
 
         let (_, own_resource) = described(command);
         for (resource, (action, outcome)) in self.side_effects() {
@@ -313,7 +314,7 @@ impl State {
     }
 
     /// The flags of which the command in hand has made a version.
-    fn flags_with_new_versions(&self) -> BTreeSet<Key> {
+    pub(super) fn flags_with_new_versions(&self) -> BTreeSet<Key> {
         let changed = self.before.iter().filter_map(|before| {
             let Before::Flag(flag, earlier) = before else {
                 return None;

@@ -60,6 +60,7 @@ mod team_approval;
 mod tick;
 mod token;
 mod token_rotation;
+mod told_dependents;
 mod trip;
 mod unit;
 

@@ -217,6 +217,7 @@ fn of_entry(
     {
         applied.other_flags = records
             .iter()
+            .filter(|record| !AuditAction::FlagChangePrerequisite.is_in(record))
             .flat_map(|record| record.flags.clone())
             .collect();
     }

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::flag::serving;
-use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Principal, Webhook, WebhookEvent};
 use featureops_proto::{Collection, Name};
@@ -115,41 +113,13 @@ fn dependents<'a>(
             continue;
         }
         if let Cause::Version(version) = cause
-            && !moves_users(state, environment, flag, version.position)
+            && !state.moves_users(environment, flag, version.position)
         {
             continue;
         }
         dependents.extend(resting.into_iter().map(|dependent| (dependent, flag)));
     }
     dependents
-}
-
-/// Whether a flag's versions of one log position can give users another variant.
-fn moves_users(state: &State, environment: &str, flag: &str, position: u64) -> bool {
-    let Some(history) = state.flag_history(environment, flag) else {
-        return false;
-    };
-    let before = history
-        .newest_first()
-        .skip_while(|earlier| earlier.position >= position)
-        .find_map(|earlier| earlier.definition);
-
-    let moves_nobody = |version: &FlagVersionRecord| match (&before, &version.definition) {
-        (Some(before), Some(after)) => before != after && serving(before) == serving(after),
-        _ => matches!(
-            ChangeKind::of(&version.change),
-            Some(
-                ChangeKind::CompleteRollout
-                    | ChangeKind::Pause
-                    | ChangeKind::RecountUsers
-                    | ChangeKind::Rollout
-                    | ChangeKind::SetAutonomy
-            )
-        ),
-    };
-    history
-        .newest_first()
-        .any(|version| version.position == position && !moves_nobody(&version))
 }
 
 fn version_made(

@@ -291,3 +291,33 @@ fn a_guardrail_that_loses_an_option_is_named() {
         }
     });
 }
+
+#[test]
+fn a_prerequisites_change_is_in_the_audit_log_of_the_flags_that_require_it() {
+    play(|_, operator| {
+        for flag in ["index", "search", "hints"] {
+            operator.run(&format!("flag create {flag}"));
+        }
+        operator.run(r#"segment set beta --clause 'plan = "pro"'"#);
+        operator.run("flag on index --for 'in-segment(beta)'");
+        operator.run("flag set search --update --prerequisite index=on");
+        operator.run("flag set hints --update --prerequisite search=on");
+        let told = || {
+            let list = operator.json("audit list --flag hints --action flag.change_prerequisite");
+            list["records"].as_array().cloned().unwrap_or_default()
+        };
+
+        operator.run("flag set index --update --description Index");
+        assert_eq!(told().len(), 0);
+        operator.run(r#"segment set beta --clause 'plan = "free"'"#);
+        assert_eq!(told().len(), 1);
+
+        operator.run("trip index --reason 'It is down'");
+        let records = told();
+        assert_eq!(records.len(), 2);
+        assert_eq!(
+            records[0]["detail"],
+            "changed prerequisites: index; reason: It is down"
+        );
+    });
+}

@@ -1,0 +1,116 @@
+//! Tells the flags that require a changed flag, in an audit record of their own.
+//!
+//! The write's own record names only the flags that it edited, because programs read it that way.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::flag::serving;
+use featureops_proto::internal::names;
+use featureops_proto::internal::words::ChangeKind;
+use featureops_proto::log::entry::Command;
+use featureops_proto::v1::FlagVersionRecord;
+
+use super::audited::{About, Act};
+use super::{Context, described};
+use crate::State;
+use crate::access::changes::part;
+use crate::effect::Effect;
+use crate::state::{Before, Key, key};
+
+impl State {
+/// Whether a flag's versions of one log position can give users another variant. Replay depends on it.
+#[doc(hidden)]
+#[must_use]
+pub fn moves_users(&self, environment: &str, flag: &str, position: u64) -> bool {
+    let Some(history) = self.flag_history(environment, flag) else {
+        return false;
+    };
+    let before = history
+        .newest_first()
+        .skip_while(|earlier| earlier.position >= position)
+        .find_map(|earlier| earlier.definition);
+
+    let moves_nobody = |version: &FlagVersionRecord| match (&before, &version.definition) {
+        (Some(before), Some(after)) => before != after && serving(before) == serving(after),
+        _ => matches!(
+            ChangeKind::of(&version.change),
+            Some(
+                ChangeKind::CompleteRollout
+                    | ChangeKind::Pause
+                    | ChangeKind::RecountUsers
+                    | ChangeKind::Rollout
+                    | ChangeKind::SetAutonomy
+            )
+        ),
+    };
+    history
+        .newest_first()
+        .any(|version| version.position == position && !moves_nobody(&version))
+}
+
+    /// The flags that the command in hand reaches through their segments or their environment's settings.
+    fn flags_using_changed(&self, command: &Command, about: &About) -> BTreeSet<Key> {
+        let mut flags = BTreeSet::new();
+        for before in &self.before {
+            if let Before::Segment(id, earlier, _) = before
+                && earlier.as_ref() != self.segments.get(id)
+            {
+                let asking = self.flags_asking(&id.0, &id.1);
+                flags.extend(asking.iter().map(|flag| key(&id.0, flag)));
+            }
+        }
+        if matches!(command, Command::SetEnvironment(_)) {
+            let resource = described(command).1;
+            flags.extend(about.flags.iter().map(|flag| key(part(&resource, 1), flag)));
+        }
+        flags
+    }
+
+    /// Writes one record for each environment in which the command has changed a flag's direct or indirect prerequisite.
+    pub(super) fn tell_dependents(
+        &mut self,
+        ctx: &Context,
+        command: &Command,
+        about: &About,
+        reason: &str,
+        effects: &mut Vec<Effect>,
+    ) {
+        let using = self.flags_using_changed(command, about);
+        let edited = self.flags_with_new_versions();
+        let is_told = |id: &Key| using.contains(id) || edited.contains(id);
+
+        let mut by_environment = BTreeMap::<&str, Told>::new();
+        for id in using.union(&edited) {
+            let (environment, flag) = id;
+            let mut dependents = self.resting_on(environment, flag);
+            dependents.retain(|dependent| !is_told(&key(environment, dependent)));
+            if !dependents.is_empty()
+                && (using.contains(id) || self.moves_users(environment, flag, ctx.position))
+            {
+                let told = by_environment.entry(environment.as_str()).or_default();
+                told.prerequisites.push(flag.clone());
+                told.dependents.extend(dependents);
+            }
+        }
+
+        for (environment, told) in by_environment {
+            let resource = format!("{}{environment}", names::ENVIRONMENTS);
+            let act = Act::new(AuditAction::FlagChangePrerequisite, resource);
+            let detail = format!("changed prerequisites: {}", told.prerequisites.join(", "));
+            let of_dependents = About {
+                flags: told.dependents,
+                reason: reason.to_owned(),
+                ..About::default()
+            };
+            self.record_about(ctx, act, of_dependents, detail, String::new(), effects);
+        }
+    }
+}
+
+/// The changed flags of one environment that others require, and those others.
+#[derive(Default)]
+struct Told {
+    prerequisites: Vec<String>,
+    dependents: BTreeSet<String>,
+}
