@@ -62,6 +62,23 @@ pub fn keep_meaning(flag: &mut Flag, held: &Flag, paths: &[String]) {
     follow_default(flag, held);
 }
 
+/// Completes a whole definition in the same way. It needs feature level 10.
+#[doc(hidden)]
+pub fn keep_meaning_of_whole(flag: &mut Flag, held: &Flag) {
+    // A file or an older client may lack the field, and writing the same definition again must change nothing.
+    flag.disabled_serves_off |= needs_serves_off(flag, held);
+    follow_default(flag, held);
+}
+
+/// Whether a flag that stays off would give everyone its safe variant in place of the variant that means off.
+#[doc(hidden)]
+#[must_use]
+pub fn needs_serves_off(flag: &Flag, held: &Flag) -> bool {
+    !flag.disabled_serves_off
+        && stays_off(flag, held)
+        && flag.safe_variant.as_ref() != fields::off_variant(flag)
+}
+
 /// The rule for the users outside an experiment's audience stands in for the default, so it follows a new one.
 pub(crate) fn follow_default(flag: &mut Flag, held: &Flag) {
     let (Some(allocation), Some(old), Some(new)) = (
@@ -80,23 +97,28 @@ pub(crate) fn follow_default(flag: &mut Flag, held: &Flag) {
     }
 }
 
-/// A flag that is off keeps serving the variant that means off when it gets another safe variant.
-fn keep_off(flag: &mut Flag, held: &Flag) {
+/// Whether both definitions are off, and `held` serves the variant that means off in `flag`.
+fn stays_off(flag: &Flag, held: &Flag) -> bool {
     let is_off = |definition: &Flag| definition.disabled && definition.disabled_serves_safe;
     let served = if held.disabled_serves_off {
         fields::off_variant(held)
     } else {
         held.safe_variant.as_ref()
     };
-    let stays_off = is_off(held)
+    is_off(held)
         && is_off(flag)
-        && flag.disabled_serves_off == held.disabled_serves_off
         && flag.safe_variant.is_some()
         && served.is_some()
-        && served == fields::off_variant(flag);
+        && served == fields::off_variant(flag)
+}
 
-    if stays_off && flag.safe_variant != held.safe_variant {
-        flag.disabled_serves_off = flag.safe_variant.as_ref() != served;
+/// A flag that is off keeps serving the variant that means off when it gets another safe variant.
+fn keep_off(flag: &mut Flag, held: &Flag) {
+    if stays_off(flag, held)
+        && flag.disabled_serves_off == held.disabled_serves_off
+        && flag.safe_variant != held.safe_variant
+    {
+        flag.disabled_serves_off = flag.safe_variant.as_ref() != fields::off_variant(flag);
     }
 }
 

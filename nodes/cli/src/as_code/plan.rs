@@ -371,6 +371,12 @@ impl<'a> Plan<'a> {
             let mut flag = wanted.clone();
             if let Some(present) = present {
                 flag = with_live_ids(flag, present);
+                if present.disabled_serves_off && definition::needs_serves_off(&flag, present) {
+                    flag.disabled_serves_off = true;
+                    self.notes.push(format!(
+                        "flag {key} is off, so it does not serve its safe variant; add 'disabledServesOff: true' to the file, which a new environment needs"
+                    ));
+                }
 
                 // As the server would write it. It names a fault in the split itself.
                 let mut settled = flag.clone();

@@ -395,10 +395,11 @@ impl Timeline {
         let unexpected = merged.conflicts.iter().skip_while(is_expected).take(1);
         three_way::refusal(&Vec::from_iter(unexpected.cloned()))?;
 
-        if self.feature_level >= levels::EXACT_UNDO
-            && let Some(paths) = crate::rebase::named_paths(change.update_mask.as_ref())
-        {
-            definition::keep_meaning(&mut merged.value, &self.flag, paths);
+        if self.feature_level >= levels::EXACT_UNDO {
+            match crate::rebase::named_paths(change.update_mask.as_ref()) {
+                Some(paths) => definition::keep_meaning(&mut merged.value, &self.flag, paths),
+                None => definition::keep_meaning_of_whole(&mut merged.value, &self.flag),
+            }
         }
         Ok(merged.value)
     }

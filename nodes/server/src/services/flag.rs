@@ -209,6 +209,13 @@ impl Flags {
             if self.0.replica.read(State::feature_level) >= levels::EXACT_UNDO {
                 featureops_core::definition::keep_meaning(&mut flag, &held, &mask.paths);
             }
+        } else if self.0.replica.read(State::feature_level) >= levels::EXACT_UNDO
+            && let Some(held) = self
+                .0
+                .replica
+                .read(|state| state.flag(name.environment, name.id))
+        {
+            featureops_core::definition::keep_meaning_of_whole(&mut flag, &held);
         }
 
         let mut flag = definition(flag);

@@ -490,3 +490,36 @@ fn a_revert_brings_back_no_audience_of_an_ended_experiment() {
         assert_eq!(count_on(&crowd(operator), |_| true), 120);
     });
 }
+
+#[test]
+fn a_file_with_another_safe_variant_leaves_a_flag_off() {
+    with_flag(|story, operator| {
+        operator.run("flag on f --share 30%");
+        operator.run("flag off f");
+        let exported = operator.run("export");
+        let edited = exported.replace(r#"safeVariant: "off""#, r#"safeVariant: "on""#);
+        let apply = format!("apply {}", story.file("flags.yaml", edited));
+
+        operator.run(&apply);
+        assert_eq!(operator.json("flag get f")["safeVariant"], "on");
+        assert_eq!(count_on(&crowd(operator), |_| true), 0);
+
+        assert_says(&operator.run(&apply), "nothing to apply");
+        assert_eq!(count_on(&crowd(operator), |_| true), 0);
+    });
+}
+
+#[test]
+fn a_whole_definition_gives_its_default_to_the_users_outside_an_audience() {
+    with_flag(|story, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        let mut flag = operator.json("flag get f");
+        flag["defaultVariant"] = "on".into();
+        let file = story.file("f.json", flag.to_string());
+
+        operator.run(&format!("flag set f --file {file}"));
+        assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 60);
+        operator.run("experiment stop f-test");
+        assert!(operator.json("flag get f")["rules"].is_null());
+    });
+}
