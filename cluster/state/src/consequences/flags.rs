@@ -11,7 +11,7 @@ use featureops_proto::{Collection, Name};
 
 use super::picture::{FlagPicture, Guardrails};
 use super::reach::Named;
-use super::{Finding, Kind};
+use super::{Finding, Kind, redrawn};
 use crate::State;
 use crate::guards::{rollouts, shares};
 
@@ -34,6 +34,9 @@ pub(super) fn compare(
         of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
         of_flag.extend(removed_targeting(&old.record, record, named));
+        if let Some((before, after)) = live(&old.record).zip(live(record)) {
+            of_flag.extend(redrawn::compare(before, after));
+        }
     }
 
     let finding = |subject: String, kind: Kind| Finding {

@@ -15,6 +15,7 @@ mod later;
 mod picture;
 mod reach;
 mod recent;
+mod redrawn;
 mod reverts;
 mod standings;
 
@@ -141,6 +142,10 @@ pub enum Kind {
     TargetingRemoved {
         flag_version: u64,
     },
+    /// The rule with this id replaces a split, and gives its variants to other users.
+    SplitRedrawn {
+        rule: String,
+    },
     /// Users who fail a prerequisite get the variant `on` all the same.
     PrerequisitesIdle {
         on: String,
@@ -215,6 +220,7 @@ impl Kind {
             | Self::ExclusionKept { .. }
             | Self::RepeatsLoss { .. }
             | Self::TargetingRemoved { .. }
+            | Self::SplitRedrawn { .. }
             | Self::UnknownName { .. }
             | Self::WrongType { .. }
             | Self::TrafficMissing { .. }

@@ -809,10 +809,6 @@ fn conflicts(
         }));
     }
 
-    warnings.extend(featureops_core::targeting::recall::redrawn_rules(
-        key, old, new,
-    ));
-
     // Turning on what is on changes nothing, but its author must still learn of a trip.
     let is_switched = change.operations.iter().any(
         |step| matches!(&step.request, Some(Operation::EditFlag(edit)) if edit.name == new.name),

@@ -88,7 +88,9 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             holdout, variant, ..
         } => message.names = vec![holdout.clone(), variant.clone()],
         Kind::RepeatsLoss { experiment, .. } => message.names = vec![experiment.clone()],
-        Kind::ExperimentAudienceLost { rule } => message.names = vec![rule.clone()],
+        Kind::ExperimentAudienceLost { rule } | Kind::SplitRedrawn { rule } => {
+            message.names = vec![rule.clone()];
+        }
         Kind::ExperimentRestarted { users } => message.enrolled_users = *users,
         Kind::EnrolledUsersMoved { by, users } => {
             let (cause, id) = cause(by);
@@ -195,6 +197,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::EnrolledUsersMoved { .. } => Code::EnrolledUsersMoved,
         Kind::HoldoutReleased { .. } => Code::HoldoutReleased,
         Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
+        Kind::SplitRedrawn { .. } => Code::SplitRedrawn,
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,

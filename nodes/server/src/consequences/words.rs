@@ -131,6 +131,9 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::TargetingRemoved { .. } => {
             "This removes all of the flag's JsonLogic targeting.".to_owned()
         }
+        Kind::SplitRedrawn { rule } => format!(
+            "The rule {rule} of {flag} splits users in another way now, so other users get its variants."
+        ),
         Kind::PrerequisitesIdle { on, off } => format!(
             "Users who fail a prerequisite of {flag} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule."
         ),

@@ -1,13 +1,11 @@
 //! The options that change one item of a flag's lists, and the note that names what another option replaces.
 
 use clap::{Args, ValueEnum as _};
-use featureops_core::targeting::recall::redrawn_rules;
 use featureops_proto::internal::flag::{FIELDS, differing};
 use featureops_proto::v1::{Flag, Rule};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::render;
 use featureops_terminal::session::progress;
-use featureops_text::format::key_of;
 use featureops_text::three_way::{self, Item, is_same_audience};
 use featureops_text::words;
 
@@ -208,11 +206,6 @@ pub fn note_replaced_lists(before: &Flag, after: &Flag, paths: &[String]) {
         let is_asked_for = path == "prerequisites" && after.prerequisites.is_empty();
         if !is_asked_for {
             note_replaced(path, &removed, remedy);
-        }
-        if path == "rules" {
-            for redrawn in redrawn_rules(key_of(&before.name), before, after) {
-                progress(&format!("note: {redrawn}"));
-            }
         }
     }
 }

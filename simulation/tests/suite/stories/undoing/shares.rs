@@ -3,6 +3,7 @@
 use featureops_simulation::story::{Person, Story};
 
 use super::{SPAIN, crowd, with_flag};
+use crate::stories::assert_says;
 
 const RAMP: &str =
     r#"always -> ramp on from 40% at "2090-03-01T08:00:00Z" to 100% at "2090-03-08T08:00:00Z""#;
@@ -148,4 +149,27 @@ fn a_rule_that_draws_a_share_anew_says_so() {
             assert_eq!(crowd(operator) != before, is_redrawn, "{by} {rule}");
         });
     }
+}
+
+#[test]
+fn a_ramp_that_draws_a_share_anew_says_so_through_a_file_and_a_schedule() {
+    with_flag(|story, operator| {
+        let ramp = format!("{RAMP} else off");
+        operator.run(&format!("flag set f --update --rule '{ramp}'"));
+        let mut flag = operator.json("flag get f");
+        flag["etag"] = "".into();
+        let with_ramp = story.file("f.json", flag.to_string());
+        let exported = story.file("flags.yaml", operator.run("export"));
+        operator.run("flag on f --share 40% --by account");
+
+        for line in [
+            format!("flag set f --file {with_ramp} --dry-run"),
+            format!("apply {exported} --dry-run"),
+            format!("schedule create f --at +1h --rule '{ramp}' --dry-run"),
+        ] {
+            let answer = operator.attempt(&line);
+            assert_eq!(answer.exit_code, 0, "{line}: {}", answer.stderr);
+            assert_says(&(answer.stdout + &answer.stderr), "other users get its variants");
+        }
+    });
 }
