@@ -28,6 +28,7 @@ mod rules;
 mod scope;
 mod segments;
 mod value;
+mod versions;
 
 pub use again::{Again, again};
 pub use bucketing::bucketing_warnings;

@@ -36,7 +36,7 @@ use prost_types::Value;
 use prost_types::value::Kind;
 use serde_json::{Value as Json, json};
 
-use super::extension;
+use super::{extension, versions};
 use super::segments::{Inlining, every};
 use super::value::{number_to_json, to_json};
 use crate::bound::{self, Bound};
@@ -668,7 +668,7 @@ fn by_bound(operator: Operator, x: &Json, bound: &Bound) -> Option<Json> {
     let sign = bound::sign(operator)?;
     let (day, start) = match bound {
         Bound::Version(version) => {
-            return Some(json!({ "and": [is_text(x), { "sem_ver": [x, sign, version] }] }));
+            return Some(json!({ "and": [is_text(x), versions::ordered(x, sign, version)] }));
         }
         Bound::Date(day, start) => (day, *start),
     };

@@ -4,6 +4,7 @@
 //! `FEATUREOPS_NODE_MODULES` a folder with @openfeature/flagd-core 4.0. Their cases stay in the target folder.
 
 mod prerequisites;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

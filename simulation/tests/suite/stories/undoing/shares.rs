@@ -173,3 +173,14 @@ fn a_ramp_that_draws_a_share_anew_says_so_through_a_file_and_a_schedule() {
         }
     });
 }
+
+#[test]
+fn an_export_names_the_flags_whose_shares_a_flagd_client_may_draw_otherwise() {
+    with_flag(|_, operator| {
+        operator.run("flag create plain");
+        assert_eq!(operator.attempt("flag export").stderr, "");
+        operator.run("flag on f --share 40%");
+        let note = operator.attempt("flag export").stderr;
+        assert_says(&note, "the percentages of f to other users");
+    });
+}
