@@ -736,6 +736,7 @@ pub fn assess_gathered(
     let mut forecast = impact::forecast(&serving.model, inputs, &known)
         .map_err(|error| refusal::invalid("request", key, error))?;
     let subject = subject_of(key, new_flag, &replay, request.listed_users);
+    notes.extend(featureops_text::internal::review::assumed_users(&subject));
 
     let no_change = no_change
         .map(str::to_owned)
@@ -838,6 +839,11 @@ fn subject_of(
         from_listed_users: replay.from_listed_users,
         assumes_all_users: !replay.from_listed_users
             && replay.sampled.users.audience.whole_environment,
+        assumed_users: if replay.from_listed_users {
+            0
+        } else {
+            replay.sampled.users.assumed_users
+        },
         new_flag,
         unknown_attributes: if replay.from_listed_users {
             Vec::new()

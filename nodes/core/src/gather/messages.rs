@@ -124,6 +124,9 @@ pub(crate) struct SampledUser {
     /// The flag's context, or all contexts of a user who did not request it.
     #[prost(message, repeated, tag = "5")]
     pub sent: Vec<SentContext>,
+    /// `has_requested` is only assumed.
+    #[prost(bool, tag = "6")]
+    pub has_too_many_flags: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

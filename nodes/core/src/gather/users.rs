@@ -74,6 +74,12 @@ impl<'a> User<'a> {
         self.0.iter().any(|(_, user)| user.has_requested)
     }
 
+    /// Whether the user counts for the flag, although no node knows that they requested it.
+    fn is_assumed(&self) -> bool {
+        let mut counting = self.0.iter().filter(|(_, user)| user.has_requested);
+        self.has_requested() && counting.all(|(_, user)| user.has_too_many_flags)
+    }
+
     /// What any service sent about the user.
     fn contexts(&self) -> Vec<&'a Bytes> {
         self.0.iter().map(|&(_, user)| &user.context).collect()
@@ -346,6 +352,7 @@ impl Gathered {
         found.audience.daily_users = (users * share).round() as u64;
         found.audience.error = distinct::ERROR.hypot(share_variance.sqrt()).min(1.0);
         found.audience.whole_environment = whole_environment;
+        found.assumed_users = merged.users.iter().filter(|user| user.is_assumed()).count() as u64;
         found
     }
 }

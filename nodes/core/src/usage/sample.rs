@@ -74,6 +74,8 @@ struct User {
     context: Arc<[u8]>,
     /// Hashes of the requested keys. `None` stands for all flags.
     flags: Option<Vec<u32>>,
+    /// The user stands for all flags only because the list was full.
+    has_too_many_flags: bool,
     /// With the attributes that are kept only because rules read them.
     requests: Requests,
 }
@@ -156,6 +158,7 @@ impl Day {
             unit: unit(),
             context: Arc::default(),
             flags: Some(Vec::new()),
+            has_too_many_flags: false,
             requests: Requests::default(),
         });
 
@@ -182,7 +185,10 @@ impl Day {
             (None, _) => return,
             (Some(flags), Some(flag)) if flags.contains(&flag) => return,
             (Some(flags), Some(flag)) if flags.len() < MAX_FLAGS_PER_USER => flags.push(flag),
-            (flags, _) => *flags = None,
+            (flags, requested) => {
+                *flags = None;
+                user.has_too_many_flags = requested.is_some();
+            }
         }
 
         if let Some((mut names, sent)) = self.names.try_lock().zip(context.sent()) {
@@ -264,6 +270,7 @@ impl Day {
                 hash: *hash,
                 unit: user.unit,
                 has_requested,
+                has_too_many_flags: user.has_too_many_flags,
                 ..SampledUser::default()
             };
             if (if has_requested { requesters } else { place }) < question.max_contexts {
@@ -450,6 +457,8 @@ pub struct Replayable {
     pub all_units: Vec<u64>,
     /// Different contexts that asked for the flag without a targeting key.
     pub keyless: Vec<Struct>,
+    /// The sampled users who count for the flag only because they requested too many flags to list.
+    pub assumed_users: u64,
 }
 
 /// The samples of all environments.
@@ -671,6 +680,12 @@ mod tests {
         let last = user("flag-299");
         assert!(last.has_requested);
         assert_eq!(last.sent.len(), 1);
+        assert!(!last.has_too_many_flags);
+
+        for number in 0..=MAX_FLAGS_PER_USER {
+            day.offer(1, Some(&format!("more-{number}")), &Context::empty(), || 1);
+        }
+        assert!(user("other").has_too_many_flags);
     }
 
     #[test]

@@ -268,6 +268,7 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
         assessed.assumes_all_users &= level >= super::review::NOTES_LEVEL;
         if level < featureops_proto::internal::levels::CONSEQUENCES {
             assessed.hints.clear();
+            assessed.assumed_users = 0;
         }
         review.impacts.insert(key_of(&name).to_owned(), assessed);
     }

@@ -384,7 +384,7 @@ fn overtaken(
         _ => false,
     };
 
-    // The review names those that the caller may not cancel.
+    // The review names those that stay, because the caller may not cancel them or they are too many.
     let pending = state
         .pending_schedules(&caller.environment, key_of(&flag.name))
         .into_iter();

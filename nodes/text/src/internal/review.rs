@@ -266,6 +266,17 @@ pub fn missing_traffic(assessment: &ImpactAssessment) -> Option<&str> {
     notes.find(|note| note.starts_with(TRAFFIC_MISSING))
 }
 
+/// Says that an estimate may be too high, because some users count for every flag.
+#[must_use]
+pub fn assumed_users(assessment: &ImpactAssessment) -> Option<String> {
+    (assessment.assumed_users > 0).then(|| {
+        format!(
+            "The figures may be too high: they include {} who requested too many flags to tell whether this one was among them.",
+            crate::format::plural(assessment.assumed_users, "sampled user")
+        )
+    })
+}
+
 /// `None` if nothing could be predicted.
 #[must_use]
 pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {

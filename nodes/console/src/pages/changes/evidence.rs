@@ -40,6 +40,9 @@ pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
             @if let Some(note) = featureops_text::internal::review::missing_traffic(assessment) {
                 (note) " "
             }
+            @if let Some(note) = featureops_text::internal::review::assumed_users(assessment) {
+                (note) " "
+            }
         }
     }
 }
