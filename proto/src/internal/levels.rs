@@ -197,6 +197,8 @@ table! {
     ACCOUNTS = 10, below: "invitations are refused, and the console takes only tokens and single sign-on";
     /// Tokens with the same name or address are one person for approvals, and a team can name an address with `'` or `+`.
     ONE_PERSON = 10, below: "each token counts as a person, and a team refuses such an address";
+    /// A campaign's variant records on whose winner it is based.
+    VARIANT_ORIGINS = 10, below: "only its rationale says so";
     /// A segment records when its clauses last changed.
     DATED_CLAUSES = 10, below: "an edit of its labels counts as one of its clauses";
     /// A loaded experiment records its daily arrivals.

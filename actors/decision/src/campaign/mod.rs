@@ -24,12 +24,12 @@ mod step;
 mod tests;
 mod time;
 
-use featureops_proto::timestamp;
 use featureops_proto::v1::campaign::State;
 use featureops_proto::v1::campaign_round::Outcome;
-use featureops_proto::v1::{Campaign, CampaignRound, DecisionInputs};
+use featureops_proto::v1::{Campaign, CampaignRound, DecisionInputs, TimedStatus};
 pub use selection::Plan;
 pub use step::Step;
+use step::{Next, wait, wait_until};
 use time::{age, end_ms};
 
 /// After this many rounds in a row without a promising variant, the campaign rests for one minimum duration.
@@ -84,6 +84,16 @@ pub fn awaits_fresh_sums(situation: &Situation) -> bool {
 /// Decides the next step.
 #[must_use]
 pub fn next(situation: &Situation) -> Step {
+    next_with_time(situation, None).0
+}
+
+/// Like [`next`], with the parts of a status that ends with a time. `timed_hold` has those parts of the situation's hold.
+#[doc(hidden)]
+#[must_use]
+pub fn next_with_time(
+    situation: &Situation,
+    timed_hold: Option<(&str, i64)>,
+) -> (Step, Option<TimedStatus>) {
     let Situation {
         campaign,
         now_ms,
@@ -92,31 +102,34 @@ pub fn next(situation: &Situation) -> Step {
     } = situation;
 
     if situation.round_is_over {
-        return Step::EndRound(inputs.as_ref().map(results::at_end).unwrap_or_default());
+        let last = inputs.as_ref().map(results::at_end).unwrap_or_default();
+        return (Step::EndRound(last), None);
     }
     if campaign.state() != State::Active {
-        return Step::Wait(campaign.status.clone());
+        return wait(campaign.status.clone());
     }
     if let Some(reason) = &situation.interruption {
-        return Step::Pause(reason.clone());
+        return (Step::Pause(reason.clone()), None);
     }
     if let Some(reason) = &situation.hold {
-        return Step::Wait(format!("waiting because {reason}"));
+        let lead = timed_hold.map_or(reason.as_str(), |(lead, _)| lead);
+        let until_ms = timed_hold.map(|(_, until_ms)| until_ms);
+        return wait_until(format!("waiting because {lead}"), until_ms);
     }
     if let Some((round, inputs)) = campaign.rounds.last().zip(inputs.as_ref()) {
         return review::round(campaign, round, inputs, *now_ms);
     }
     match &campaign.proposal {
         Some(round) if campaign.needs_approval => {
-            Step::Wait(format!("round {} needs approval", round.number))
+            wait(format!("round {} needs approval", round.number))
         }
-        Some(_) => Step::StartRound,
+        Some(_) => (Step::StartRound, None),
         None => find_opportunity(campaign, *now_ms),
     }
 }
 
-fn find_opportunity(campaign: &Campaign, now_ms: i64) -> Step {
-    let propose = |reason: &str| Step::Propose(Plan::new(campaign, reason, now_ms));
+fn find_opportunity(campaign: &Campaign, now_ms: i64) -> Next {
+    let propose = |reason: &str| (Step::Propose(Plan::new(campaign, reason, now_ms)), None);
     let Some(last) = campaign.rounds.last() else {
         return propose("the flag has not been optimized yet");
     };
@@ -144,12 +157,9 @@ fn find_opportunity(campaign: &Campaign, now_ms: i64) -> Step {
         && fruitless.is_multiple_of(ROUNDS_BEFORE_REST)
         && age(campaign, end_ms(last), now_ms) < 1.0
     {
-        let until = timestamp(
-            end_ms(last).saturating_add(campaign.min_duration_seconds.saturating_mul(1_000)),
-        );
-        Step::Wait(format!(
-            "{fruitless} rounds found no winner; resting until {until}"
-        ))
+        let rest_ms = campaign.min_duration_seconds.saturating_mul(1_000);
+        let lead = format!("{fruitless} rounds found no winner; resting until");
+        wait_until(lead, Some(end_ms(last).saturating_add(rest_ms)))
     } else {
         propose("the traffic for new variants is unused")
     }

@@ -12,10 +12,10 @@
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, DecisionInputs};
-use featureops_proto::{timestamp, unix_ms};
+use featureops_proto::unix_ms;
 
 use super::lift::{self, lead};
-use super::step::Step;
+use super::step::{Next, Step, wait, wait_until};
 use super::time::age;
 use super::{results, selection};
 use crate::assessment::{ArmVerdict, USERS_MIN};
@@ -149,8 +149,8 @@ impl Review<'_> {
             .fold(0.0, f64::max)
     }
 
-    /// What the round needs before it can end or ship.
-    fn waiting_for(&self, now_ms: i64) -> String {
+    /// What the round needs before it can end or ship, and the time with which that text ends.
+    fn waiting_for(&self, now_ms: i64) -> (String, Option<i64>) {
         let open = || {
             self.arms
                 .iter()
@@ -165,7 +165,7 @@ impl Review<'_> {
         {
             let name = variant(self.inputs, arm);
             let users = fewest_users(self.inputs, arm);
-            return match self
+            let needs = match self
                 .shortfall(arm)
                 .map(|factor| libm::ceil(users as f64 * factor / 100.0) * 100.0)
             {
@@ -175,28 +175,34 @@ impl Review<'_> {
                 None if users < USERS_MIN => format!("more users: {name} has {users}"),
                 None => "more conversions".to_owned(),
             };
+            return (needs, None);
         }
 
         if open().next().is_none() {
             let end_ms = now_ms.saturating_add(self.wait_ms);
-            return format!(
-                "the round's earliest end at {}",
-                timestamp(end_ms / 1_000 * 1_000)
-            );
+            let lead = "the round's earliest end at";
+            return (lead.to_owned(), Some(end_ms / 1_000 * 1_000));
         }
 
         match early.map(|follow_up| follow_up.verdict_time) {
             Some(Some(time)) => {
-                format!("users to complete the metric's window; a verdict is possible from {time}")
+                let lead = "users to complete the metric's window; a verdict is possible from";
+                (lead.to_owned(), Some(unix_ms(&time)))
             }
-            Some(None) => "users to complete the metric's window".to_owned(),
+            Some(None) => ("users to complete the metric's window".to_owned(), None),
             None => {
-                format!(
-                    "more evidence; the round has {:.0}% of its full sample",
-                    100.0 * self.progress()
-                )
+                let percent = 100.0 * self.progress();
+                let needs = format!("more evidence; the round has {percent:.0}% of its full sample");
+                (needs, None)
             }
         }
+    }
+
+    /// The status of a round that goes on. `leading` says which variant leads.
+    fn testing(&self, leading: &str, now_ms: i64) -> Next {
+        let (needs, time_ms) = self.waiting_for(now_ms);
+        let lead = format!("testing; the best new variant so far is {leading}; waiting for {needs}");
+        wait_until(lead, time_ms)
     }
 }
 
@@ -206,10 +212,10 @@ pub(super) fn round(
     round: &CampaignRound,
     inputs: &DecisionInputs,
     now_ms: i64,
-) -> Step {
+) -> Next {
     let found = match judge(inputs) {
         Ok(found) => found,
-        Err(error) => return Step::Wait(format!("the round's data cannot be analyzed: {error}")),
+        Err(error) => return wait(format!("the round's data cannot be analyzed: {error}")),
     };
 
     let assessment = &found.assessment;
@@ -258,7 +264,7 @@ pub(super) fn round(
     };
 
     let Some((leader, lift)) = leader_in(&complete).or_else(|| leader_in(&everyone)) else {
-        return Step::Wait("waiting for users and metric events".to_owned());
+        return wait("waiting for users and metric events".to_owned());
     };
     let label = if leader_in(&complete).is_none() {
         " (early reading)"
@@ -286,8 +292,8 @@ pub(super) fn round(
     let optimizer = inputs.optimizer.clone().unwrap_or_default();
     let has_winner = assessment.winner().is_some();
     let end = || match is_fresh(inputs) {
-        true => Step::EndRound(results::at_end(inputs)),
-        false => Step::Wait("refreshing the round's result".to_owned()),
+        true => (Step::EndRound(results::at_end(inputs)), None),
+        false => wait("refreshing the round's result".to_owned()),
     };
 
     // A winner gets as long again, and its confirmation enough time for its own users to convert.
@@ -303,7 +309,7 @@ pub(super) fn round(
     };
 
     if has_winner && !optimizer.auto_promote {
-        Step::Wait("the winner waits for a person's approval to ship".to_owned())
+        wait("the winner waits for a person's approval to ship".to_owned())
     } else if is_overdue {
         end()
     } else if let Some(blocked) = assessment
@@ -311,14 +317,14 @@ pub(super) fn round(
         .iter()
         .find(|arm| arm.verdict == Verdict::Blocked)
     {
-        Step::Wait(blocked.reason.clone())
+        wait(blocked.reason.clone())
     } else if let Some(confirmation) = optimizer.confirmation {
-        Step::Wait(format!(
+        wait(format!(
             "confirming {} at fixed weights",
             confirmation.variant
         ))
     } else if let Some(winner) = assessment.winner() {
-        Step::Wait(format!(
+        wait(format!(
             "{} is better; waiting for its confirmation to start",
             variant(inputs, winner.arm)
         ))
@@ -330,10 +336,7 @@ pub(super) fn round(
     {
         end()
     } else {
-        Step::Wait(format!(
-            "testing; the best new variant so far is {leader} at {:+.1}%{label}; waiting for {}",
-            100.0 * lift.estimate,
-            review.waiting_for(now_ms)
-        ))
+        let percent = 100.0 * lift.estimate;
+        review.testing(&format!("{leader} at {percent:+.1}%{label}"), now_ms)
     }
 }

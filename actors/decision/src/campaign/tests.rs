@@ -1,5 +1,6 @@
 //! Campaign steps on constructed data.
 
+use featureops_proto::timestamp;
 use featureops_proto::v1::{self, CampaignResults};
 
 use super::*;
@@ -147,7 +148,11 @@ fn an_unclear_leader_among_several_variants_gets_a_runoff() {
 #[test]
 fn a_fruitless_campaign_rests_unless_its_lift_fades() {
     let mut resting = after_rounds(ROUNDS_BEFORE_REST, 400, 6);
-    assert!(matches!(next(&resting), Step::Wait(_)));
+    let (step, timed) = super::next_with_time(&resting, None);
+    let timed = timed.unwrap();
+    assert_eq!(timed.lead, "10 rounds found no winner; resting until");
+    let status = format!("{} {}", timed.lead, timed.time.unwrap());
+    assert_eq!(step, Step::Wait(status));
     assert!(matches!(
         next(&after_rounds(ROUNDS_BEFORE_REST, 400, 7)),
         Step::Propose(_)

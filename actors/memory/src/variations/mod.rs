@@ -38,6 +38,7 @@ impl Winner {
     fn inspire(&self, value: Value, pattern: &str) -> Variation {
         Variation {
             source: "winner".to_owned(),
+            based_on: self.experiment.clone(),
             ..candidate(
                 value,
                 pattern,
@@ -55,6 +56,7 @@ fn candidate(value: Value, pattern: &str, rationale: String) -> Variation {
         source: "pattern".to_owned(),
         rationale,
         prior: None,
+        based_on: String::new(),
     }
 }
 

@@ -293,22 +293,32 @@ impl State {
             .unwrap_or_else(|| cause.to_owned())
     }
 
+    /// A hold that ends at a known time, as the words before that time, and the time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timed_campaign_hold(
+        &self,
+        environment: &str,
+        campaign: &Campaign,
+    ) -> Option<(&'static str, i64)> {
+        let flag = self.flags.get(&key(environment, &campaign.flag))?;
+        if let Some(until_ms) = self.frozen_until(environment) {
+            return Some(("a freeze window lasts until", until_ms));
+        }
+        (flag.cool_down_until_ms > self.log_time_ms()).then_some((
+            "the cool-down after a person's change lasts until",
+            flag.cool_down_until_ms,
+        ))
+    }
+
     /// Why the campaign must not start or abandon a round now. It continues by itself afterwards.
     #[must_use]
     pub fn campaign_hold(&self, environment: &str, campaign: &Campaign) -> Option<String> {
         let id = key(environment, &campaign.flag);
         let flag = self.flags.get(&id)?;
         let experiment = self.experiments.get(&flag.experiment);
-        if let Some(until_ms) = self.frozen_until(environment) {
-            Some(format!(
-                "a freeze window lasts until {}",
-                timestamp(until_ms)
-            ))
-        } else if flag.cool_down_until_ms > self.log_time_ms() {
-            Some(format!(
-                "the cool-down after a person's change lasts until {}",
-                timestamp(flag.cool_down_until_ms)
-            ))
+        if let Some((lead, until_ms)) = self.timed_campaign_hold(environment, campaign) {
+            Some(format!("{lead} {}", timestamp(until_ms)))
         } else if self.guard_hold_ms(&id) != 0 {
             Some("a guardrail holds the flag".to_owned())
         } else if self.awaits_protection(&id) {

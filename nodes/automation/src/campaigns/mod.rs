@@ -65,8 +65,9 @@ pub fn situation(state: &State, environment: &str, id: &str) -> Option<Situation
 #[must_use]
 pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> {
     let situation = situation(state, environment, id)?;
-    let mut step = campaign::next(&situation);
     let stored = &situation.campaign;
+    let timed_hold = state.timed_campaign_hold(environment, stored);
+    let (mut step, mut timed_status) = campaign::next_with_time(&situation, timed_hold);
     let needs_variants = if let Step::Propose(plan) = &mut step {
         if let Some(flag) = state.flag(environment, &stored.flag) {
             plan.retain(|variant| check_variant(stored, &flag, variant).is_ok());
@@ -97,8 +98,12 @@ pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> 
         Step::EndRound(_) => "ending a round".to_owned(),
     };
 
+    if let Some(timed) = &mut timed_status {
+        timed.lead = with_texts(&timed.lead, stored);
+    }
     let mut campaign = Campaign {
         status: with_texts(&status, stored),
+        timed_status,
         needs_variants,
         ..situation.campaign
     };

@@ -738,6 +738,7 @@ pub fn assess_gathered(
     let subject = subject_of(key, new_flag, &replay, request.listed_users);
     notes.extend(featureops_text::internal::review::assumed_users(&subject));
 
+    let changes_nobody = no_change.is_some();
     let no_change = no_change
         .map(str::to_owned)
         .or_else(|| match forecast.reach {
@@ -757,6 +758,7 @@ pub fn assess_gathered(
             .collect();
         return Ok(ImpactAssessment {
             risk_level: "none".to_owned(),
+            changes_nobody,
             notes,
             ..subject
         });

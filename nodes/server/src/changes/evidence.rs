@@ -269,6 +269,8 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
         if level < featureops_proto::internal::levels::CONSEQUENCES {
             assessed.hints.clear();
             assessed.assumed_users = 0;
+            assessed.named_users_note.clear();
+            assessed.changes_nobody = false;
         }
         review.impacts.insert(key_of(&name).to_owned(), assessed);
     }

@@ -15,6 +15,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         value: Some("Buy".into()),
         generated: true,
         rationale: text("short"),
+        ..Default::default()
     }];
 
     let lift = v1::CampaignLift {

@@ -165,6 +165,7 @@ pub(super) fn message(
         recommended_guardrails: assessed.guardrails.into_iter().map(guardrail).collect(),
         recommended_window: assessed.window.description,
         from_prior: assessed.from_prior,
+        named_users_note: replay.named.clone().unwrap_or_default(),
         ..subject
     }
 }

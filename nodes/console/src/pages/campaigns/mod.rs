@@ -150,13 +150,12 @@ fn unknown_gain(campaign: &v1::Campaign) -> &'static str {
 
 /// What the campaign is doing, with its times in the viewer's zone.
 fn activity(campaign: &v1::Campaign) -> Markup {
-    // A paused campaign's status is stored text.
-    let sentence = text::sentence(&featureops_text::stored::display(&campaign.status));
-    let (start, last) = sentence.rsplit_once(' ').unwrap_or_default();
-    match last.parse() {
-        Ok(time) => html! { (start) " " (text::moment(Some(time))) },
-        Err(_) => ui::prose(&sentence),
+    if let Some(timed) = &campaign.timed_status {
+        return html! { (text::sentence(&timed.lead)) " " (text::moment(timed.time)) };
     }
+
+    // A paused campaign's status is stored text.
+    ui::prose(&text::sentence(&featureops_text::stored::display(&campaign.status)))
 }
 
 fn status(campaign: &v1::Campaign) -> Markup {
@@ -275,12 +274,11 @@ fn preview(variant: &v1::CampaignVariant) -> Markup {
 
 /// Why a variant was generated, with an earlier round's number in place of its experiment's key.
 fn rationale(campaign: &v1::Campaign, variant: &v1::CampaignVariant) -> String {
-    let by_number = |round: &v1::CampaignRound| {
-        let start = variant.rationale.strip_suffix(&round.experiment)?;
-        Some(format!("{start}round {}", round.number))
-    };
-    let named = campaign.rounds.iter().find_map(by_number);
-    named.unwrap_or_else(|| variant.rationale.clone())
+    let mut rounds = campaign.rounds.iter();
+    match rounds.find(|round| !variant.based_on.is_empty() && round.experiment == variant.based_on) {
+        Some(round) => format!("Based on the winner of round {}", round.number),
+        None => variant.rationale.clone(),
+    }
 }
 
 fn proposal(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Markup {

@@ -10,10 +10,6 @@ const SEGMENTS_MAX: usize = 5;
 const SAMPLED_USERS_MIN: u64 = 20;
 /// The metric or event from which the API takes the revenue at risk.
 const REVENUE: &str = "revenue";
-/// How the API's note on named users begins.
-const NAMED_USERS: &str = "Named users";
-/// How its notes begin that rule out a change for every user, and not only for the sampled ones.
-const NOBODY: [&str; 2] = ["The draft does not change", "The flag stays disabled"];
 
 fn estimate(interval: Option<Interval>) -> f64 {
     interval.map_or(f64::NAN, |interval| interval.estimate)
@@ -33,8 +29,8 @@ pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
             @if review.statuses.len() > 1 {
                 (cx.flag_name(flag)) ": "
             }
-            @if let Some(note) = note_on(assessment, NAMED_USERS) {
-                (note) " "
+            @if !assessment.named_users_note.is_empty() {
+                (assessment.named_users_note) " "
             }
             (affected(assessment)) " "
             @if let Some(note) = featureops_text::internal::review::missing_traffic(assessment) {
@@ -47,20 +43,16 @@ pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
     }
 }
 
-fn note_on<'a>(assessment: &'a v1::ImpactAssessment, start: &str) -> Option<&'a String> {
-    assessment.notes.iter().find(|note| note.starts_with(start))
-}
-
 fn affected(assessment: &v1::ImpactAssessment) -> String {
-    let is_certain = NOBODY
-        .iter()
-        .any(|start| note_on(assessment, start).is_some());
-    let users =
-        note_on(assessment, NAMED_USERS).map_or("affected users", |_| "other affected users");
+    let users = if assessment.named_users_note.is_empty() {
+        "affected users"
+    } else {
+        "other affected users"
+    };
     let unknown = assessment.unknown_attributes.join(" or ");
     let Some(stage) = last_stage(assessment) else {
         return match assessment.risk_level.as_str() {
-            "none" if is_certain => "No user gets another variant.".to_owned(),
+            "none" if assessment.changes_nobody => "No user gets another variant.".to_owned(),
             "none" => format!(
                 "None of the {} seen lately gets another variant. Other users may.",
                 text::plural(assessment.sampled_users, "user")
