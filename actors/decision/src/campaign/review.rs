@@ -9,10 +9,10 @@
 //!
 //! None is a verdict, so ending a round never causes a false promotion.
 
+use featureops_proto::unix_ms;
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, DecisionInputs};
-use featureops_proto::unix_ms;
 
 use super::lift::{self, lead};
 use super::step::{Next, Step, wait, wait_until};
@@ -192,7 +192,8 @@ impl Review<'_> {
             Some(None) => ("users to complete the metric's window".to_owned(), None),
             None => {
                 let percent = 100.0 * self.progress();
-                let needs = format!("more evidence; the round has {percent:.0}% of its full sample");
+                let needs =
+                    format!("more evidence; the round has {percent:.0}% of its full sample");
                 (needs, None)
             }
         }
@@ -201,7 +202,8 @@ impl Review<'_> {
     /// The status of a round that goes on. `leading` says which variant leads.
     fn testing(&self, leading: &str, now_ms: i64) -> Next {
         let (needs, time_ms) = self.waiting_for(now_ms);
-        let lead = format!("testing; the best new variant so far is {leading}; waiting for {needs}");
+        let lead =
+            format!("testing; the best new variant so far is {leading}; waiting for {needs}");
         wait_until(lead, time_ms)
     }
 }

@@ -19,35 +19,35 @@ use crate::effect::Effect;
 use crate::state::{Before, Key, key};
 
 impl State {
-/// Whether a flag's versions of one log position can give users another variant. Replay depends on it.
-#[doc(hidden)]
-#[must_use]
-pub fn moves_users(&self, environment: &str, flag: &str, position: u64) -> bool {
-    let Some(history) = self.flag_history(environment, flag) else {
-        return false;
-    };
-    let before = history
-        .newest_first()
-        .skip_while(|earlier| earlier.position >= position)
-        .find_map(|earlier| earlier.definition);
+    /// Whether a flag's versions of one log position can give users another variant. Replay depends on it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn moves_users(&self, environment: &str, flag: &str, position: u64) -> bool {
+        let Some(history) = self.flag_history(environment, flag) else {
+            return false;
+        };
+        let before = history
+            .newest_first()
+            .skip_while(|earlier| earlier.position >= position)
+            .find_map(|earlier| earlier.definition);
 
-    let moves_nobody = |version: &FlagVersionRecord| match (&before, &version.definition) {
-        (Some(before), Some(after)) => before != after && serving(before) == serving(after),
-        _ => matches!(
-            ChangeKind::of(&version.change),
-            Some(
-                ChangeKind::CompleteRollout
-                    | ChangeKind::Pause
-                    | ChangeKind::RecountUsers
-                    | ChangeKind::Rollout
-                    | ChangeKind::SetAutonomy
-            )
-        ),
-    };
-    history
-        .newest_first()
-        .any(|version| version.position == position && !moves_nobody(&version))
-}
+        let moves_nobody = |version: &FlagVersionRecord| match (&before, &version.definition) {
+            (Some(before), Some(after)) => before != after && serving(before) == serving(after),
+            _ => matches!(
+                ChangeKind::of(&version.change),
+                Some(
+                    ChangeKind::CompleteRollout
+                        | ChangeKind::Pause
+                        | ChangeKind::RecountUsers
+                        | ChangeKind::Rollout
+                        | ChangeKind::SetAutonomy
+                )
+            ),
+        };
+        history
+            .newest_first()
+            .any(|version| version.position == position && !moves_nobody(&version))
+    }
 
     /// The flags that the command in hand reaches through their segments or their environment's settings.
     fn flags_using_changed(&self, command: &Command, about: &About) -> BTreeSet<Key> {

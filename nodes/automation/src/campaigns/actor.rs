@@ -12,8 +12,8 @@ use featureops_actors::supervisor::{self, FlagKey, Task, TaskSet};
 use featureops_core::replication::freshness;
 use featureops_core::store;
 use featureops_decision::campaign::{self, Plan, Step};
-use featureops_proto::internal::{levels, names};
 use featureops_proto::internal::value::number_of;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::log::change_campaign::{Change, Empty};
 use featureops_proto::v1::{
     self, Campaign, CampaignVariant, GenerateVariationsRequest, VariationBrief,
@@ -170,8 +170,10 @@ pub async fn generate_with_notes(
     let v1::VariationSet {
         variations, notes, ..
     } = Box::pin(crate::memory::variations::generate(automation, request)).await?;
-    let keeps_origins =
-        automation.replica.read(featureops_state::State::feature_level) >= levels::VARIANT_ORIGINS;
+    let keeps_origins = automation
+        .replica
+        .read(featureops_state::State::feature_level)
+        >= levels::VARIANT_ORIGINS;
     let variants = variations.into_iter().map(|made| CampaignVariant {
         variant: made.variant,
         value: made.value,

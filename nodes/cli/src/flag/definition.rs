@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Flags;
-use featureops_proto::internal::flag::{FIELDS, has_whole_floats};
+use featureops_proto::internal::flag::has_whole_floats;
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::render::split_pair;
@@ -245,10 +245,10 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
     let named_flag = flag.clone();
 
-    match (args.update, &before, replaced) {
-        (true, Some(before), _) => gate_by_prerequisites(before, &mut flag, &mut mask),
-        (false, _, Some(before)) => follow_default(before, &mut flag),
-        _ => {}
+    if args.update
+        && let Some(before) = &before
+    {
+        gate_by_prerequisites(before, &mut flag, &mut mask);
     }
 
     let revives = args.update && before.as_ref().is_some_and(|stored| stored.archived);
@@ -305,12 +305,6 @@ fn gate_by_prerequisites(before: &v1::Flag, flag: &mut v1::Flag, mask: &mut Vec<
         mask.retain(|path| path != "rules");
         mask.extend(["rules", "default_variant"].map(str::to_owned));
     }
-}
-
-/// Gives the kept rule of an experiment's audience a whole definition's default. The node does that only for an update.
-fn follow_default(before: &v1::Flag, flag: &mut v1::Flag) {
-    let every_path = Vec::from_iter(FIELDS.iter().map(|(path, _)| (*path).to_owned()));
-    featureops_core::definition::keep_meaning(flag, before, &every_path);
 }
 
 /// The flag the options describe, and the fields they name.

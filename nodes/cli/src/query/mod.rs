@@ -170,7 +170,11 @@ pub async fn run(
         local: args.local,
         exposed: args.dates.exposed(args.time_zone.as_ref())?,
         skipped_periods: args.dates.skipped(args.time_zone.as_ref())?,
-        time_zone: args.time_zone.as_ref().map(Zone::to_string).unwrap_or_default(),
+        time_zone: args
+            .time_zone
+            .as_ref()
+            .map(Zone::to_string)
+            .unwrap_or_default(),
         events: Vec::new(),
         activation_event: args.activated_by.unwrap_or_default(),
         since: args

@@ -36,9 +36,9 @@ use prost_types::Value;
 use prost_types::value::Kind;
 use serde_json::{Value as Json, json};
 
-use super::{extension, versions};
 use super::segments::{Inlining, every};
 use super::value::{number_to_json, to_json};
+use super::{extension, versions};
 use crate::bound::{self, Bound};
 use crate::bucket::BUCKETS;
 use crate::ramp::Shares;

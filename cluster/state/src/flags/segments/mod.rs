@@ -13,8 +13,8 @@ mod units;
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::{levels, names};
 use featureops_proto::internal::value::string_of;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::log::{FlagRecord, Refusal, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Flag, Segment};

@@ -155,7 +155,9 @@ fn activity(campaign: &v1::Campaign) -> Markup {
     }
 
     // A paused campaign's status is stored text.
-    ui::prose(&text::sentence(&featureops_text::stored::display(&campaign.status)))
+    ui::prose(&text::sentence(&featureops_text::stored::display(
+        &campaign.status,
+    )))
 }
 
 fn status(campaign: &v1::Campaign) -> Markup {
@@ -275,7 +277,8 @@ fn preview(variant: &v1::CampaignVariant) -> Markup {
 /// Why a variant was generated, with an earlier round's number in place of its experiment's key.
 fn rationale(campaign: &v1::Campaign, variant: &v1::CampaignVariant) -> String {
     let mut rounds = campaign.rounds.iter();
-    match rounds.find(|round| !variant.based_on.is_empty() && round.experiment == variant.based_on) {
+    match rounds.find(|round| !variant.based_on.is_empty() && round.experiment == variant.based_on)
+    {
         Some(round) => format!("Based on the winner of round {}", round.number),
         None => variant.rationale.clone(),
     }

@@ -404,6 +404,9 @@ fn a_segment_with_another_list_or_label_since_the_start_can_be_excluded() {
         assert_eq!(users, 1_799);
 
         operator.run(r#"segment set mailed --clause 'email ends_with "@other.example"'"#);
-        assert_says(&refusal(story, query), "conditions were set after the start");
+        assert_says(
+            &refusal(story, query),
+            "conditions were set after the start",
+        );
     });
 }

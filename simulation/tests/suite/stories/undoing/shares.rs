@@ -169,7 +169,10 @@ fn a_ramp_that_draws_a_share_anew_says_so_through_a_file_and_a_schedule() {
         ] {
             let answer = operator.attempt(&line);
             assert_eq!(answer.exit_code, 0, "{line}: {}", answer.stderr);
-            assert_says(&(answer.stdout + &answer.stderr), "other users get its variants");
+            assert_says(
+                &(answer.stdout + &answer.stderr),
+                "other users get its variants",
+            );
         }
     });
 }
