@@ -44,15 +44,20 @@ class Agreement(unittest.TestCase):
         ofrep = "/ofrep/v1/evaluate/flags/menu"
         wait_for("the relay's rules", lambda: relay.request(ofrep, {}, token)[0] == 200)
 
-        context = {"context": {"targetingKey": "ada", "zone": "south"}}
-        native = {"environment": "production", "flag": "menu", **context}
-        doors = {ofrep: context, "/featureops.v1.EvaluationService/Evaluate": native}
+        own = "/featureops.v1.EvaluationService/Evaluate"
+        native = {"environment": "production", "flag": "menu", "context": {"targetingKey": "ada"}}
+        south = {"context": {"targetingKey": "ada", "zone": "south"}}
+        doors = {ofrep: south, own: native}
         for server in (self.cluster.nodes[1], relay):
             for path, body in doors.items():
                 for tier, variant in (("gold", "on"), ("free", "off")):
                     _, answer = server.post(path, body, {"X-Tier": tier}, token)
                     self.assertEqual(answer.get("variant"), variant, (path, answer))
+            _, answer = server.post(own, native | south, {"X-Tier": "gold"}, token)
+            self.assertEqual(answer.get("variant"), "off", "a gRPC caller's own value counts")
 
-        explained = self.cluster.read("flag explain menu --unit ada -a zone=south -a tier=gold")
+        explained = self.cluster.read("flag explain menu --unit ada -a tier=gold")
         self.assertEqual(explained["evaluation"]["variant"], "on")
+        explained = self.cluster.read("flag explain menu --unit ada -a zone=south -a tier=gold")
+        self.assertEqual(explained["evaluation"]["variant"], "off")
         self.assertEqual(explained["steps"][0]["subject"], "attribute zone")

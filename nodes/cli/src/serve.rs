@@ -88,7 +88,7 @@ pub struct ServeArgs {
     /// Create an admin token at startup and write it to admin.token in the data folder.
     #[arg(long)]
     recover_admin: bool,
-    /// Attribute added to every evaluation's context, overriding the caller's. Repeatable.
+    /// Attribute added to every evaluation's context. Over flagd and OFREP, it overrides the caller's. Repeatable.
     #[arg(long, value_name = "KEY=VALUE")]
     context_value: Vec<String>,
     /// Copy a request header into the context, overriding all other values. Repeatable.

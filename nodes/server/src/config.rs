@@ -326,7 +326,7 @@ pub const KEYS: &[Key] = keys! {
     "cors_origins", "browser origins allowed to evaluate flags and send events, e.g. https://shop.example; * allows \
      evaluation from any"
         => fronts.cors_origins = settings::origins;
-    "context_values", "attributes that override every evaluation's context, e.g. region=eu,tier=2"
+    "context_values", "attributes added to every context, overriding flagd and OFREP callers, e.g. region=eu,tier=2"
         => fronts.context_values = settings::context_values;
     "context_from_headers", "headers copied into the context, with top precedence, e.g. X-Region=region"
         => fronts.context_headers = settings::context_headers;

@@ -1,5 +1,6 @@
 //! Builds an evaluation's context from the caller's values, then the node's static values, then header
 //! values. Later sources win, so a caller cannot override a region that the node or a proxy sets.
+//! In featureops's own evaluation service the caller's values win, and the other two fill in what it omits.
 //!
 //! Only the engine writes `$flagd`, whatever a caller sends. `featureopsReceipt` comes from the caller.
 
@@ -109,6 +110,16 @@ impl Overlay {
         featureops_evaluation::accept_numeric_key(&mut context);
         context
     }
+
+    /// The caller's context, with the overlay's values for the attributes that it omits.
+    pub(crate) fn under(&self, context: Option<Struct>, headers: &HeaderMap) -> Struct {
+        let mut context = context.unwrap_or_default();
+        for (name, value) in self.over(None, headers).fields {
+            context.fields.entry(name).or_insert(value);
+        }
+        featureops_evaluation::accept_numeric_key(&mut context);
+        context
+    }
 }
 
 #[cfg(test)]
@@ -143,6 +154,13 @@ mod tests {
         for (key, value) in [("region", "eu"), ("tier", "2"), ("mine", "own")] {
             assert_eq!(seen.fields[key], Value::from(value), "{key}");
         }
+
+        let own = Struct {
+            fields: [("tier".to_owned(), Value::from(3.0))].into(),
+        };
+        let filled = Overlay::new(&settings).under(Some(own), &headers);
+        assert_eq!(filled.fields["tier"], Value::from(3.0));
+        assert_eq!(filled.fields["region"], Value::from("eu"));
         assert!(
             Overlay::new(&Settings::default())
                 .over(None, &headers)

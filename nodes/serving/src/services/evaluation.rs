@@ -159,6 +159,10 @@ impl Evaluations {
         bounded(context.as_ref())?;
         let mut attributes = context.unwrap_or_default();
         accept_numeric_key(&mut attributes);
+        Ok(self.enriched(environment, flag, attributes).await)
+    }
+
+    async fn enriched(&self, environment: &str, flag: Option<&str>, mut attributes: Struct) -> Struct {
         features::enrich(
             &self.0,
             Flags::Environment(environment),
@@ -166,7 +170,7 @@ impl Evaluations {
             &mut attributes,
         )
         .await;
-        Ok(attributes)
+        attributes
     }
 
     async fn evaluate(
@@ -263,7 +267,7 @@ fn fill_environment(environment: &mut String, grant: Option<&Arc<Grant>>) {
     }
 }
 
-/// A step for each attribute of the caller that one of the node's static values replaces.
+/// A step for each attribute of the caller that one of the node's static values replaces in the other protocols.
 fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
     let is_replaced = |name: &String| {
         let own = given.fields.get(name);
@@ -271,7 +275,7 @@ fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
     };
     let step = |name: &String| ExplainStep {
         subject: format!("attribute {name}"),
-        finding: "replaced by the node's setting context_values".to_owned(),
+        finding: "used as given, but for providers the setting context_values replaces it".to_owned(),
         matched: true,
     };
 
@@ -279,7 +283,7 @@ fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
     names.filter(|name| is_replaced(name)).map(step).collect()
 }
 
-/// Checks the caller's scope and the request, puts the overlay on its context, and returns the expected type.
+/// Checks the caller's scope and the request, completes its context from the overlay, and returns the expected type.
 fn validate(
     host: &Host,
     request: &mut EvaluateRequest,
@@ -296,7 +300,7 @@ fn validate(
         )
     })?;
     bounded(request.context.as_ref())?;
-    request.context = Some(Overlay::of(host).over(request.context.take(), headers));
+    request.context = Some(Overlay::of(host).under(request.context.take(), headers));
     Ok(expected)
 }
 
@@ -330,10 +334,9 @@ impl EvaluationService for Evaluations {
         let grant = granted(&extensions);
         fill_environment(&mut request.environment, grant);
         check(grant, &request.environment, "")?;
-        let given = Overlay::of(&self.0).over(request.context.take(), headers.as_ref());
-        let attributes = self
-            .attributes(&request.environment, None, Some(given))
-            .await?;
+        bounded(request.context.as_ref())?;
+        let given = Overlay::of(&self.0).under(request.context.take(), headers.as_ref());
+        let attributes = self.enriched(&request.environment, None, given).await;
 
         // One snapshot for all flags, however long they take.
         let published = Guard::into_inner(self.0.publisher.load());
@@ -421,14 +424,16 @@ impl EvaluationService for Evaluations {
             ));
         }
 
+        bounded(request.context.as_ref())?;
+
         // The headers describe whoever asks for the explanation, and not the user whom it is about.
         let overlay = &self.0.fronts.overlay;
         let given = request.context.take().unwrap_or_default();
         let mut steps = replacements(overlay.values(), &given);
-        let given = overlay.over(Some(given), &HeaderMap::new());
+        let given = overlay.under(Some(given), &HeaderMap::new());
         let attributes = self
-            .attributes(&request.environment, Some(&request.flag), Some(given))
-            .await?;
+            .enriched(&request.environment, Some(&request.flag), given)
+            .await;
 
         let published = self.0.publisher.load();
         let view = View::new(&self.0, &published, &request.environment);
