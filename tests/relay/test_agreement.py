@@ -5,7 +5,7 @@ import unittest
 from contextlib import ExitStack
 
 from harness import Cluster, wait_for
-from relay.deployment import start_relay
+from relay.deployment import REPORT, start_relay
 
 BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
 
@@ -61,3 +61,20 @@ class Agreement(unittest.TestCase):
         explained = self.cluster.read("flag explain menu --unit ada -a zone=south -a tier=gold")
         self.assertEqual(explained["evaluation"]["variant"], "off")
         self.assertEqual(explained["steps"][0]["subject"], "attribute zone")
+
+    def test_an_event_keeps_its_header_attributes_through_a_relay(self) -> None:
+        self.cluster.run(f"flag set menu {BOOLEAN}")
+        self.cluster.run("metric set order --kind proportion")
+        token = self.cluster.create_token("service", "--role evaluate --role track --in production")
+        relay = start_relay(self.cluster)
+        wait_for("the relay's rules", lambda: relay.request("/ofrep/v1/evaluate/flags/menu", {}, token)[0] == 200)
+
+        batch = {"batchId": "one-order-through-a-relay", "outcomes": [{"metric": "order", "unit": "ada"}]}
+        self.assertEqual(relay.post(REPORT, batch, {"X-Tier": "gold"}, token)[0], 200)
+
+        def properties() -> list[str]:
+            events = self.cluster.read("event list").get("events", [])
+            return [name for own in events for kind in ("Kept", "NotKept") for name in own.get(f"properties{kind}", [])]
+
+        wait_for("the event", lambda: "zone" in properties())
+        self.assertIn("tier", properties())

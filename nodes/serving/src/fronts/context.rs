@@ -89,6 +89,15 @@ impl Overlay {
         self.headers.iter().any(|(_, key)| key == attribute)
     }
 
+    /// The headers of a request that set an attribute, for a relay to forward with the request's events.
+    pub(crate) fn headers_among(&self, headers: &HeaderMap) -> BTreeMap<String, String> {
+        let sent = self.headers.iter().filter_map(|(header, _)| {
+            let value = String::from_utf8_lossy(headers.get(header)?.as_bytes());
+            Some((header.as_str().to_owned(), value.into_owned()))
+        });
+        sent.collect()
+    }
+
     /// The static values, which are also sent to in-process clients.
     #[must_use]
     pub const fn values(&self) -> &Struct {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use featureops_actors::supervisor::{self, idle};
 use featureops_core::access::grant::Grant;
 use featureops_core::replication::freshness;
@@ -20,6 +21,7 @@ use tonic::{Code, Status};
 use super::Relay;
 use super::gateway::is_too_large;
 use super::upstream::describe;
+use crate::fronts::context::Overlay;
 use crate::host::Host;
 use crate::services::relay::MAX_BATCHES;
 
@@ -104,6 +106,7 @@ pub(super) fn save_reads<'a>(relay: &'a Relay, host: &Host) -> impl Future<Outpu
             caller: None,
             activity: Some(activity),
             counted: true,
+            ..RelayedBatch::default()
         });
 
         saves.push(async move {
@@ -125,11 +128,12 @@ pub(super) async fn send_reads(relay: &Relay, host: &Host) {
 }
 
 impl Relay {
-    /// Returns once a caller's batch is on disk, with the caller's rights and the events' times.
+    /// Returns once a caller's batch is on disk, with the caller's rights, its context headers and the events' times.
     pub(crate) async fn track(
         &self,
         host: &Host,
         mut activity: ReportActivityRequest,
+        headers: &HeaderMap,
         grant: Option<&Grant>,
     ) -> Result<(), Status> {
         if request::environment(&activity.environment, "environment")? != self.environment {
@@ -165,11 +169,13 @@ impl Relay {
         });
 
         let events = (activity.outcomes.len() + activity.evaluations.len()) as u64;
+        let context_headers = Overlay::of(host).headers_among(headers);
         let exposures = save_reads(self, host);
         let saved = self.queue.push(RelayedBatch {
             caller,
             activity: Some(activity),
             counted: false,
+            context_headers,
         });
 
         let ((), saved) = tokio::join!(exposures, saved);

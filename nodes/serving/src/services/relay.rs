@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{Extensions, HeaderMap};
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use featureops_api::rpc::relay_service_server::RelayService;
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::publish::view::View;
@@ -178,9 +178,19 @@ impl Relays {
             .map(|outcome| refusal::clip(&outcome.metric))
             .collect();
 
+        let mut headers = HeaderMap::new();
+        for (name, value) in &batch.context_headers {
+            let name = HeaderName::from_bytes(name.as_bytes());
+            if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value.as_bytes()))
+                && headers.try_insert(name, value).is_err()
+            {
+                break;
+            }
+        }
+
         let events = (names.len() + activity.evaluations.len()) as u64;
         match Tracking(Arc::clone(&self.0))
-            .record(activity, &HeaderMap::new(), grant.as_ref(), batch.counted)
+            .record(activity, &headers, grant.as_ref(), batch.counted)
             .await
         {
             Ok(answer) => {

@@ -471,7 +471,7 @@ impl TrackingService for Tracking {
         self.validate(&mut request, grant)?;
         let verdicts = featureops_core::ingest::validation::remove_invalid(&mut request.outcomes);
         relay
-            .track(&self.0, request, grant.map(Arc::as_ref))
+            .track(&self.0, request, headers.as_ref(), grant.map(Arc::as_ref))
             .await?;
         Ok(Response::new(ReportActivityResponse {
             verdicts,
