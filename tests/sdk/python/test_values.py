@@ -4,6 +4,7 @@ import enum
 import uuid
 from datetime import UTC, datetime
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 
 from openfeature.evaluation_context import EvaluationContext
@@ -29,6 +30,19 @@ class Values(NodeTest):
             for key in keys:
                 client.track("orders", EvaluationContext(key))
             self.expect_counts(flag, served)
+
+    def test_a_long_id_and_a_boolean_may_have_a_librarys_type(self) -> None:
+        class Truth:
+            """Like NumPy's boolean, which is no `bool`."""
+
+            dtype, shape = SimpleNamespace(kind="b"), ()
+
+        rule = """--rule 'account = "90071992547409931" and beta = true -> on'"""
+        self.node.read(f"flag set typed --type string --variant on=on --variant off=off --default off {rule}")
+        attributes: Any = {"account": Decimal(90071992547409931), "beta": Truth()}
+        for in_process in (False, True):
+            _, client = self.connect(in_process=in_process)
+            self.assertEqual(client.get_string_value("typed", "fallback", EvaluationContext("ada", attributes)), "on")
 
     def test_awkward_attributes_do_not_cause_the_fallback(self) -> None:
         rules = (

@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 from datetime import date
 from decimal import Decimal
 from enum import Enum
-from numbers import Real
+from numbers import Integral, Real
 from typing import Any
 
 from openfeature.evaluation_context import EvaluationContext
@@ -50,6 +50,18 @@ def _number(value: Real | Decimal | float) -> float | None:
     return number if math.isfinite(number) else None
 
 
+def _as_builtin(value: object) -> object:
+    """NumPy's booleans and whole numbers, and a whole `Decimal`, as the built-in types, which keep every digit."""
+    if isinstance(value, int):
+        return value
+    if getattr(getattr(value, "dtype", None), "kind", None) == "b" and getattr(value, "shape", None) == ():
+        return bool(value)
+    if isinstance(value, Decimal) and _number(value) is not None and value == value.to_integral_value():
+        return int(value)
+    # NumPy counts its durations as whole numbers, but only some convert.
+    return int(value) if isinstance(value, Integral) and hasattr(value, "__index__") else value
+
+
 def _plain(value: object, depth: int = 0) -> Any:
     """A number that JSON cannot hold becomes null, which rules treat as missing."""
     if depth > MAX_DEPTH:
@@ -60,6 +72,7 @@ def _plain(value: object, depth: int = 0) -> Any:
         return value if math.isfinite(value) else None
     if isinstance(value, Enum):
         return _plain(value.value, depth + 1)
+    value = _as_builtin(value)
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, int) and MAX_EXACT < abs(value) < 2**128:

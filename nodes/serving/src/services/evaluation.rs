@@ -162,7 +162,12 @@ impl Evaluations {
         Ok(self.enriched(environment, flag, attributes).await)
     }
 
-    async fn enriched(&self, environment: &str, flag: Option<&str>, mut attributes: Struct) -> Struct {
+    async fn enriched(
+        &self,
+        environment: &str,
+        flag: Option<&str>,
+        mut attributes: Struct,
+    ) -> Struct {
         features::enrich(
             &self.0,
             Flags::Environment(environment),
@@ -275,7 +280,8 @@ fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
     };
     let step = |name: &String| ExplainStep {
         subject: format!("attribute {name}"),
-        finding: "used as given, but for providers the setting context_values replaces it".to_owned(),
+        finding: "used as given, but for providers the setting context_values replaces it"
+            .to_owned(),
         matched: true,
     };
 
