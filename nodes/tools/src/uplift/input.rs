@@ -10,7 +10,7 @@ use featureops_decision::blocks::CROSSED_SHARE_MAX;
 use featureops_decision::sample_ratio;
 use featureops_terminal::session::progress;
 use featureops_terminal::table_args::print_notes;
-use featureops_text::format::plural;
+use featureops_text::format::{count_text, plural};
 use featureops_uplift::{Column, Data, Options, Values};
 
 use super::UpliftArgs;
@@ -438,6 +438,32 @@ impl Users {
     }
 }
 
+/// Names a split that is not equal. A file does not say what was planned, and unequal splits are common, so it cannot block.
+fn split_note(data: &Data, options: &Options) -> Option<String> {
+    let users = |is_treated: bool| {
+        let rows = data.treated.iter().zip(&data.outcomes);
+        rows.filter(|(treated, outcome)| **treated == is_treated && !outcome.is_nan())
+            .count() as u64
+    };
+    let in_control = users(false);
+    let in_variant = users(true);
+    let p_value = sample_ratio::p_value(&[sample_ratio::Shares {
+        units: &[in_control, in_variant],
+        expected: &[0.5, 0.5],
+    }])?;
+
+    (p_value < sample_ratio::ALPHA).then(|| {
+        format!(
+            "'{}' has {} users and '{}' has {}. Unless that split was planned and never changed, this is a sample ratio mismatch, \
+             and the effects and the advice are unreliable. Check it with 'featureops srm --users {in_control},{in_variant} --weights W,W'.",
+            options.control,
+            count_text(in_control),
+            options.treatment,
+            count_text(in_variant)
+        )
+    })
+}
+
 pub fn read(args: &UpliftArgs) -> Result<Input, String> {
     let model = &args.model;
     let (mut table, layout) = open(args)?;
@@ -492,7 +518,8 @@ pub fn read(args: &UpliftArgs) -> Result<Input, String> {
         seed: args.seed,
     };
 
-    let mut notes = screen_features(&mut data, &options, are_chosen);
+    let mut notes = Vec::from_iter(split_note(&data, &options));
+    notes.extend(screen_features(&mut data, &options, are_chosen));
     if filled > 0 {
         notes.push(format!(
             "{} is missing for {} and never 0, so missing counts as 0. To leave those users out, remove their rows.",

@@ -282,3 +282,23 @@ fn users_without_an_order_count_in_both_commands() {
         assert_says(&report["notes"].to_string(), "missing counts as 0");
     });
 }
+
+#[test]
+fn uplift_names_a_split_that_blocks_the_analysis() {
+    Story::play(1, |story| {
+        for loses_users in [false, true] {
+            let pays = |user: usize| user / 2 % 10 < 2;
+            let is_lost = |user: usize| loses_users && user % 2 == 1 && user / 2 % 10 > 6;
+            let row = |user: usize| {
+                let paid = u8::from(pays(user));
+                format!("{},{},{paid}", VARIANTS[user % 2], user / 20 % 3)
+            };
+            let rows = (0..1_200).filter(|user| !is_lost(*user)).map(row);
+            let file = csv(story, "variant,tier,paid", rows);
+            let notes = uplift(story, &file, "")["notes"].to_string();
+
+            assert_eq!(notes.contains("--users 600,420"), loses_users, "{notes}");
+            assert_eq!(notes.contains("mismatch"), loses_users, "{notes}");
+        }
+    });
+}
