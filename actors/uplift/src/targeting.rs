@@ -10,6 +10,8 @@ use crate::{MIN_USERS, Options, Z_95, mean_and_error};
 const DEPTH: usize = 3;
 /// The least share of users in a leaf, and of the predictions' variance that a split explains.
 const MIN_SHARE: f64 = 0.03;
+/// So many users may form a leaf whatever their share, or a large test would hide a small group that it harms.
+const ENOUGH_USERS: f64 = 150.0;
 /// A leaf is treated if its improvement exceeds the cost at one-sided 5%.
 const Z_ONE_SIDED: f64 = 1.645;
 
@@ -96,7 +98,7 @@ impl Policy {
         let squares = (mean_and_error(&positions, |at| predicted[at]).1 * count).powi(2);
         let limits = Limits {
             depth: DEPTH,
-            leaf_weight: (MIN_SHARE * count).max(MIN_USERS as f64),
+            leaf_weight: (MIN_SHARE * count).clamp(MIN_USERS as f64, ENOUGH_USERS),
             gain: MIN_SHARE * squares,
         };
 

@@ -314,3 +314,25 @@ fn hillstrom_womens_email_has_uplift_on_visits() {
         assert!(report.heterogeneity && report.qini_lower > 0.0);
     }
 }
+
+#[test]
+fn a_harmed_group_below_three_percent_stays_on_control() {
+    let users = 0..10_000_usize;
+    let is_rare = |user: usize| user < 250;
+    let buys = |user: usize| match (user % 2 == 1, is_rare(user)) {
+        (false, _) => user / 2 % 10 < 5,
+        (true, false) => user / 2 % 10 < 6,
+        (true, true) => false,
+    };
+    let browser = |user: usize| if is_rare(user) { "rare" } else { "usual" };
+    let data = Data {
+        features: vec![Column::categorical("browser", users.clone().map(browser))],
+        groups: Vec::new(),
+        treated: users.clone().map(|user| user % 2 == 1).collect(),
+        outcomes: users.map(|user| f64::from(buys(user))).collect(),
+    };
+
+    let Fit { report, scores } = run(&data);
+
+    assert!(!scores[0].targeted && scores[250].targeted, "{report:?}");
+}
