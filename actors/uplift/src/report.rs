@@ -23,6 +23,23 @@ fn estimate(rows: &[usize], value: impl Fn(usize) -> f64) -> UpliftEstimate {
     }
 }
 
+/// The lift and the ends of Fieller's 95% interval, from each variant's mean and standard error. It allows for the error of
+/// control's mean, and excludes 0 when the interval of the difference does. `None` unless that mean is clearly above 0.
+fn lift_with_interval(
+    (control, control_error): (f64, f64),
+    (treated, treated_error): (f64, f64),
+) -> Option<[f64; 3]> {
+    if control <= Z_95 * control_error {
+        return None;
+    }
+    let ratio = treated / control;
+    let shrink = 1.0 - (Z_95 * control_error / control).powi(2);
+    let variance = shrink * treated_error.powi(2) + (ratio * control_error).powi(2);
+    let radius = Z_95 * variance.sqrt() / control;
+
+    Some([ratio, (ratio - radius) / shrink, (ratio + radius) / shrink].map(|end| end - 1.0))
+}
+
 /// By row, scores whose mean is the plain difference between the variants' rewards, and whose spread gives its error.
 ///
 /// Adjusting for the features would remove a part of the effect, if the variant has changed one of them.
@@ -222,7 +239,7 @@ impl Reporter<'_> {
         auc(&scores, &labels)
     }
 
-    /// The effect on all users, relative to control's mean if that is above 0.
+    /// The effect on all users, relative to control's mean if that is clearly above 0.
     fn average_text(&self) -> String {
         let Problem {
             data,
@@ -233,26 +250,18 @@ impl Reporter<'_> {
         let Options {
             treatment, outcome, ..
         } = options;
-        let controls: Vec<usize> = labelled
-            .iter()
-            .copied()
-            .filter(|row| !data.treated[*row])
-            .collect();
-        let control_mean = mean(&controls, |row| data.outcomes[row]);
-        let change = |difference: f64| {
-            if control_mean > 0.0 {
-                featureops_proto::internal::number::lift(difference / control_mean)
-            } else {
-                format!("{difference:+.3} per user")
-            }
-        };
+        let (treated, controls): (Vec<usize>, Vec<usize>) =
+            labelled.iter().partition(|row| data.treated[**row]);
+        let of = |rows: &[usize]| mean_and_error(rows, |row| data.outcomes[row]);
         let effect = self.average;
+        let [change, lower, upper] = match lift_with_interval(of(&controls), of(&treated)) {
+            Some(lifts) => lifts.map(featureops_proto::internal::number::lift),
+            None => [effect.estimate, effect.lower, effect.upper]
+                .map(|difference| format!("{difference:+.3} per user")),
+        };
 
         format!(
-            "On average, '{treatment}' changes {outcome} by {} (95% interval {} to {}).",
-            change(effect.estimate),
-            change(effect.lower),
-            change(effect.upper)
+            "On average, '{treatment}' changes {outcome} by {change} (95% interval {lower} to {upper})."
         )
     }
 

@@ -336,3 +336,20 @@ fn a_harmed_group_below_three_percent_stays_on_control() {
 
     assert!(!scores[0].targeted && scores[250].targeted, "{report:?}");
 }
+
+#[test]
+fn the_interval_of_the_lift_allows_for_the_error_of_control() {
+    let users = 0..2_000_usize;
+    let buys = |user: usize| user / 2 % 100 < [2, 6][user % 2];
+    let region = |user: usize| ["north", "south"][user / 200 % 2];
+    let data = Data {
+        features: vec![Column::categorical("region", users.clone().map(region))],
+        groups: Vec::new(),
+        treated: users.clone().map(|user| user % 2 == 1).collect(),
+        outcomes: users.map(|user| f64::from(buys(user))).collect(),
+    };
+
+    let summary = run(&data).report.summary;
+
+    assert!(summary.contains("(95% interval +89.6% to +450%)"), "{summary}");
+}
