@@ -9,6 +9,8 @@ use crate::{Example, linear, mean_and_variance};
 /// Below this effective sample size there is no estimate.
 pub const ESS_MIN: f64 = 100.0;
 const ESS_WARNING_SHARE: f64 = 0.1;
+/// With fewer rewards other than 0, the observed variance is too unreliable for a normal interval.
+const ENOUGH_REWARDS: usize = 10;
 const Z_95: f64 = 1.959_963_984_540_054;
 
 /// One logged user under a target policy.
@@ -21,6 +23,33 @@ pub struct Term {
     pub predicted: f64,
     /// Its prediction averaged over the target's actions.
     pub expected: f64,
+}
+
+/// What the rewards that a target has not yet met could add to its mean. It is 0 if it has met enough.
+fn unseen_reward(terms: &[Term], ess: f64) -> f64 {
+    let rewarded = || terms.iter().filter(|term| term.reward != 0.0);
+    if rewarded().filter(|term| term.weight > 0.0).count() >= ENOUGH_REWARDS {
+        return 0.0;
+    }
+    let typical = match rewarded().count() {
+        0 => 1.0,
+        count => rewarded().map(|term| term.reward.abs()).sum::<f64>() / count as f64,
+    };
+    Z_95 * Z_95 * typical / ess
+}
+
+/// Widens a normal interval until it holds the score interval of a Poisson count.
+fn widened(interval: PolicyInterval, unseen: f64) -> PolicyInterval {
+    if unseen == 0.0 {
+        return interval;
+    }
+    let normal = interval.upper - interval.value;
+    let radius = unseen / 2.0 + (normal * normal + unseen * unseen / 4.0).sqrt();
+    PolicyInterval {
+        value: interval.value,
+        lower: interval.value - radius,
+        upper: interval.value + radius,
+    }
 }
 
 /// The three estimates with normal intervals, or only a warning if the effective sample size is too low.
@@ -60,6 +89,8 @@ pub fn estimate(target: String, terms: &[Term]) -> PolicyEstimate {
         return result;
     }
 
+    let unseen = unseen_reward(terms, ess);
+    let interval = |of: &dyn Fn(&Term) -> f64| widened(interval(of), unseen);
     let ips = interval(&|term| term.weight * term.reward);
     let snips = ips.value / weight.value;
     result.ips = Some(ips);

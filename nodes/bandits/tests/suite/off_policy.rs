@@ -95,3 +95,17 @@ fn a_low_effective_sample_size_warns_and_then_refuses() {
     assert!(sparse(101).ips.is_some() && sparse(101).warning.contains("5.0%"));
     assert!(sparse(99).ips.is_none() && sparse(0).warning.contains("needs 100"));
 }
+
+#[test]
+fn a_target_without_a_reward_is_not_certain_to_earn_nothing() {
+    // One of five actions has no click in its 400 rows, as happens by chance at a rate of 0.4%.
+    let terms: Vec<Term> = (0..2_000)
+        .map(|row| term(5.0 * f64::from(row < 400), f64::from(row >= 1_992)))
+        .collect();
+    let found = estimate(String::new(), &terms);
+
+    for interval in [found.ips, found.snips, found.doubly_robust] {
+        let upper = interval.unwrap().upper;
+        assert!((0.009..0.01).contains(&upper), "{upper}");
+    }
+}
