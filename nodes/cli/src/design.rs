@@ -406,8 +406,9 @@ fn power(output: Option<Output>, args: &PowerArgs) -> Result<(), Failure> {
                 .filter(|sd| *sd >= 0.0)
                 .ok_or_else(wrong)?;
 
+            // Success is a significant result in the direction of --lift.
             Some(assurance(
-                mean * base.signum(),
+                mean * args.effect.lift.signum(),
                 sd,
                 error / base.abs(),
                 goal.alpha,

@@ -302,3 +302,17 @@ fn uplift_names_a_split_that_blocks_the_analysis() {
         }
     });
 }
+
+#[test]
+fn a_narrow_prior_at_the_planned_lift_has_the_power_as_its_assurance() {
+    Story::play(1, |story| {
+        for lift in ["0.1", "-0.1"] {
+            let plan = story.operator().json(&format!(
+                "design power --baseline .05 --lift {lift} --units 40000 --prior {lift},0.0001"
+            ));
+            let gap = number(&plan["assurance"]) - number(&plan["power"]);
+
+            assert!(gap.abs() < 0.001, "{plan}");
+        }
+    });
+}
