@@ -61,6 +61,16 @@ class DetectionFiles(unittest.TestCase):
         self.write("a.csv", REPLAY_HEADER, [*rows, *rows, *broken])
         self.assertEqual(self.result(command), result)
 
+    def test_replay_measures_its_window_in_minutes(self) -> None:
+        arms = (("off", 0), ("on", 6))
+        command = "guardrail replay a.csv --control off --min-count 200"
+        for step, is_judged in ((1, True), (10, False)):
+            rows = [(step * at, arm, "errors", 20, errors, errors) for at in range(60) for arm, errors in arms]
+            self.write("a.csv", REPLAY_HEADER, rows)
+            output = self.call(command)
+            self.assertIn(f"Replayed {60 * step} minutes", output)
+            self.assertEqual("rollback" in output, is_judged, output)
+
     def test_detect_scores_every_row_without_looking_ahead(self) -> None:
         values: list[object] = [self.random.gauss(50, 1) for _ in range(900)]
         values[300], values[700] = "", 90

@@ -12,13 +12,14 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardAction, GuardArm, GuardReading, GuardRule};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
+use featureops_terminal::session::progress;
 use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::in_file;
 use featureops_text::format::digits;
 use featureops_text::nearest::suggestion;
 use serde_json::{Value, json};
 
-use super::frame::time_in;
+use super::frame::{MIN_UNIX_TIME, time_in};
 use super::{FileArgs, note_count, read_rows};
 use crate::analyze::print_value;
 
@@ -104,6 +105,23 @@ struct Recording {
     metrics: Names,
     control: usize,
     minutes: Vec<Minute>,
+    /// The usual minutes from one time of the file to the next.
+    step: f64,
+}
+
+/// The median distance between sorted times, in minutes. `times` are thousandths of a minute's number or of a Unix second.
+fn usual_step(times: &[i64]) -> f64 {
+    let is_unix = times
+        .first()
+        .is_some_and(|time| *time as f64 >= MIN_UNIX_TIME * 1e3);
+    let per_minute = if is_unix { 60e3 } else { 1e3 };
+    let neighbors = times.iter().zip(times.iter().skip(1));
+    let mut steps: Vec<i64> = neighbors.map(|(before, after)| after - before).collect();
+    steps.sort_unstable();
+
+    steps
+        .get(steps.len().saturating_sub(1) / 2)
+        .map_or(1.0, |step| *step as f64 / per_minute)
 }
 
 impl Recording {
@@ -174,8 +192,14 @@ impl Recording {
             arms,
             metrics,
             control,
+            step: usual_step(&minutes.keys().copied().collect::<Vec<i64>>()),
             minutes: minutes.into_values().collect(),
         })
+    }
+
+    /// How many of the file's times a window of so many minutes holds.
+    fn window(&self, minutes: u32) -> f64 {
+        (f64::from(minutes) / self.step).round().max(1.0)
     }
 
     fn label(&self, index: usize) -> &str {
@@ -286,6 +310,15 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
         .map(|(name, metric)| recording.measured(name, *metric, args));
 
     let metrics = metrics.collect::<Vec<_>>();
+    let window = recording.window(args.window);
+    if (recording.step - 1.0).abs() > 0.1 {
+        progress(&format!(
+            "note: the rows are {} minutes apart, so --window {} holds {window} of them; a live guardrail checks every minute",
+            digits(recording.step, 3),
+            args.window
+        ));
+    }
+
     let arms = recording.guard_arms();
     for arm in arms.iter().skip(1) {
         let per_window = |measured: &Measured| {
@@ -295,7 +328,7 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
                 .first()?
                 .events_since;
 
-            Some(events * (f64::from(args.window) / recording.minutes.len() as f64).min(1.0))
+            Some(events * (window / recording.minutes.len() as f64).min(1.0))
         };
 
         let needed = f64::from(args.min_count.max(ROLLBACK_OBSERVATIONS));
@@ -336,7 +369,7 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
         arms,
         &metrics,
         recording.minutes.len() as i64,
-        args.window.into(),
+        window as i64,
     )
 }
 
@@ -466,7 +499,8 @@ pub fn run(output: Option<Output>, args: &ReplayArgs) -> Result<(), Failure> {
             page.line(
                 Tone::Plain,
                 format!(
-                    "Replayed {minutes} minutes of {metrics} metrics against '{}'.",
+                    "Replayed {:.0} minutes of {metrics} metrics against '{}'.",
+                    minutes as f64 * recording.step,
                     args.control
                 ),
             );
