@@ -71,6 +71,19 @@ class DetectionFiles(unittest.TestCase):
             self.assertIn(f"Replayed {60 * step} minutes", output)
             self.assertEqual("rollback" in output, is_judged, output)
 
+    def test_replay_adds_up_the_rows_of_several_hosts(self) -> None:
+        command = "guardrail replay a.csv --control off"
+        arms = (("off", 3), ("on", 90))
+        whole = [(at, arm, "errors", 600, errors + 3, errors + 3) for at in range(20) for arm, errors in arms]
+        self.write("a.csv", REPLAY_HEADER, whole)
+        expected = self.call(command)
+        self.assertIn("rollback", expected)
+
+        first = [(at, arm, "errors", 300, errors, errors, "a") for at in range(20) for arm, errors in arms]
+        second = [(at, arm, "errors", 300, 3, 3, "b") for at in range(20) for arm, _ in arms]
+        self.write("a.csv", f"{REPLAY_HEADER},host", [*first, *second])
+        self.assertEqual(self.call(command), expected)
+
     def test_detect_scores_every_row_without_looking_ahead(self) -> None:
         values: list[object] = [self.random.gauss(50, 1) for _ in range(900)]
         values[300], values[700] = "", 90

@@ -351,5 +351,8 @@ fn the_interval_of_the_lift_allows_for_the_error_of_control() {
 
     let summary = run(&data).report.summary;
 
-    assert!(summary.contains("(95% interval +89.6% to +450%)"), "{summary}");
+    assert!(
+        summary.contains("(95% interval +89.6% to +450%)"),
+        "{summary}"
+    );
 }

@@ -1,6 +1,6 @@
 //! `guardrail replay`: what the live guardrail policy would have done during a recorded rollout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -139,6 +139,9 @@ impl Recording {
         let mut minutes = BTreeMap::new();
         let mut unusable = 0;
         let mut repeated = 0;
+        let mut parts = 0;
+        let mut seen = BTreeSet::new();
+        let width = table.columns().len();
         read_rows(&mut table, |row| {
             if row.raw(arm).is_empty() || row.raw(metric).is_empty() {
                 return Err("the variant or the metric is empty".to_owned());
@@ -157,11 +160,17 @@ impl Recording {
                 cells: BTreeMap::new(),
             });
 
+            let cells: Vec<&str> = (0..width).map(|column| row.raw(column)).collect();
+            let is_copy = !seen.insert(xxhash_rust::xxh3::xxh3_64(cells.join("\0").as_bytes()));
+
             // The tolerance allows for rounded sums.
             if !moments.is_usable() || moments.sum_squares < 0.99 * moments.sum * moments.mean() {
                 unusable += 1;
-            } else if entry.cells.insert(key, moments).is_some() {
+            } else if is_copy {
                 repeated += 1;
+            } else {
+                parts += usize::from(entry.cells.contains_key(&key));
+                *entry.cells.entry(key).or_default() += moments;
             }
 
             Ok(())
@@ -172,9 +181,10 @@ impl Recording {
             unusable,
         );
 
+        note_count("rows skipped as exact copies of an earlier row", repeated);
         note_count(
-            "rows that replaced an earlier row of the same minute, variant and metric",
-            repeated,
+            "rows added to an earlier row of the same minute, variant and metric",
+            parts,
         );
 
         let control = arms.require("variant", &args.control)?;
