@@ -1,5 +1,6 @@
 //! Conditions with options, patterns, networks, times or another product's buckets.
 
+use std::io::Write as _;
 use std::net::IpAddr;
 
 use featureops_proto::internal::flag::time_bound;
@@ -23,6 +24,8 @@ use crate::{as_float, compile, limits};
 
 /// For this attribute, the clock stands in when a time or a date is compared.
 pub(crate) const CURRENT_TIME: &str = "currentTime";
+/// Enough for every 64-bit integer and its sign.
+const MAX_STACK_DIGITS: usize = 21;
 /// Matching takes time in proportion to both of these.
 const MAX_PATTERN_BYTES: usize = 32 << 10;
 const MAX_MATCHED_BYTES: usize = 4 << 10;
@@ -255,12 +258,27 @@ impl Extended {
                     Seen::Text(text) => text.parse().is_ok_and(|number: f64| {
                         number.is_finite() && self.as_it_is(&Seen::Number(number))
                     }),
-                    Seen::Number(number) => self.as_it_is(&Seen::Text(&number.to_string())),
+                    Seen::Number(number) => self.as_digits(*number),
                     Seen::Boolean(truth) => {
                         self.as_it_is(&Seen::Text(if *truth { "true" } else { "false" }))
                     }
                     _ => false,
                 }
+    }
+
+    /// Tests a number as text. An id fits on the stack, so testing it does not allocate.
+    fn as_digits(&self, number: f64) -> bool {
+        let mut buffer = [0; MAX_STACK_DIGITS];
+        let mut rest = buffer.as_mut_slice();
+        if write!(rest, "{number}").is_err() {
+            return self.as_it_is(&Seen::Text(&number.to_string()));
+        }
+
+        let length = MAX_STACK_DIGITS - rest.len();
+        buffer
+            .get(..length)
+            .and_then(|digits| str::from_utf8(digits).ok())
+            .is_some_and(|digits| self.as_it_is(&Seen::Text(digits)))
     }
 
     fn as_it_is(&self, seen: &Seen<'_>) -> bool {
