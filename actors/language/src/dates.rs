@@ -77,7 +77,16 @@ pub fn calendar_day(tokens: &[Token], now: i64, is_past: bool) -> Option<i64> {
 
     let on = |year: i16, month: i8| midnight(Date::new(year, month, day).ok()?);
     let Some(month) = index(tokens, "month", MONTHS).map(|month| month as i8 + 1) else {
-        let base = if is_past || day >= today.day() {
+        if is_past {
+            // February has no 30th, so that day may be two months back.
+            let earlier = |date: &Date| date.first_of_month().yesterday().ok();
+            return std::iter::successors(Some(today), earlier)
+                .take(3)
+                .filter_map(|date| on(date.year(), date.month()))
+                .find(|day| *day <= now);
+        }
+
+        let base = if day >= today.day() {
             today
         } else {
             date_of(next_month(now)?)?
