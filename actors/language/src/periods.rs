@@ -158,8 +158,12 @@ fn within_day(found: &[Token], now: i64, tense: Tense) -> Option<Local> {
     if let Some(clock) = clock {
         let time = day + dates::time_of_day(&clock, &tokens)?;
         let is_undated = !tokens.has("period_bound");
-        let is_ahead = is_undated && tense == Tense::Past && time > now;
-        let time = time - i64::from(is_ahead) * DAY;
+        let time = match tense {
+            Tense::Past if is_undated && time > now => time - DAY,
+            // "After 5pm" still has a part to come when it is later than that.
+            Tense::Future if is_undated && time <= now && !has("after") => time + DAY,
+            _ => time,
+        };
         return Some((time, time));
     }
 
@@ -370,6 +374,11 @@ mod tests {
             next month: 26-04-01..26-05-01
             in the next 3 days: ..26-03-14 12
             by Friday: ..26-03-14
+            before 9am: ..26-03-12 09
+            before 5pm: ..26-03-11 17
+            after 9am: 26-03-11 09..
+            between 6am and 9am: 26-03-12 06..26-03-12 09
+            between 9am and 5pm: 26-03-11 09..26-03-11 17
             before the end of the month: ..26-04-01
             in February: 27-02-01..27-03-01
             in Q3: 26-07-01..26-10-01",
