@@ -248,15 +248,37 @@ fn between(tokens: &[Token], now: i64, tense: Tense) -> Option<Period> {
         Vec::from_iter(side.iter().cloned().chain(added))
     };
 
-    let (_, end) = bounds(&completed(second, first), now, tense)?;
-    let first = completed(first, second);
-    let (mut start, _) = bounds(&first, now, tense)?;
+    let (_, mut end) = bounds(&completed(second, first), now, tense)?;
+    let whole_first = completed(first, second);
+    let (mut start, _) = bounds(&whole_first, now, tense)?;
 
-    // On a Wednesday, "from Monday to Friday" is last week's.
     if start >= end {
-        (start, _) = bounds(&first, end - 1, Tense::Past)?;
+        match end_after(first, second, start, now) {
+            Some(later) => end = later,
+            // On a Wednesday, "from Monday to Friday" is last week's.
+            None => (start, _) = bounds(&whole_first, end - 1, Tense::Past)?,
+        }
     }
     (start < end).then_some((Some(start), Some(end)))
+}
+
+/// The end of a range that keeps its start: "28 December to 10 January" in early January, "Monday to Friday" on a Friday, or
+/// "yesterday from 11pm to 1am". `None` if the words tie the end to another time.
+fn end_after(first: &[Token], second: &[Token], start: i64, now: i64) -> Option<i64> {
+    let zone = first.iter().find(|token| token.zone().is_some()).cloned();
+    let words = Vec::from_iter(second.iter().cloned().chain(zone));
+    let (from, end) = bounds(&words, start, Tense::Future)?;
+
+    let fits = if shift(second).is_some() {
+        false
+    } else if second.has("calendar_date") || second.has("month") {
+        start <= now
+    } else if second.has("weekday") {
+        from <= now
+    } else {
+        first.has("past_day") && second.has("clock") && !second.has("past_day") && !second.has("day")
+    };
+    (fits && start < end).then_some(end)
 }
 
 /// Returns `None` for an impossible date. A past period that is not over has no end.
@@ -354,6 +376,13 @@ mod tests {
             since 3pm: 26-03-10 15..
             between January and February: 26-01-01..26-03-01
             from Monday to Friday: 26-03-02..26-03-07
+            from Monday to Wednesday: 26-03-09..26-03-12
+            between March 2 and March 20: 26-03-02..26-03-21
+            between the 25th and the 3rd: 26-02-25..26-03-04
+            between the 1st and the 15th: 26-03-01..26-03-16
+            between January and June: 26-01-01..26-07-01
+            yesterday from 11pm to 1am: 26-03-10 23..26-03-11 01
+            between 11pm and 1am: 26-03-10 23..26-03-11 01
             yesterday between 9am and 11am UTC-5: 26-03-10 14..26-03-10 16",
         );
     }
@@ -374,6 +403,7 @@ mod tests {
             next month: 26-04-01..26-05-01
             in the next 3 days: ..26-03-14 12
             by Friday: ..26-03-14
+            between the 1st and the 15th: 26-03-01..26-03-16
             before 9am: ..26-03-12 09
             before 5pm: ..26-03-11 17
             after 9am: 26-03-11 09..
