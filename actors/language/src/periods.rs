@@ -276,7 +276,10 @@ fn end_after(first: &[Token], second: &[Token], start: i64, now: i64) -> Option<
     } else if second.has("weekday") {
         from <= now
     } else {
-        first.has("past_day") && second.has("clock") && !second.has("past_day") && !second.has("day")
+        first.has("past_day")
+            && second.has("clock")
+            && !second.has("past_day")
+            && !second.has("day")
     };
     (fits && start < end).then_some(end)
 }

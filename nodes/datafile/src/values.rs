@@ -212,6 +212,35 @@ pub fn has_zone(text: &str) -> bool {
 }
 
 impl Zone {
+    /// Reads a time that ends in the abbreviation which this zone had then. Elsewhere, `CST` or `IST` means another offset.
+    #[must_use]
+    pub fn abbreviated(&self, text: &str) -> Option<Timestamp> {
+        let (local, name) = text.trim().rsplit_once(' ')?;
+        if !name.bytes().all(|byte| byte.is_ascii_alphabetic()) || has_zone(local) {
+            return None;
+        }
+        let time = event_time(local).ok()?;
+        let local = Offset::UTC.to_datetime(jiff::Timestamp::from_second(time.seconds).ok()?);
+        let offsets = match self.rules.to_ambiguous_timestamp(local).offset() {
+            AmbiguousOffset::Unambiguous { offset } => [offset, offset],
+            AmbiguousOffset::Fold { before, after } => [before, after],
+            AmbiguousOffset::Gap { .. } => return None,
+        };
+
+        let is_named = |instant: &jiff::Timestamp| {
+            let info = self.rules.to_offset_info(*instant);
+            info.abbreviation().eq_ignore_ascii_case(name)
+        };
+        let instant = offsets
+            .into_iter()
+            .filter_map(|offset| offset.to_timestamp(local).ok())
+            .find(is_named)?;
+        Some(Timestamp {
+            seconds: instant.as_second(),
+            ..time
+        })
+    }
+
     /// Corrects the time that [`event_time`] read from `text`, unless that is Unix time or has a zone of its own.
     ///
     /// Of an hour that a clock change repeats, the first is taken. [`Self::warning`] then says so.
@@ -382,6 +411,30 @@ mod tests {
         );
 
         assert!("Mars/Olympus".parse::<Zone>().is_err());
+    }
+
+    #[test]
+    fn a_zone_reads_its_own_abbreviations() {
+        let read = |zone: &str, text: &str| {
+            let time = zone.parse::<Zone>().unwrap().abbreviated(text);
+            time.map(|time| time.to_string())
+        };
+
+        for (zone, text, expected) in [
+            ("Asia/Shanghai", "2026-01-15 09:00:00 CST", "01:00"),
+            ("Asia/Kolkata", "2026-01-15 09:00:00 IST", "03:30"),
+            ("Australia/Brisbane", "2026-01-15 12:00:00 AEST", "02:00"),
+            ("America/Phoenix", "2026-07-15 09:00:00 MST", "16:00"),
+            ("America/New_York", "2026-11-01 01:30:00 EDT", "05:30"),
+            ("America/New_York", "2026-11-01 01:30:00 EST", "06:30"),
+        ] {
+            let expected = format!("{text:.10}T{expected}:00Z");
+            assert_eq!(read(zone, text), Some(expected), "{text}");
+        }
+
+        for other in ["2026-01-15 09:00:00 EST", "1/15/2026 9:00 AM", "2026-01-15"] {
+            assert_eq!(read("Asia/Shanghai", other), None, "{other}");
+        }
     }
 
     #[test]

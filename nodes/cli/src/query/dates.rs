@@ -42,7 +42,8 @@ fn whole_day(text: &str, zone: Option<&Zone>) -> Result<QueryPeriod, &'static st
 impl DateArgs {
     pub fn exposed(&self, zone: Option<&Zone>) -> Result<Option<QueryPeriod>, Failure> {
         let time = |option: &str, text: &str| {
-            local_time(text, 0, zone)
+            zone.and_then(|zone| zone.abbreviated(text))
+                .map_or_else(|| local_time(text, 0, zone), Ok)
                 .map_err(|reason| Failure::usage(format!("{option}: '{text}' {reason}")))
         };
         let period = QueryPeriod {

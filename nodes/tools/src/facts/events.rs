@@ -441,6 +441,9 @@ impl EventColumns {
 
     fn event_time(&self, row: Row<'_>, column: usize) -> Result<prost_types::Timestamp, String> {
         let text = self.time_text(row).ok_or("has no time")?;
+        if let Some(time) = self.zone.as_ref().and_then(|zone| zone.abbreviated(&text)) {
+            return Ok(time);
+        }
         let time = values::event_time(&text).map_err(|reason| {
             let name = row.table().columns().get(column).map_or("", String::as_str);
             let needs_order =

@@ -58,6 +58,10 @@ pub(super) struct Times {
 impl PeriodArgs {
     /// The time that an option gives.
     pub fn time_ms(&self, option: &str, text: &str) -> Result<i64, Failure> {
+        let zone = self.time_zone.as_ref();
+        if let Some(time) = zone.and_then(|zone| zone.abbreviated(text)) {
+            return Ok(unix_ms(&time));
+        }
         let time = event_time(text).and_then(|time| {
             self.time_zone
                 .as_ref()
