@@ -50,6 +50,22 @@ fn reach(review: &Value) -> Vec<String> {
     impacts.filter_map(sentence).collect()
 }
 
+/// The node ignores an operation's own dry run, and an agent would read its warning only after the change.
+fn check_no_dry_run(operations: &[Value]) -> Result<(), String> {
+    let asks = |operation: &Value| {
+        ["validate_only", "validateOnly"]
+            .into_iter()
+            .any(|field| operation.get(field).and_then(Value::as_bool) == Some(true))
+    };
+    if operations.iter().any(asks) {
+        return Err(
+            "validate_only cannot be set on one operation, so nothing was changed; preview the whole change instead"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
 /// Previews typed operations, and stores them if the tool writes.
 async fn change(
     permissions: &Permissions,
@@ -64,6 +80,7 @@ async fn change(
         .map(|operation| catalogue::step(&server.environment, operation).map(|(_, step)| step));
     let steps = steps.collect::<Result<Vec<_>, _>>()?;
     if delivery == Delivery::Apply {
+        check_no_dry_run(operations)?;
         alone::check_may_apply(permissions, server, &steps).await?;
     }
     let preview = json!({"change": {"name": names::child(&parent, "changes", "preview"), "reason": reason, "operations": steps}});

@@ -323,6 +323,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
     if state.feature_level() >= INTENT_LEVEL {
         given.warnings = bounded(warnings.clone());
     }
+    warnings.extend(operation::ignored_dry_runs(&given.operations));
     check_rights_last(
         &state,
         &caller.principal,
@@ -458,7 +459,7 @@ fn unused_warm_ups(command: &Command) -> Vec<String> {
         .collect()
 }
 
-/// Refuses a file with a time, too few or too many operations, and a dry run of one of them.
+/// Refuses a file with a time, and too few or too many operations.
 fn check_shape(given: &ChangeRequest) -> Result<(), Status> {
     if given.file.is_some() && given.apply_time.is_some() {
         return Err(refusal::invalid(
@@ -476,7 +477,7 @@ fn check_shape(given: &ChangeRequest) -> Result<(), Status> {
         ));
     }
 
-    operation::check_no_dry_run("change.operations", &given.operations)
+    Ok(())
 }
 
 /// Remembers what an operation's target looks like now, so that a later edit of it makes the request outdated.

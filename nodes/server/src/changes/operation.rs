@@ -97,17 +97,17 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
     Ok(())
 }
 
-/// Refuses a step that asks for a dry run of its own, because its change or plan would apply it for real.
-pub fn check_no_dry_run(field: &str, steps: &[AskStep]) -> Result<(), Status> {
-    let asks = |step: &AskStep| step.request.as_ref().is_some_and(is_dry_run);
-    match steps.iter().position(asks) {
-        None => Ok(()),
-        Some(at) => Err(refusal::invalid(
-            &format!("{field}[{at}].validate_only"),
-            "",
-            "cannot be set on one operation; preview the whole change, or set it on the whole request",
-        )),
-    }
+/// A warning for each step that asks for a dry run of its own. Only the whole request can be one.
+pub fn ignored_dry_runs(steps: &[AskStep]) -> Vec<String> {
+    (1_usize..)
+        .zip(steps)
+        .filter(|(_, step)| step.request.as_ref().is_some_and(is_dry_run))
+        .map(|(number, _)| {
+            format!(
+                "validate_only has no effect on operation {number}, which is applied like the others. For a dry run, set it on the whole request."
+            )
+        })
+        .collect()
 }
 
 macro_rules! operations {

@@ -13,7 +13,7 @@ use tonic::{Request, Response};
 
 use crate::ask;
 use crate::caller::Caller;
-use crate::changes::operation::check_no_dry_run;
+use crate::changes::operation::ignored_dry_runs;
 
 pub struct Asks(pub Arc<Host>);
 
@@ -30,7 +30,7 @@ impl AskService for Asks {
     async fn apply_plan(&self, request: Request<ApplyPlanRequest>) -> Reply<ApplyPlanResponse> {
         let (mut metadata, extensions, request) = request.into_parts();
         let plan = required(request.plan.clone(), "plan")?;
-        check_no_dry_run("plan.steps", &plan.steps)?;
+        let warnings = ignored_dry_runs(&plan.steps);
 
         // Each step is a request of its own, and most of them have no field for a reason.
         let reason = audit::kept_reason(&plan.reason);
@@ -61,6 +61,7 @@ impl AskService for Asks {
             response
                 .applied
                 .extend(Box::pin(ask::everywhere::apply(&caller, &plan, &request)).await?);
+            response.warnings = warnings;
             return Ok(Response::new(response));
         }
 
@@ -86,6 +87,7 @@ impl AskService for Asks {
                 .collect(),
             flag,
             pending_change: String::new(),
+            warnings,
         }))
     }
 }

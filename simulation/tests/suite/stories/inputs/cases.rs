@@ -215,7 +215,7 @@ fn a_file_that_cannot_mean_what_it_says_is_refused() {
 }
 
 #[test]
-fn a_dry_run_of_one_operation_is_never_applied() {
+fn a_dry_run_of_one_operation_is_named() {
     Story::play(1, |story| {
         let operator = story.operator();
         operator.run("flag create checkout");
@@ -229,28 +229,33 @@ fn a_dry_run_of_one_operation_is_never_applied() {
             ..Default::default()
         }];
 
+        let warning = "validate_only has no effect on operation 1";
+
+        let rehearsed = operator.call(v1::ApplyPlanRequest {
+            parent: "environments/production".into(),
+            plan: Some(v1::AskPlan {
+                reason: "Tidy".into(),
+                steps: steps.clone(),
+                ..Default::default()
+            }),
+            validate_only: true,
+            ..Default::default()
+        });
+        assert_says(&rehearsed.unwrap().warnings.concat(), warning);
+        assert_ne!(operator.json("flag get checkout")["archived"], true);
+
         let submitted = operator.call(v1::SubmitChangeRequest {
             change: Some(v1::ChangeRequest {
                 name: "environments/production/changes/tidy".into(),
                 reason: "Tidy".into(),
-                operations: steps.clone(),
+                operations: steps,
                 ..Default::default()
             }),
             ..Default::default()
         });
-        assert_says(submitted.unwrap_err().message(), "one operation");
-
-        let applied = operator.call(v1::ApplyPlanRequest {
-            parent: "environments/production".into(),
-            plan: Some(v1::AskPlan {
-                flag: "checkout".into(),
-                steps,
-                ..Default::default()
-            }),
-            ..Default::default()
-        });
-        assert_says(applied.unwrap_err().message(), "one operation");
-        assert_ne!(operator.json("flag get checkout")["archived"], true);
+        let review = submitted.unwrap().review.unwrap();
+        assert_says(&review.warnings.concat(), warning);
+        assert_eq!(operator.json("flag get checkout")["archived"], true);
     });
 }
 
@@ -299,5 +304,17 @@ fn a_requested_flag_cannot_name_its_team() {
         let output = story.operator().attempt(line);
         assert_eq!(output.exit_code, 2);
         assert_says(&output.stderr, "leave out --team");
+    });
+}
+
+#[test]
+fn an_agents_dry_run_of_one_operation_is_never_applied() {
+    World::play(&HOME, |world| {
+        let address = mcp::start_server(world.story, &world.admin);
+        let archive = json!({"operation": "archive_flag", "name": "wallet", "validate_only": true});
+        let arguments = json!({"operations": [archive], "reason": "Tidy"});
+        let result = mcp::call_tool(world.story, &world.admin, &address, "apply_change", &arguments);
+        assert_says(&result.to_string(), "cannot be set on one operation");
+        assert_ne!(world.admin.json("flag get wallet")["archived"], true);
     });
 }
