@@ -27,15 +27,18 @@ class Agreement(unittest.TestCase):
         cases = json.dumps([{"flag": "menu", "context": {"targetingKey": 317}, "variant": "on"}])
         self.cluster.run(f"flag test --file - --definitions {self.saved('flags.yaml', 'export')}", stdin=cases)
 
-    def test_a_list_that_a_file_lacks_is_not_taken_for_empty(self) -> None:
+    def test_a_list_that_a_file_lacks_is_named(self) -> None:
         self.cluster.run("segment set staff")
         self.cluster.run("segment add staff --unit ada")
         self.cluster.run(f"flag set menu {BOOLEAN} --rule 'in-segment(staff) -> on'")
         flags = self.saved("flags.yaml", "flag list -o yaml")
         segments = self.saved("segments.yaml", "segment list -o yaml")
         cases = json.dumps([{"flag": "menu", "unit": "ada", "variant": "off"}])
-        error = self.cluster.refused(f"flag test --file - --definitions {flags} --segments {segments}", stdin=cases)
-        self.assertIn("the list of the segment staff, which is not in the file", error)
+        problem = "flag menu uses the list of the segment staff, which is not in the file"
+        test = "flag test --file - --definitions"
+        said = self.cluster.run(f"{test} {flags} --segments {segments}", stdin=cases, with_stderr=True)
+        self.assertIn(f"warning: {problem}, so the cases take it for empty", said)
+        self.assertIn(problem, self.cluster.refused(f"{test} {self.saved('all.yaml', 'export')}", stdin=cases))
 
     def test_every_door_applies_the_context_settings(self) -> None:
         self.cluster.run(f"""flag set menu {BOOLEAN} --rule 'zone = "north" and tier = "gold" -> on'""")

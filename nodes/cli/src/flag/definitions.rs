@@ -74,6 +74,23 @@ impl DefinitionsArgs {
         }
     }
 
+    /// Refuses a flag whose answers rest on a list that the definitions lack. With `--segments` it only warns, because
+    /// `segment list` prints no list's users.
+    pub fn check_lists(&self, definitions: &Definitions, key: &str) -> Result<(), Failure> {
+        for id in definitions.missing_lists(key) {
+            let problem =
+                format!("flag {key} uses the list of the segment {id}, which is not in the file");
+            if self.segments.is_none() {
+                return Err(Failure::usage(problem)
+                    .note("name the file of its users with 'list: FILE' in place of 'hasList'"));
+            }
+            progress(&format!(
+                "warning: {problem}, so the cases take it for empty; list its users in the file of --segments with 'units: [user-1]'"
+            ));
+        }
+        Ok(())
+    }
+
     fn of_file(&self, file: &File, path: &Path, environment: &str) -> Result<Definitions, Failure> {
         let select = self.select.as_deref();
         let mut found = match (file, select.filter(|selected| *selected != environment)) {
@@ -356,8 +373,9 @@ impl Definitions {
             .collect()
     }
 
-    /// Refuses a flag whose answers rest on a list that these definitions lack.
-    pub fn check_lists(&self, key: &str) -> Result<(), Failure> {
+    /// The segments that a flag's answers rest on, and whose lists these definitions lack.
+    fn missing_lists(&self, key: &str) -> BTreeSet<String> {
+        let mut missing = BTreeSet::new();
         let mut flags = vec![key];
         let mut segments = Vec::new();
         let mut seen = BTreeSet::new();
@@ -391,10 +409,7 @@ impl Definitions {
                     && !self.units.contains_key(&segment.name)
             };
             if self.segments.iter().any(lacks_list) {
-                return Err(Failure::usage(format!(
-                    "flag {key} uses the list of the segment {id}, which is not in the file"
-                ))
-                .note(WITH_LIST));
+                missing.insert(id.to_owned());
             }
 
             let segment = self
@@ -411,7 +426,7 @@ impl Definitions {
             );
         }
 
-        Ok(())
+        missing
     }
 
     /// What a node would evaluate, as of log time `now_ms`.
@@ -467,9 +482,6 @@ impl Definitions {
             .apply(compiled, 1, now_ms))
     }
 }
-
-const WITH_LIST: &str = "name the file of its users with 'list: FILE' in place of 'hasList', or in the file of \
- --segments list them with 'units: [user-1]'";
 
 /// The hint for whoever asks about a segment that a file does not hold.
 pub const WITH_SEGMENTS: &str = "pass them with --segments FILE, in the format of `segment list -o yaml`; list members with `units: \

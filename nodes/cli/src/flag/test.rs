@@ -51,7 +51,7 @@ struct Run {
 pub async fn run(session: &Session, args: TestArgs) -> Result<(), Failure> {
     let cases = table::read(&args.file)?;
     let answers = match &args.definitions.read(&session.settings.environment)? {
-        Some(definitions) => answers_of_file(session, definitions, &cases)?,
+        Some(definitions) => answers_of_file(session, &args.definitions, definitions, &cases)?,
         None => answers_of_server(session, &cases).await?,
     };
 
@@ -123,6 +123,7 @@ async fn answer_of_server(session: &Session, case: &Case) -> Result<v1::Evaluate
 
 fn answers_of_file(
     session: &Session,
+    files: &DefinitionsArgs,
     definitions: &Definitions,
     cases: &[Case],
 ) -> Result<Vec<v1::EvaluateResponse>, Failure> {
@@ -133,7 +134,7 @@ fn answers_of_file(
         cases.iter().map(|case| key_of(&case.flag)).collect();
     flags
         .into_iter()
-        .try_for_each(|key| definitions.check_lists(key))?;
+        .try_for_each(|key| files.check_lists(definitions, key))?;
     let answer = |case: &Case| {
         let mut attributes = case.context.clone();
         accept_numeric_key(&mut attributes);
