@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use clap::Args;
 use featureops_cluster::Environment;
-use featureops_server::config::NodeConfig;
+use featureops_server::config::{KEYS, NodeConfig, variable_of};
 use featureops_server::observe::telemetry;
 use featureops_server::relay::{RelayOptions, RunningRelay};
 use featureops_serving::relay::Upstream;
 use featureops_terminal::client::Client;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::secrets::Token;
-use featureops_terminal::session::print;
+use featureops_terminal::session::{print, progress};
 use featureops_terminal::settings::{GlobalArgs, Settings};
 
 use super::files::room_for_connections;
@@ -71,10 +71,28 @@ fn parse_name(text: &str) -> Result<String, String> {
         .map_err(|error| error.to_string())
 }
 
+/// Whether `--set` takes a node's setting.
+fn applies(name: &str) -> bool {
+    name.starts_with("limits.") || ["log_format", "log_filter", "tls.client_ca"].contains(&name)
+}
+
+/// A warning for each variable that `serve` would read. A relay reads none, because it may share a node's variables.
+fn unread_variables(is_set: impl Fn(&str) -> bool) -> Vec<String> {
+    KEYS.iter()
+        .map(|key| (key.name, variable_of(key.name)))
+        .filter(|(_, variable)| is_set(variable))
+        .map(|(name, variable)| {
+            let fix = if applies(name) {
+                format!("use --set {name}=VALUE")
+            } else {
+                "see 'featureops relay --help' for its options".to_owned()
+            };
+            format!("warning: {variable} has no effect on a relay; {fix}")
+        })
+        .collect()
+}
+
 fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
-    let applies = |name: &str| {
-        name.starts_with("limits.") || ["log_format", "log_filter", "tls.client_ca"].contains(&name)
-    };
     let (name, value) = text
         .split_once('=')
         .filter(|(name, _)| applies(name))
@@ -145,6 +163,10 @@ fn listener_settings(args: &RelayArgs) -> Result<NodeConfig, Failure> {
 }
 
 pub async fn run(global: &GlobalArgs, args: RelayArgs) -> Result<(), Failure> {
+    for warning in unread_variables(|variable| std::env::var_os(variable).is_some()) {
+        progress(&warning);
+    }
+
     let config = listener_settings(&args)?;
     let mut options = RelayOptions::new(upstream(global, &args.upstream)?, args.queue_bytes);
     options.environment.clone_from(&global.environment);
@@ -189,5 +211,19 @@ pub async fn run(global: &GlobalArgs, args: RelayArgs) -> Result<(), Failure> {
     tokio::select! {
         () = relay.shutdown() => Ok(()),
         () = signals.next() => Err(Failure::internal("exited before draining finished").note("no acknowledged event is lost")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nodes_variable_is_named() {
+        let set = ["FEATUREOPS_TLS_CLIENT_CA", "FEATUREOPS_TOKEN_FILE"];
+        assert_eq!(
+            unread_variables(|variable| set.contains(&variable)),
+            ["warning: FEATUREOPS_TLS_CLIENT_CA has no effect on a relay; use --set tls.client_ca=VALUE"]
+        );
     }
 }
