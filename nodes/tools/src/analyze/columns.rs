@@ -119,6 +119,14 @@ impl MetricArgs {
             .any(|listed| listed == name)
     }
 
+    /// The options that need no `--metric` beside them, each with whether it is given.
+    pub fn directions_given(&self) -> [(&'static str, bool); 2] {
+        [
+            ("--lower-is-better", !self.lower_is_better.is_empty()),
+            ("--higher-is-better", !self.higher_is_better.is_empty()),
+        ]
+    }
+
     fn add_column(&mut self, column: &Column<'_>) {
         let name = column.metric_name();
         if !(column.limit.is_some() && self.has_metric(&name)) {

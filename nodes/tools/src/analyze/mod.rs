@@ -37,6 +37,9 @@ use featureops_text::internal::sheet;
 pub use segments::segments;
 use serde_json::{Value, json};
 
+const USUAL_MDE: f64 = 0.02;
+const USUAL_SRM_THRESHOLD: f64 = 0.001;
+
 #[derive(Debug, Default, Args)]
 #[command(after_help = "Examples:
   featureops analyze users.csv --arm variant --control old --metric paid --secondary total:revenue --guardrail cancelled
@@ -102,7 +105,7 @@ pub struct AnalyzeArgs {
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
     /// Minimum detectable effect, as a relative lift.
-    #[arg(long, value_name = "LIFT", default_value_t = 0.02, value_parser = format::parse_fraction)]
+    #[arg(long, value_name = "LIFT", default_value_t = USUAL_MDE, value_parser = format::parse_fraction)]
     mde: f64,
     /// Print the table as CSV, with the rows of each --segment.
     #[arg(long, conflicts_with_all = ["stats", "golden"])]
@@ -114,7 +117,7 @@ pub struct AnalyzeArgs {
     #[arg(long, value_name = "VARIANT=SHARE")]
     share: Vec<String>,
     /// The p-value below which a sample ratio mismatch blocks the decision.
-    #[arg(long, value_name = "P", default_value_t = 0.001)]
+    #[arg(long, value_name = "P", default_value_t = USUAL_SRM_THRESHOLD)]
     srm_threshold: f64,
     #[command(flatten)]
     table: TableArgs,
@@ -181,6 +184,24 @@ impl AnalyzeArgs {
             mde: self.mde,
             share: self.share.clone(),
             srm_threshold: self.srm_threshold,
+        }
+    }
+
+    /// Names the options that the parser allows beside `--stats`, although only a file of rows uses them.
+    fn warn_of_options_for_rows(&self) {
+        let differs = |value: f64, usual: f64| value.total_cmp(&usual).is_ne();
+        let options = [
+            ("--share", !self.share.is_empty()),
+            ("--range", !self.range.is_empty()),
+            ("--mde", differs(self.mde, USUAL_MDE)),
+            ("--srm-threshold", differs(self.srm_threshold, USUAL_SRM_THRESHOLD)),
+        ];
+        for (option, is_given) in options.into_iter().chain(self.metrics.directions_given()) {
+            if is_given {
+                progress_line(&format!(
+                    "warning: {option} has no effect with --stats; it is for a file of rows"
+                ));
+            }
         }
     }
 
@@ -263,6 +284,7 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
         return run_golden(output, folder);
     }
     if let Some(file) = &args.stats {
+        args.warn_of_options_for_rows();
         return run_stats(output, file);
     }
     args.check()?;

@@ -318,3 +318,16 @@ fn an_agents_dry_run_of_one_operation_is_never_applied() {
         assert_ne!(world.admin.json("flag get wallet")["archived"], true);
     });
 }
+
+#[test]
+fn offline_commands_name_the_options_that_they_do_not_use() {
+    World::play(&HOME, |world| {
+        let said = |line: &str| world.text(&world.attempt(line));
+
+        // The options are named before the file is read.
+        let sums = said("analyze --stats <flag.json> --share bold=10% --lower-is-better spend");
+        assert_says(&sums, "--share has no effect");
+        assert_says(&sums, "--lower-is-better has no effect");
+        assert!(!sums.contains("--mde"), "{sums}");
+    });
+}
