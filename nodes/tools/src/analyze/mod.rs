@@ -295,6 +295,14 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
     };
 
     let mut layout = args.layout()?;
+    let can_adjust =
+        args.method != Method::Exact && layout.metrics.iter().any(|metric| metric.kind.adjusts());
+    if !args.covariate.is_empty() && !can_adjust {
+        progress_line(
+            "warning: --covariate has no effect on the estimates; it adjusts only conversions and means, and not with --method exact",
+        );
+    }
+
     let read = read_file(file, &layout, &args.table.options())?;
     args.metrics.place_cap(&mut layout, &read);
 

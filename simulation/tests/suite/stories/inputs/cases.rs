@@ -329,5 +329,9 @@ fn offline_commands_name_the_options_that_they_do_not_use() {
         assert_says(&sums, "--share has no effect");
         assert_says(&sums, "--lower-is-better has no effect");
         assert!(!sums.contains("--mde"), "{sums}");
+
+        let rows = "analyze <table.csv> --arm variant --control plain --metric bought --covariate spend";
+        assert!(!said(rows).contains("--covariate has no effect"));
+        assert_says(&said(&format!("{rows} --method exact")), "--covariate has no effect");
     });
 }
