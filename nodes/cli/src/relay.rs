@@ -223,7 +223,9 @@ mod tests {
         let set = ["FEATUREOPS_TLS_CLIENT_CA", "FEATUREOPS_TOKEN_FILE"];
         assert_eq!(
             unread_variables(|variable| set.contains(&variable)),
-            ["warning: FEATUREOPS_TLS_CLIENT_CA has no effect on a relay; use --set tls.client_ca=VALUE"]
+            [
+                "warning: FEATUREOPS_TLS_CLIENT_CA has no effect on a relay; use --set tls.client_ca=VALUE"
+            ]
         );
     }
 }

@@ -194,7 +194,10 @@ impl AnalyzeArgs {
             ("--share", !self.share.is_empty()),
             ("--range", !self.range.is_empty()),
             ("--mde", differs(self.mde, USUAL_MDE)),
-            ("--srm-threshold", differs(self.srm_threshold, USUAL_SRM_THRESHOLD)),
+            (
+                "--srm-threshold",
+                differs(self.srm_threshold, USUAL_SRM_THRESHOLD),
+            ),
         ];
         for (option, is_given) in options.into_iter().chain(self.metrics.directions_given()) {
             if is_given {

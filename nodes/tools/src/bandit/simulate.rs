@@ -10,6 +10,7 @@ use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::render;
+use featureops_terminal::session::progress;
 use featureops_terminal::settings::Output;
 use featureops_text::format::{count_text, share_text};
 use serde_json::json;
@@ -137,6 +138,12 @@ fn parse_exploration(text: &str) -> Result<u32, String> {
 
 pub fn run(output: Option<Output>, args: &SimulateArgs) -> Result<(), Failure> {
     let scenario = scenario(args)?;
+    if args.exploration.is_some() && scenario.settings.is_none() {
+        progress(
+            "warning: --exploration has no effect, because --policy fixed assigns every user at random",
+        );
+    }
+
     let bar = progress_bar(args.seeds);
     let runs = for_seeds(args.seed, args.seeds, &|seed| {
         scenario.run(seed).inspect(|_| bar.inc(1))

@@ -313,7 +313,13 @@ fn an_agents_dry_run_of_one_operation_is_never_applied() {
         let address = mcp::start_server(world.story, &world.admin);
         let archive = json!({"operation": "archive_flag", "name": "wallet", "validate_only": true});
         let arguments = json!({"operations": [archive], "reason": "Tidy"});
-        let result = mcp::call_tool(world.story, &world.admin, &address, "apply_change", &arguments);
+        let result = mcp::call_tool(
+            world.story,
+            &world.admin,
+            &address,
+            "apply_change",
+            &arguments,
+        );
         assert_says(&result.to_string(), "cannot be set on one operation");
         assert_ne!(world.admin.json("flag get wallet")["archived"], true);
     });
@@ -330,8 +336,18 @@ fn offline_commands_name_the_options_that_they_do_not_use() {
         assert_says(&sums, "--lower-is-better has no effect");
         assert!(!sums.contains("--mde"), "{sums}");
 
-        let rows = "analyze <table.csv> --arm variant --control plain --metric bought --covariate spend";
+        let rows =
+            "analyze <table.csv> --arm variant --control plain --metric bought --covariate spend";
         assert!(!said(rows).contains("--covariate has no effect"));
-        assert_says(&said(&format!("{rows} --method exact")), "--covariate has no effect");
+        assert_says(
+            &said(&format!("{rows} --method exact")),
+            "--covariate has no effect",
+        );
+
+        let fixed = "bandit simulate --arms .1,.2 --horizon 200 --seeds 2 --policy fixed";
+        assert_says(
+            &said(&format!("{fixed} --exploration 50%")),
+            "--exploration has no effect",
+        );
     });
 }
