@@ -12,8 +12,8 @@ use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use tonic::Status;
 
-use super::recall;
 use super::share::{ALL, Target, is_partial, names_users, parts, same_conditions, serves};
+use super::{drawing, recall};
 use crate::refusal;
 
 pub fn refuse<T>(message: String) -> Result<T, Status> {
@@ -55,13 +55,16 @@ fn divides(share: &Share) -> bool {
 /// Gives an audience a share or a split, with the users that it had in `past`.
 fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> {
     let is_new_split = recall::starts_split(held, &share.conditions);
-    let names_attribute = !share.attribute.is_empty();
-    share.attribute = recall::attribute(held, past, &share.conditions, &share.attribute);
+    let given = share.attribute.clone();
+    share.attribute = drawing::attribute(held, past, &share.conditions, &given);
 
     let recalled = if is_new_split { past } else { &[] };
     let mut flag = turn_on(held.clone(), &share, recalled, false)?;
-    if !names_attribute {
-        recall::restore_attributes(&mut flag, held, past, &share.conditions);
+
+    // Different rules can serve the values that an audience lists, and each has its own last split.
+    let audiences = parts(&flag.rules, &share.conditions);
+    for part in &audiences {
+        drawing::restore(&mut flag, held, past, part, &given);
     }
 
     let variant = on_variant(held)

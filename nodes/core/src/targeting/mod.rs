@@ -2,6 +2,8 @@
 //!
 //! Commands, the console, `ask`, rollouts and schedules all use [`edit`]. Nothing here reads a clock or writes anything.
 
+#[doc(hidden)]
+pub mod drawing;
 pub mod edit;
 mod end;
 pub mod exclusion;

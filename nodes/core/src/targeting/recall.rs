@@ -5,17 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_evaluation::lint::covers;
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::internal::targeting::variant_of_rest;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag, Hashing, Rule, Split};
+use featureops_proto::v1::{Condition, Flag, Rule, Split};
 
 use super::exclusion::excludes;
-use super::share::{ALL, Target, is_partial, parts, same_conditions, serves};
+use super::share::{ALL, Target, is_partial, same_conditions, serves};
 
-fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
+pub(super) fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
     flag.rules
         .iter()
         .position(|rule| same_conditions(&rule.conditions, audience))
@@ -44,7 +43,7 @@ fn last_division<'a>(past: &'a [Flag], audience: &[Condition]) -> Option<(&'a [R
 }
 
 /// The split that a share of the audience goes on from: the present one, or else its last own one, or else the last wider one.
-fn last_split<'a>(flag: &'a Flag, past: &'a [Flag], audience: &[Condition]) -> Option<&'a Split> {
+pub(super) fn last_split<'a>(flag: &'a Flag, past: &'a [Flag], audience: &[Condition]) -> Option<&'a Split> {
     let rule = if starts_split(flag, audience) {
         let wider = || {
             std::iter::once(flag)
@@ -60,42 +59,6 @@ fn last_split<'a>(flag: &'a Flag, past: &'a [Flag], audience: &[Condition]) -> O
     match &rule?.serve {
         Some(Serve::Split(split)) => Some(split),
         _ => None,
-    }
-}
-
-/// What an edit that asks for `given` splits the audience by. Empty: as its present split does, or else by the targeting key.
-pub fn attribute(flag: &Flag, past: &[Flag], audience: &[Condition], given: &str) -> String {
-    let keeps_hashing = !starts_split(flag, audience) || last_division(past, audience).is_some();
-    let hashes_given = |hashing: &Hashing| {
-        let first = hashing.attributes.first();
-        first.map_or(TARGETING_KEY_ATTRIBUTE, String::as_str) == given
-    };
-    match last_split(flag, past, audience) {
-        // A split with an attribute has no other product's hashing.
-        Some(split) if keeps_hashing && split.hashing.as_deref().is_some_and(hashes_given) => {
-            String::new()
-        }
-        Some(split) if given.is_empty() && starts_split(flag, audience) => split.attribute.clone(),
-        _ => given.to_owned(),
-    }
-}
-
-/// Different rules can serve the values that an audience lists. Each of them splits by what its own last split was by.
-pub(super) fn restore_attributes(
-    edited: &mut Flag,
-    held: &Flag,
-    past: &[Flag],
-    audience: &[Condition],
-) {
-    for part in parts(&edited.rules, audience) {
-        let attribute = attribute(held, past, &part, "");
-        let own_rule = own_place(edited, &part).and_then(|place| edited.rules.get_mut(place));
-        if let Some(Serve::Split(split)) = own_rule.and_then(|rule| rule.serve.as_mut())
-            && split.hashing.is_none()
-            && !attribute.is_empty()
-        {
-            split.attribute = attribute;
-        }
     }
 }
 

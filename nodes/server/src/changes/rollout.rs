@@ -3,8 +3,8 @@
 use featureops_automation::guard::{defaults, queries, readers};
 use featureops_core::definition::{self, covers, keep_buckets};
 use featureops_core::refusal::Hinted as _;
+use featureops_core::targeting::drawing;
 use featureops_core::targeting::edit::{self, refuse};
-use featureops_core::targeting::recall;
 use featureops_core::targeting::share::{ALL, same_conditions};
 use featureops_core::{Core, refusal};
 use featureops_guard::suggest::{refusals, with_defaults};
@@ -262,12 +262,29 @@ fn per_event_warnings(rollout: &Rollout) -> impl Iterator<Item = String> {
     })
 }
 
-/// What the rollout splits by. Empty if the audience is split now and stays so, because that rule then says so itself.
-fn split_attribute(state: &State, environment: &str, flag: &Flag, given: &Rollout) -> String {
-    let history = state.flag_history(environment, featureops_text::format::key_of(&flag.name));
-    let versions = history.iter().flat_map(|history| history.newest_first());
-    let past: Vec<Flag> = versions.filter_map(|version| version.definition).collect();
-    recall::attribute(flag, &past, &given.conditions, &given.attribute)
+/// The flag with the rollout's variant at a share, drawn as the audience's last split was.
+fn at_stage(
+    name: &str,
+    held: Option<&Flag>,
+    past: &[Flag],
+    given: &Rollout,
+    basis_points: u32,
+) -> Result<Flag, Status> {
+    let audience = &given.conditions;
+    let attribute = held.map(|flag| drawing::attribute(flag, past, audience, &given.attribute));
+    let share = Share {
+        conditions: audience.clone(),
+        variant: given.variant.clone(),
+        attribute: attribute.unwrap_or_default(),
+        basis_points: Some(basis_points),
+        ..Share::default()
+    };
+
+    let mut flag = edit::first_stage(name, held, share)?;
+    if let Some(held) = held {
+        drawing::restore(&mut flag, held, past, audience, &given.attribute);
+    }
+    Ok(flag)
 }
 
 fn complete(
@@ -278,29 +295,10 @@ fn complete(
 ) -> Result<Command, Status> {
     let name = Name::format(environment, Collection::Flags, key);
     let held = state.flag(environment, key);
-    let attribute = held
-        .as_ref()
-        .map(|flag| split_attribute(state, environment, flag, given))
-        .unwrap_or_default();
-    let at = |basis_points: u32| {
-        let Rollout {
-            conditions,
-            variant,
-            ..
-        } = given.clone();
-
-        edit::first_stage(
-            &name,
-            held.as_ref(),
-            Share {
-                conditions,
-                variant,
-                attribute: attribute.clone(),
-                basis_points: Some(basis_points),
-                ..Share::default()
-            },
-        )
-    };
+    let history = state.flag_history(environment, key);
+    let versions = history.iter().flat_map(|history| history.newest_first());
+    let past: Vec<Flag> = versions.filter_map(|version| version.definition).collect();
+    let at = |basis_points: u32| at_stage(&name, held.as_ref(), &past, given, basis_points);
 
     // This explains a flag or a variant that cannot have a share.
     at(1)?;

@@ -6,6 +6,7 @@ use prost_types::Struct;
 
 use super::assert_says;
 
+mod returning;
 mod shares;
 
 const SPAIN: &str = r#"'country = "ES"'"#;

@@ -1,0 +1,51 @@
+//! A share that returns after 100%, an exclusion or a move of its rule has the users that it had.
+
+use featureops_simulation::story::Person;
+
+use super::{SPAIN, Served, crowd, with_flag};
+
+const IMPORTED: &str = r#"split on=40%,off=60% hashed unleash "f""#;
+
+fn spaniards(operator: &Person<'_>) -> Vec<Served> {
+    let all = crowd(operator).into_iter();
+    all.filter(|user| user.country == "ES").collect()
+}
+
+#[test]
+fn a_share_after_an_exclusion_is_not_drawn_as_a_wider_rule_is() {
+    for (wider, step) in [
+        (IMPORTED, "flag on f --share 40%"),
+        ("split on=5%,off=95% by account", "flag on f --share 40%"),
+        (IMPORTED, "rollout start f --by-time --stages 40,100"),
+    ] {
+        with_flag(|_, operator| {
+            operator.run(&format!(
+                r#"flag set f --update --rule 'country = "ES" -> split on=40%,off=60%' --rule 'always -> {wider}'"#
+            ));
+            let before = spaniards(operator);
+            operator.run(&format!("flag off f --for {SPAIN}"));
+            operator.run(&format!("{step} --for {SPAIN}"));
+            assert_eq!(spaniards(operator), before, "{wider}: {step}");
+        });
+    }
+}
+
+#[test]
+fn a_narrower_share_after_a_release_is_drawn_as_the_wider_one_was() {
+    with_flag(|_, operator| {
+        operator.run(&format!(
+            "flag set f --update --rule 'always -> {IMPORTED} by account'"
+        ));
+        let before = spaniards(operator);
+        operator.run("flag on f");
+        operator.run(&format!("flag on f --for {SPAIN} --share 40% --by account"));
+        assert_eq!(spaniards(operator), before);
+    });
+    with_flag(|_, operator| {
+        operator.run("flag set f --update --rule 'adults: age >= 18 -> sticky off=60%,on=40%'");
+        let split = operator.json("flag get f")["rules"][0]["split"].clone();
+        operator.run("flag on f --for 'age >= 18'");
+        operator.run("flag on f --for 'age >= 21' --share 40%");
+        assert_eq!(operator.json("flag get f")["rules"][0]["split"], split);
+    });
+}
