@@ -212,11 +212,16 @@ pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
             .filter(|known| matches!(known.serve, Some(rule::Serve::Split(_))))
     };
 
-    // A sticky split that has moved to another split's place would get that one's buckets with its id.
+    // A split that has moved to another split's place would get that one's buckets or hashing with its id.
+    let has_hashing = held.rules.iter().any(is_hashed);
     for at in 0..flag.rules.len() {
-        let is_sticky =
-            |rule: &&Rule| matches!(&rule.serve, Some(rule::Serve::Split(split)) if split.sticky);
-        let Some(Rule { id, conditions, .. }) = flag.rules.get(at).filter(is_sticky).cloned()
+        let inherits = |rule: &&Rule| match &rule.serve {
+            Some(rule::Serve::Split(split)) => {
+                split.sticky || has_hashing && split.hashing.is_none()
+            }
+            _ => false,
+        };
+        let Some(Rule { id, conditions, .. }) = flag.rules.get(at).filter(inherits).cloned()
         else {
             continue;
         };

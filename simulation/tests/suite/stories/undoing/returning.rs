@@ -49,3 +49,19 @@ fn a_narrower_share_after_a_release_is_drawn_as_the_wider_one_was() {
         assert_eq!(operator.json("flag get f")["rules"][0]["split"], split);
     });
 }
+
+#[test]
+fn a_rule_that_moves_does_not_take_the_hash_of_its_new_place() {
+    let italy = r#"country = "IT" -> split on=40%,off=60%"#;
+    let spain = r#"country = "ES" -> split on=40%,off=60%"#;
+    with_flag(|_, operator| {
+        operator.run(&format!(
+            r#"flag set f --update --rule '{italy} hashed unleash "f"' --rule '{spain}'"#
+        ));
+        let before = crowd(operator);
+        operator.run(&format!(
+            "flag set f --update --rule '{spain}' --rule '{italy}'"
+        ));
+        assert_eq!(crowd(operator), before);
+    });
+}
