@@ -245,6 +245,12 @@ impl State {
         }
     }
 
+    /// Recalls hashing for a definition that is promoted. Its log entry is applied as it is written.
+    #[doc(hidden)]
+    pub fn recall_promoted_hashing(&self, environment: &str, id: &str, definition: &mut Flag) {
+        self.recall_hashing(&crate::state::key(environment, id), definition);
+    }
+
     /// Remembers the splits that a new definition changes or removes. Call it before the flag gets that definition.
     pub(crate) fn remember_splits(&mut self, flag: &Key, new: &Flag) {
         let Some((present, earlier)) = self.split_memory(flag) else {

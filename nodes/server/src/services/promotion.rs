@@ -225,6 +225,7 @@ fn plan(
     for (id, source) in &held {
         let present = state.flag(to, id);
         let mut flag = moved(source, to, id, present.as_ref());
+        state.recall_promoted_hashing(to, id, &mut flag);
         if request.with_overrides {
             flag.forced.extend(source.forced.clone());
         }

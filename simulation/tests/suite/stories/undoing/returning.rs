@@ -65,3 +65,18 @@ fn a_rule_that_moves_does_not_take_the_hash_of_its_new_place() {
         assert_eq!(crowd(operator), before);
     });
 }
+
+#[test]
+fn a_promoted_share_after_a_release_keeps_another_products_buckets() {
+    with_flag(|_, operator| {
+        operator.run("environment set staging --copy-flags-from production");
+        operator.run(&format!(
+            "flag set f --update --rule 'always -> {IMPORTED}'"
+        ));
+        let before = crowd(operator);
+        operator.run("flag on f");
+        operator.run("flag on f --share 40% --environment staging");
+        operator.run("environment promote --from staging --to production");
+        assert_eq!(crowd(operator), before);
+    });
+}
