@@ -5,6 +5,7 @@ use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
+use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
@@ -358,6 +359,38 @@ fn other_variant(
     other.map(str::to_owned)
 }
 
+/// Refuses a share behind a rule that gives some buckets of the same users the variant, as an imported rollout does.
+fn check_no_bucket_rule(flag: &Flag, variant: &str, audience: &[Condition]) -> Result<(), Status> {
+    let shares_audience = |rule: &&Rule| {
+        let mut others = rule.conditions.clone();
+        others.retain(|condition| condition.operator() != Operator::InBuckets);
+        serves(rule, variant)
+            && others.len() + 1 == rule.conditions.len()
+            && lint::covers(&others, audience)
+    };
+    let Some(rule) = flag
+        .rules
+        .iter()
+        .take_while(|rule| !lint::covers(&rule.conditions, audience))
+        .find(shares_audience)
+    else {
+        return Ok(());
+    };
+
+    let users = if audience.is_empty() {
+        "everyone"
+    } else {
+        "these users"
+    };
+    refuse(format!(
+        "the rule {} of {} already serves {variant} to a share of {users}, and a second share would add to it; \
+         change that rule instead",
+        rule.id,
+        key_of(&flag.name)
+    ))
+    .hint("change that rule's buckets with 'featureops flag set'")
+}
+
 fn turn_on(
     mut flag: Flag,
     share: &Share,
@@ -426,22 +459,8 @@ fn turn_on(
         share.conditions.is_empty() && basis_points == ALL && share.split.is_empty(),
     )?;
 
-    let is_bucket = |condition: &Condition| {
-        condition.operator() == featureops_proto::v1::condition::Operator::InBuckets
-    };
-    let shares_everyone = |rule: &&Rule| {
-        serves(rule, &variant) && matches!(rule.conditions.as_slice(), [only] if is_bucket(only))
-    };
-    let adds_share = share.conditions.is_empty() && basis_points < ALL && !(was_off || share.only);
-    if let Some(rule) = flag
-        .rules
-        .iter()
-        .find(shares_everyone)
-        .filter(|_| adds_share)
-    {
-        return refuse(format!(
-            "the rule {} of {key} already serves {variant} to a share of everyone, and a second share would add to it; \
-             change that rule instead", rule.id)).hint("change that rule's buckets with 'featureops flag set'");
+    if basis_points < ALL && !(was_off || share.only || names_users(&share.conditions)) {
+        check_no_bucket_rule(&flag, &variant, &share.conditions)?;
     }
 
     let other = other_variant(&flag, past, &variant, share, was_off);

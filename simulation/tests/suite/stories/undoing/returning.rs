@@ -3,6 +3,7 @@
 use featureops_simulation::story::Person;
 
 use super::{SPAIN, Served, crowd, with_flag};
+use crate::stories::assert_says;
 
 const IMPORTED: &str = r#"split on=40%,off=60% hashed unleash "f""#;
 
@@ -78,5 +79,19 @@ fn a_promoted_share_after_a_release_keeps_another_products_buckets() {
         operator.run("flag on f --share 40% --environment staging");
         operator.run("environment promote --from staging --to production");
         assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn a_share_of_an_audience_does_not_add_to_its_imported_buckets() {
+    with_flag(|_, operator| {
+        operator.run(
+            r#"flag set f --update --rule 'country = "ES" and bucket from 0% to 40% hashed unleash "f" -> on'"#,
+        );
+        let before = spaniards(operator);
+        let answer = operator.attempt(&format!("flag on f --for {SPAIN} --share 40%"));
+        assert_says(&answer.stderr, "a second share would add to it");
+        operator.run(r#"flag on f --for 'country = "IT"' --share 40%"#);
+        assert_eq!(spaniards(operator), before);
     });
 }
