@@ -6,7 +6,8 @@ use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Split, WeightedVariant};
 
-use super::recall::{last_split, own_place, starts_split};
+use super::recall::{last_split, own_place, serving_rule, starts_split};
+use super::share::serves;
 
 /// Whether the split has another product's hash of this attribute.
 fn hashes(split: &Split, attribute: &str) -> bool {
@@ -72,5 +73,45 @@ pub fn restore(edited: &mut Flag, held: &Flag, past: &[Flag], audience: &[Condit
     // The state machine does not see that `age >= 18` covers `age >= 21`. It then takes the listed order.
     if let Some(first) = first_of_pair(last, split) {
         split.variants.sort_by_key(|entry| entry.variant != first);
+    }
+}
+
+/// Whether all of the audience gets the variant while the flag is on.
+pub(super) fn all_get(flag: &Flag, audience: &[Condition], variant: &str) -> bool {
+    serving_rule(flag, audience).map_or_else(
+        || flag.default_variant() == variant,
+        |rule| serves(rule, variant),
+    )
+}
+
+/// Gives the rest of the audience the other variant of the ramp that `variant` had directly before 100%.
+pub(super) fn restore_ramp_partner(
+    edited: &mut Flag,
+    held: &Flag,
+    past: &[Flag],
+    audience: &[Condition],
+    variant: &str,
+) {
+    let before = past
+        .iter()
+        .find(|version| !all_get(version, audience, variant))
+        .and_then(|version| serving_rule(version, audience));
+    let Some(Serve::Ramp(ramp)) = before.and_then(|rule| rule.serve.as_ref()) else {
+        return;
+    };
+
+    let can_return = all_get(held, audience, variant)
+        && ramp.variant == variant
+        && ramp.otherwise != variant
+        && held.variants.contains_key(&ramp.otherwise);
+    if let Some(split) = own_split(edited, audience)
+        && can_return
+        && split.variants.len() == 2
+        && let Some(rest) = split
+            .variants
+            .iter_mut()
+            .find(|entry| entry.variant != variant)
+    {
+        rest.variant.clone_from(&ramp.otherwise);
     }
 }

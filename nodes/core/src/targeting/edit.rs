@@ -76,6 +76,7 @@ fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> 
     {
         let wanted = (variant.as_str(), basis_points);
         recall::restore_others(&mut flag, held, past, &share.conditions, wanted);
+        drawing::restore_ramp_partner(&mut flag, held, past, &share.conditions, variant);
     }
     recall::restore_place(&mut flag, held, recalled, &share.conditions);
     Ok(flag)

@@ -20,7 +20,7 @@ pub(super) fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
         .position(|rule| same_conditions(&rule.conditions, audience))
 }
 
-fn serving_rule<'a>(flag: &'a Flag, audience: &[Condition]) -> Option<&'a Rule> {
+pub(super) fn serving_rule<'a>(flag: &'a Flag, audience: &[Condition]) -> Option<&'a Rule> {
     flag.rules
         .iter()
         .find(|rule| covers(&rule.conditions, audience))

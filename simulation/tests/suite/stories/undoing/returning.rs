@@ -1,6 +1,6 @@
 //! A share that returns after 100%, an exclusion or a move of its rule has the users that it had.
 
-use featureops_simulation::story::Person;
+use featureops_simulation::story::{Person, Story};
 
 use super::{SPAIN, Served, crowd, with_flag};
 use crate::stories::assert_says;
@@ -93,5 +93,28 @@ fn a_share_of_an_audience_does_not_add_to_its_imported_buckets() {
         assert_says(&answer.stderr, "a second share would add to it");
         operator.run(r#"flag on f --for 'country = "IT"' --share 40%"#);
         assert_eq!(spaniards(operator), before);
+    });
+}
+
+/// Plays the steps on a flag with the variants `old`, `newer` and `on`, and this rule for everyone.
+fn with_rule(serve: &str, steps: impl FnOnce(&Person<'_>) + Send) {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create f --variant old --variant newer --variant on");
+        operator.run(&format!(
+            "flag set f --update --rule 'rest: always -> {serve}'"
+        ));
+        steps(&operator);
+    });
+}
+
+#[test]
+fn a_share_after_a_release_brings_a_ramps_other_variant_back() {
+    let ramp = r#"ramp on from 40% at "2090-03-01T08:00:00Z" to 100% at "2090-03-08T08:00:00Z" else newer"#;
+    with_rule(ramp, |operator| {
+        let before = crowd(operator);
+        operator.run("flag on f --variant on");
+        operator.run("flag on f --variant on --share 40%");
+        assert_eq!(crowd(operator), before);
     });
 }
