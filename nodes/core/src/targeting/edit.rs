@@ -71,8 +71,12 @@ fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> 
     let variant = on_variant(held)
         .filter(|_| share.variant.is_empty())
         .unwrap_or(&share.variant);
+
+    // A flag that was turned off at 100% has kept no split to go on from.
+    let recalls_others = !held.disabled || drawing::all_get(held, &share.conditions, variant);
     if let Some(basis_points) = share.basis_points
-        && !(held.disabled || share.only)
+        && recalls_others
+        && !share.only
     {
         let wanted = (variant.as_str(), basis_points);
         recall::restore_others(&mut flag, held, past, &share.conditions, wanted);

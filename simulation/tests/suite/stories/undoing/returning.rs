@@ -118,3 +118,14 @@ fn a_share_after_a_release_brings_a_ramps_other_variant_back() {
         assert_eq!(crowd(operator), before);
     });
 }
+
+#[test]
+fn a_split_returns_after_a_release_that_was_turned_off() {
+    with_rule("sticky newer=60%,on=40%", |operator| {
+        let before = crowd(operator);
+        operator.run("flag on f --variant on");
+        operator.run("flag off f");
+        operator.run("flag on f --variant on --share 40%");
+        assert_eq!(crowd(operator), before);
+    });
+}
