@@ -328,8 +328,10 @@ impl Target {
                     split.hashing.clone_from(&before.hashing);
                 }
 
+                // A rollout of a flag that is off compares its variant with what everyone gets now.
+                let keeps_further = self.split.is_empty() && !(self.was_off && self.is_one_rule);
                 let is_further = |weighted_variant: &&WeightedVariant| {
-                    self.split.is_empty()
+                    keeps_further
                         && weighted_variant.variant != self.variant
                         && weighted_variant.variant != *other
                 };

@@ -129,3 +129,16 @@ fn a_split_returns_after_a_release_that_was_turned_off() {
         assert_eq!(crowd(operator), before);
     });
 }
+
+#[test]
+fn a_flag_that_is_off_rolls_out_one_variant_of_its_three() {
+    with_rule("sticky old=30%,on=30%,newer=40%", |operator| {
+        let before = crowd(operator);
+        operator.run("flag off f");
+        operator.run("rollout start f --variant on --by-time --stages 30,100");
+        for (old, new) in before.iter().zip(crowd(operator)) {
+            let wanted = if old.variant == "on" { "on" } else { "old" };
+            assert_eq!(new.variant, wanted);
+        }
+    });
+}
