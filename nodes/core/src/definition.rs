@@ -221,8 +221,7 @@ pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
             }
             _ => false,
         };
-        let Some(Rule { id, conditions, .. }) = flag.rules.get(at).filter(inherits).cloned()
-        else {
+        let Some(Rule { id, conditions, .. }) = flag.rules.get(at).filter(inherits).cloned() else {
             continue;
         };
 

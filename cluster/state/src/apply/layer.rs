@@ -370,7 +370,13 @@ impl State {
         field: &str,
         asked: u32,
     ) -> Result<Vec<SlotRange>, Refusal> {
-        let free = self.free_slots(layer);
+        let mut free = self.free_slots(layer);
+        if let Some(last) = slots.last()
+            && self.feature_level() >= levels::NESTED_SHARES
+        {
+            // What a lowered share gave back lies behind its last slot, so raising it again finds the same users.
+            free.sort_by_key(|range| range.start < last.start);
+        }
         let total = share_of(&free);
         if let Some(slots) = grown(slots, &free, more) {
             return Ok(slots);

@@ -43,7 +43,11 @@ fn last_division<'a>(past: &'a [Flag], audience: &[Condition]) -> Option<(&'a [R
 }
 
 /// The split that a share of the audience goes on from: the present one, or else its last own one, or else the last wider one.
-pub(super) fn last_split<'a>(flag: &'a Flag, past: &'a [Flag], audience: &[Condition]) -> Option<&'a Split> {
+pub(super) fn last_split<'a>(
+    flag: &'a Flag,
+    past: &'a [Flag],
+    audience: &[Condition],
+) -> Option<&'a Split> {
     let rule = if starts_split(flag, audience) {
         let wider = || {
             std::iter::once(flag)

@@ -142,3 +142,27 @@ fn a_flag_that_is_off_rolls_out_one_variant_of_its_three() {
         }
     });
 }
+
+#[test]
+fn a_lowered_share_of_a_layer_grows_back_into_its_own_slots() {
+    with_flag(|_, operator| {
+        operator.run("flag create other");
+        operator.run("metric set purchase --kind proportion");
+        operator.run("layer set page");
+        for flag in ["other", "f"] {
+            operator.run(&format!("flag on {flag} --restore"));
+            operator.run(&format!(
+                "experiment create {flag}-test --flag {flag} --arm off --arm on --primary-metric purchase --layer page --layer-share 40%"
+            ));
+            operator.run(&format!("experiment start {flag}-test"));
+        }
+        let slots = || operator.json("flag get f")["allocation"]["slots"].clone();
+        let before = slots();
+        assert!(before.is_array());
+
+        operator.run("experiment stop other-test");
+        operator.run("experiment layer-share f-test 10%");
+        operator.run("experiment layer-share f-test 40%");
+        assert_eq!(slots(), before);
+    });
+}
