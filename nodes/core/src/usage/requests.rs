@@ -22,6 +22,10 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    pub fn flag_count(&self) -> usize {
+        self.flags.len()
+    }
+
     pub fn has(&self, flag: u32, rule_attributes: usize) -> bool {
         self.flags.iter().any(|(known_flag, _, kept)| {
             *known_flag == flag && usize::from(*kept) >= rule_attributes

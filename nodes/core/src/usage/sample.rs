@@ -46,8 +46,6 @@ const USERS_BETWEEN_DIVISIONS: usize = 1_024;
 const MAX_CONTEXT_BYTES: usize = 1_024;
 /// A user who requests more flags counts as a user of all flags.
 const MAX_FLAGS_PER_USER: usize = 1_024;
-/// A user's further flags share one context.
-const MAX_FLAGS_WITH_CONTEXT: usize = 128;
 const MAX_RULE_ATTRIBUTES: usize = 32;
 const KEYLESS_FIRST: u64 = 4_096;
 const KEYLESS_ONE_IN: u64 = 64;
@@ -164,19 +162,14 @@ impl Day {
 
         let count = self.rule_attribute_count.load(Relaxed);
         let requested_flag = flag.unwrap_or(0);
-        if !user.requests.has(requested_flag, count) {
-            // A user of many flags has one context for those that have none of their own.
-            let is_listed = user
-                .flags
-                .as_ref()
-                .is_some_and(|flags| flags.len() < MAX_FLAGS_WITH_CONTEXT);
-
-            let recorded_flag = if is_listed || user.requests.has(requested_flag, 0) {
-                requested_flag
-            } else {
-                0
-            };
-
+        // Flags beyond the limit share the context of requests for all flags.
+        let has_room = user.requests.flag_count() < MAX_FLAGS_PER_USER;
+        let recorded_flag = if has_room || user.requests.has(requested_flag, 0) {
+            requested_flag
+        } else {
+            0
+        };
+        if !user.requests.has(recorded_flag, count) {
             user.requests
                 .put(recorded_flag, count, self.as_sent(context));
         }
@@ -686,6 +679,32 @@ mod tests {
             day.offer(1, Some(&format!("more-{number}")), &Context::empty(), || 1);
         }
         assert!(user("other").has_too_many_flags);
+    }
+
+    #[test]
+    fn other_flags_leave_a_flag_its_context() {
+        let day = Day::new(0, vec!["os".to_owned()], 1);
+        let offer = |user: u64, flag: Option<&str>, os: &str| {
+            let sent = object(&json!({"os": os}));
+            day.offer(user << 32, flag, &Context::new(&sent), || user);
+        };
+        offer(1, None, "browser");
+        for number in 0..200 {
+            offer(2, Some(&format!("flag-{number}")), "browser");
+        }
+        for user in [1, 2] {
+            offer(user, Some("billing"), "server");
+            offer(user, Some("push"), "phone");
+        }
+
+        for (flag, os) in [("flag-199", "browser"), ("billing", "server")] {
+            let users = day.answer(&Question::replay("production", flag)).users;
+            assert_eq!(users.len(), 2);
+            for user in users {
+                let kept = Struct::decode(&*user.sent[0].context).unwrap();
+                assert_eq!(kept, object(&json!({"os": os})), "{flag}");
+            }
+        }
     }
 
     #[test]
