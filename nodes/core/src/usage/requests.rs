@@ -10,7 +10,8 @@ use crate::gather::messages::SentContext;
 /// Different contexts of one user, and their bytes. A flag with a further one has no known context.
 const MAX_CONTEXTS: usize = 64;
 const MAX_BYTES: usize = 4 << 10;
-const MAX_KEYLESS_FLAGS: usize = 256;
+/// Contexts without a targeting key, which the flags share equally. Each flag needs at least one.
+const KEYLESS_BUDGET: usize = 4_096;
 const MAX_KEYLESS_CONTEXTS: usize = 16;
 
 /// One user's encoded contexts, by the hash of the requested flag.
@@ -109,12 +110,28 @@ pub(super) struct Keyless(BTreeMap<u32, Vec<Arc<[u8]>>>);
 
 impl Keyless {
     pub fn put(&mut self, flag: u32, context: Arc<[u8]>) {
-        if self.0.len() < MAX_KEYLESS_FLAGS || self.0.contains_key(&flag) {
-            let contexts = self.0.entry(flag).or_default();
-            contexts.retain(|known_context| *known_context != context);
-            contexts.insert(0, context);
-            contexts.truncate(MAX_KEYLESS_CONTEXTS);
+        let earlier_share = self.share();
+        if self.0.len() >= KEYLESS_BUDGET && !self.0.contains_key(&flag) {
+            return;
         }
+        self.0.entry(flag).or_default();
+
+        let share = self.share();
+        if share < earlier_share {
+            for contexts in self.0.values_mut() {
+                contexts.truncate(share);
+            }
+        }
+
+        let contexts = self.0.entry(flag).or_default();
+        contexts.retain(|known_context| *known_context != context);
+        contexts.insert(0, context);
+        contexts.truncate(share);
+    }
+
+    /// How many contexts each flag keeps.
+    fn share(&self) -> usize {
+        (KEYLESS_BUDGET / self.0.len().max(1)).min(MAX_KEYLESS_CONTEXTS)
     }
 
     pub fn of(&self, flags: [u32; 2]) -> impl Iterator<Item = &Arc<[u8]>> {

@@ -217,13 +217,17 @@ impl Day {
         )
     }
 
-    /// Takes the first requests without a targeting key, and then some.
+    /// Takes the first requests without a targeting key, and then each flag's first and some others.
     fn offer_keyless(&self, flag: Option<&str>, context: &Context<'_>) {
         let number = self.keyless_requests.fetch_add(1, Relaxed);
-        if (number < KEYLESS_FIRST || xxh3_64(&number.to_le_bytes()).is_multiple_of(KEYLESS_ONE_IN))
-            && let Some(mut keyless) = self.keyless.try_lock()
-        {
-            keyless.put(flag.map_or(0, flag_hash), self.as_sent(context));
+        let flag = flag.map_or(0, flag_hash);
+        let mark = xxh3_64(&flag.to_le_bytes());
+        let is_taken = number < KEYLESS_FIRST
+            || xxh3_64(&number.to_le_bytes()).is_multiple_of(KEYLESS_ONE_IN)
+            || !self.seen.contains(mark);
+        if is_taken && let Some(mut keyless) = self.keyless.try_lock() {
+            self.seen.insert(mark);
+            keyless.put(flag, self.as_sent(context));
         }
     }
 
@@ -705,6 +709,21 @@ mod tests {
                 assert_eq!(kept, object(&json!({"os": os})), "{flag}");
             }
         }
+    }
+
+    #[test]
+    fn other_flags_leave_room_for_requests_without_a_key() {
+        let day = Day::new(0, vec!["os".to_owned()], 1);
+        for number in 0..6_000 {
+            let sent = object(&json!({"os": number.to_string()}));
+            let flag = format!("flag-{}", number % 300);
+            day.offer_keyless(Some(&flag), &Context::new(&sent));
+        }
+        day.offer_keyless(Some("nightly"), &Context::empty());
+
+        let kept = |flag| day.answer(&Question::replay("production", flag)).keyless;
+        assert_eq!(kept("nightly").len(), 1);
+        assert_eq!(kept("flag-0").len(), 4_096 / 301);
     }
 
     #[test]
