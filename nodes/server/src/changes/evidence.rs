@@ -24,6 +24,8 @@ use crate::services::impact::Impacts;
 const MAX_IMPACTS: usize = 3;
 const MAX_EXPERIMENTS: usize = 8;
 const MAX_FLAGS: usize = 200;
+/// Of the items that a review leaves out.
+const MAX_NAMED: usize = 10;
 const DEFAULT_CAP: u32 = 2_000;
 
 /// An upper bound for each variant, from the plan alone.
@@ -101,6 +103,22 @@ fn is_rename(old: &Flag, new: &Flag) -> bool {
         && lint::partition(old, new).iter().all(is_same)
 }
 
+/// Names the flags or experiments for which the review has no room for `what`.
+pub(super) fn note_left_out(review: &mut ChangeReview, state: &State, what: &str, keys: &[&str]) {
+    if keys.is_empty() {
+        return;
+    }
+
+    let keys = Cut::new(keys, MAX_NAMED).joined(", ");
+    let note = format!("This review has no room for the {what} of {keys}.");
+    // A review is stored, and an older node would drop its notes.
+    if state.feature_level() < super::review::NOTES_LEVEL {
+        review.warnings.push(note);
+    } else {
+        review.notes.push(note);
+    }
+}
+
 /// Adds what the state tells. Returns the definitions whose impact is to be predicted.
 pub fn add(
     review: &mut ChangeReview,
@@ -115,11 +133,11 @@ pub fn add(
         .filter_map(|command| experiment_of(environment, after, command))
         .collect();
 
-    for experiment in names
-        .iter()
-        .filter_map(|name| after.experiment(environment, key_of(name)))
-        .take(MAX_EXPERIMENTS)
-    {
+    let mut experiments = names.iter().filter_map(|name| {
+        let key = key_of(name);
+        Some((key, after.experiment(environment, key)?))
+    });
+    for (_, experiment) in experiments.by_ref().take(MAX_EXPERIMENTS) {
         let levels = after
             .flag(environment, &experiment.flag)
             .and_then(|flag| flag.autonomy);
@@ -139,14 +157,17 @@ pub fn add(
         });
     }
 
+    let left_out = Vec::from_iter(experiments.map(|(key, _)| key));
+    note_left_out(review, after, "plan and result", &left_out);
+
     let mut drafts = Vec::new();
+    let mut unassessed = Vec::new();
     let mut dependents = BTreeSet::new();
-    for new in flags
+    for (key, new) in flags
         .iter()
         .take(MAX_FLAGS)
-        .filter_map(|key| after.flag(environment, key))
+        .filter_map(|key| Some((key.as_str(), after.flag(environment, key)?)))
     {
-        let key = key_of(&new.name);
         review
             .statuses
             .insert(key.to_owned(), lint::status(&new, after.log_time_ms()));
@@ -170,18 +191,18 @@ pub fn add(
             .iter()
             .all(|segment| before.segment(environment, segment).is_some());
 
-        if is_edited
-            && is_comparable
-            && has_segments
-            && !is_rename(&old, &new)
-            && drafts.len() < MAX_IMPACTS
-        {
+        let is_assessable = is_edited && is_comparable && has_segments && !is_rename(&old, &new);
+        if is_assessable && drafts.len() >= MAX_IMPACTS {
+            unassessed.push(key);
+        } else if is_assessable {
             let end = after
                 .at_rollout_end(environment, key)
                 .filter(|_| old.rollout_basis_points.is_none());
             drafts.push(definition::without_log(end.unwrap_or(new)));
         }
     }
+
+    note_left_out(review, after, "impact estimate", &unassessed);
 
     let dependents = Cut::new(dependents, MAX_FLAGS);
     let names = dependents.joined(", ");

@@ -14,6 +14,8 @@ use featureops_text::format::{key_of, value_text};
 use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 
+use super::evidence::note_left_out;
+
 const MAX_AUDIENCES: usize = 20;
 const MAX_VALUES: usize = 3;
 const MAX_VALUE_CHARS: usize = 80;
@@ -285,6 +287,7 @@ pub fn add_to(
 
     let is_immediate = change.apply_time.is_none();
     let mut shown = 0;
+    let mut left_out = Vec::new();
     for key in &change.flags {
         let has_steps = unsaved.iter().any(|schedule| schedule.flag == *key)
             || !after.pending_schedules(environment, key).is_empty();
@@ -355,8 +358,11 @@ pub fn add_to(
                 },
                 state.log_time_ms(),
             ));
+        } else {
+            left_out.push(key.as_str());
         }
     }
+    note_left_out(review, after, "timeline", &left_out);
 }
 
 /// Replaces a stored timeline with today's, which has the steps that others have scheduled since.

@@ -82,16 +82,16 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
             (super::timeline::show(&review.timeline, |_| html! {}))
         }
         (evidence::experiments(cx, &review))
+        @if !review.notes.is_empty() {
+            div.muted { (ui::bullets(&review.notes)) }
+        }
 
         div.disclosures {
             @if !shows_audiences && !changed.is_empty() {
                 (ui::folded(&format!("{} whose variant changes", text::plural(changed.len() as u64, "group")), audiences(change, &changed)))
             }
-            @if !unchanged.is_empty() || !review.notes.is_empty() {
-                (ui::folded("Who is not affected", html! {
-                    (audiences(change, &unchanged))
-                    div.muted { (ui::bullets(&review.notes)) }
-                }))
+            @if !unchanged.is_empty() {
+                (ui::folded("Who is not affected", audiences(change, &unchanged)))
             }
             @if !review.diff.is_empty() {
                 details open[!is_told && !shows_lines] {

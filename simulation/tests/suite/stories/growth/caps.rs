@@ -113,3 +113,23 @@ fn ask_counts_the_running_experiments_that_it_leaves_out() {
         assert_says(&ask("how is the test doing?"), "f019-test, and 2 more");
     });
 }
+
+#[test]
+fn a_review_names_the_estimates_and_timelines_that_it_leaves_out() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        add(story, "flags", "f", 12, &switch(&[]));
+        let mut flags = Map::new();
+        for number in 0..12 {
+            let key = format!("f{number:03}");
+            operator.run(&format!("flag on {key} --at +2d"));
+            flags.insert(key, switch(&[r#"plan = "pro" -> on"#]));
+        }
+
+        let file = story.file("flags.json", json!({"flags": flags}).to_string());
+        let output = operator.attempt(&format!("apply {file} --dry-run"));
+        let review = format!("{}{}", output.stdout, output.stderr);
+        assert_says(&review, "no room for the impact estimate of f003, f004");
+        assert_says(&review, "no room for the timeline of f010, f011.");
+    });
+}
