@@ -43,6 +43,7 @@ const MIN_SEGMENT_USERS: u64 = 5;
 /// A change for fewer daily users, and a smaller share of them, needs no stages.
 const FEW_USERS: f64 = 20.0;
 const FEW_SHARE: f64 = 0.01;
+/// Of those that measure a metric.
 const RECENT_EXPERIMENTS: usize = 20;
 const MAX_GUARDRAILS: usize = 16;
 const MAX_LISTED_ATTRIBUTES: usize = 1_000;
@@ -117,59 +118,76 @@ pub(super) fn ramp_stages(before: &Flag, after: &Flag) -> Vec<f64> {
         .collect()
 }
 
-/// Control's mean and variance per metric, from the latest experiment that measured it, and the days that covers.
+/// The baselines of the metrics that a request needs, each from the latest experiment that measured it.
 fn baselines(
     core: &Core,
     environment: &str,
     experiments: &[Experiment],
+    request: &AssessImpactRequest,
 ) -> BTreeMap<String, (Metric, f64)> {
     let mut recent: Vec<_> = experiments.iter().collect();
     recent.sort_by_key(|experiment| std::cmp::Reverse(experiment.number));
-    let mut found = BTreeMap::new();
-    for experiment in recent.into_iter().take(RECENT_EXPERIMENTS) {
-        let id = id_of(&experiment.name, Collection::Experiments);
-        let Some(view) = core
-            .replica
-            .read(|state| state.experiment_view(environment, id))
-        else {
-            continue;
-        };
+    let latest = |key: &str| {
+        let measuring = recent.iter().filter(|experiment| {
+            let mut guardrails = experiment.guardrails.iter();
+            experiment.primary_metric == key
+                || experiment
+                    .secondary_metrics
+                    .iter()
+                    .any(|other| other == key)
+                || guardrails.any(|guardrail| guardrail.metric == key)
+        });
+        let found = measuring
+            .take(RECENT_EXPERIMENTS)
+            .find_map(|experiment| baseline_in(core, environment, experiment, key))?;
+        Some((key.to_owned(), found))
+    };
 
-        let end_ms = experiment
-            .end_time
-            .map_or(view.inputs.log_time_ms, |end| millis(Some(end)));
-        for input in &view.metrics {
-            let Ok(tables) = moments::both(&view.inputs, input, Scope::Generation) else {
-                continue;
-            };
-            let control = || tables.plain.strata.iter().filter_map(|cells| cells.first());
-            let users: f64 = control().map(|cell| cell.units).sum();
-            if users < 2.0 {
-                continue;
-            }
-            let mean = control().map(|cell| cell.units * cell.mean).sum::<f64>() / users;
-            let squares: f64 = control()
-                .map(|cell| cell.squares + cell.units * (cell.mean - mean).powi(2))
-                .sum();
-            let defined = core
-                .replica
-                .read(|state| state.metric(environment, &input.metric));
-            let window_ms = featureops_text::window::window_seconds(&defined.unwrap_or_default())
-                .map_or(i64::MAX, |seconds| seconds * 1_000);
-            let covered_ms = window_ms.min(end_ms - millis(experiment.start_time));
-            let metric = Metric {
-                key: input.metric.clone(),
-                mean,
-                variance: squares / (users - 1.0),
-            };
+    let revenue = match request.revenue_metric.as_str() {
+        "" => REVENUE,
+        named => named,
+    };
+    let guardrails = request.guardrails.iter().map(String::as_str);
+    guardrails.chain([revenue]).filter_map(latest).collect()
+}
 
-            found
-                .entry(input.metric.clone())
-                .or_insert((metric, (covered_ms as f64 / DAY_MS as f64).max(1.0)));
-        }
+/// Control's mean and variance of a metric in an experiment, and the days that covers.
+fn baseline_in(
+    core: &Core,
+    environment: &str,
+    experiment: &Experiment,
+    key: &str,
+) -> Option<(Metric, f64)> {
+    let id = id_of(&experiment.name, Collection::Experiments);
+    let view = core
+        .replica
+        .read(|state| state.experiment_view(environment, id))?;
+    let input = view.metrics.iter().find(|input| input.metric == key)?;
+    let tables = moments::both(&view.inputs, input, Scope::Generation).ok()?;
+    let control = || tables.plain.strata.iter().filter_map(|cells| cells.first());
+    let users: f64 = control().map(|cell| cell.units).sum();
+    if users < 2.0 {
+        return None;
     }
 
-    found
+    let mean = control().map(|cell| cell.units * cell.mean).sum::<f64>() / users;
+    let squares: f64 = control()
+        .map(|cell| cell.squares + cell.units * (cell.mean - mean).powi(2))
+        .sum();
+    let metric = Metric {
+        key: key.to_owned(),
+        mean,
+        variance: squares / (users - 1.0),
+    };
+
+    let defined = core.replica.read(|state| state.metric(environment, key));
+    let window_ms = featureops_text::window::window_seconds(&defined.unwrap_or_default())
+        .map_or(i64::MAX, |seconds| seconds * 1_000);
+    let end_ms = experiment
+        .end_time
+        .map_or(view.inputs.log_time_ms, |end| millis(Some(end)));
+    let covered_ms = window_ms.min(end_ms - millis(experiment.start_time));
+    Some((metric, (covered_ms as f64 / DAY_MS as f64).max(1.0)))
 }
 
 /// The attributes that these flags read and that are not listed for the context sample.
@@ -702,7 +720,7 @@ pub fn assess_gathered(
     known.changes_everyone = matches!(values, [Some(old), Some(new)] if old != new);
 
     let experiments = experiments(&core.replica, environment);
-    let baselines = baselines(core, environment, &experiments);
+    let baselines = baselines(core, environment, &experiments, &request);
     replay.inputs.revenue_per_user = request.revenue_per_user;
     if request.revenue_per_user.is_none() && no_change.is_none() {
         let sources = RevenueSources {

@@ -133,3 +133,35 @@ fn a_review_names_the_estimates_and_timelines_that_it_leaves_out() {
         assert_says(&review, "no room for the timeline of f010, f011.");
     });
 }
+
+#[test]
+fn other_experiments_leave_a_metric_its_baseline() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        add(story, "flags", "f", 22, &switch(&[]));
+        operator.run("experiment run f000 --metric buy");
+        story.wait(2 * SECOND);
+        assert!((0..200).all(|user| evaluate(&operator, "f000", user)));
+        story.wait(2 * SECOND);
+        let purchase = |user: usize| v1::Outcome {
+            metric: "buy".into(),
+            unit: format!("user-{user}"),
+            ..Default::default()
+        };
+        let purchases = v1::ReportActivityRequest {
+            environment: "production".into(),
+            batch_id: "5c1f0d3e-1111-4222-8333-123456789abc".into(),
+            outcomes: (0..200).step_by(2).map(purchase).collect(),
+            ..Default::default()
+        };
+        operator.call(purchases).unwrap();
+        story.wait(2 * SECOND);
+
+        for number in 1..=20 {
+            operator.run(&format!("experiment run f{number:03} --metric other"));
+        }
+        let estimate = operator.run("impact assess f021 --default on --guardrail buy");
+        assert_says(&estimate, "--guardrail buy");
+        assert!(!estimate.contains("too little data"), "{estimate}");
+    });
+}
