@@ -22,8 +22,8 @@ use crate::State;
 use crate::effect::Effect;
 use crate::experiments::allocation::BUCKETS;
 use crate::experiments::layers::{
-    MAX_ALL_HOLDOUTS, MAX_HOLDOUTS, MAX_HOLDOUTS_OF_ONE, MAX_LAYERS, grown, holdout_etag, is_held,
-    layer_etag, share_of, shrunk,
+    MAX_ALL_HOLDOUTS, MAX_HOLDOUTS, MAX_HOLDOUTS_OF_ONE, MAX_LAYERS, earlier_first, grown,
+    holdout_etag, is_held, layer_etag, remembered, share_of, shrunk,
 };
 use crate::flags::{Change, above, check_etag, parse};
 use crate::state::{Before, Key, key};
@@ -351,7 +351,7 @@ impl State {
         let share = definition.layer_share_basis_points;
         let slots = self.more_slots(
             &layer,
-            &[],
+            (&[], &[]),
             share,
             "experiment.layer_share_basis_points",
             share,
@@ -361,11 +361,11 @@ impl State {
         Ok(slots)
     }
 
-    /// The slots with so many more of the layer's free ones.
+    /// The slots with so many more of the layer's free ones, beginning with the earlier ones.
     fn more_slots(
         &self,
         layer: &Key,
-        slots: &[SlotRange],
+        (slots, earlier): (&[SlotRange], &[SlotRange]),
         more: u32,
         field: &str,
         asked: u32,
@@ -374,11 +374,12 @@ impl State {
         if let Some(last) = slots.last()
             && self.feature_level() >= levels::NESTED_SHARES
         {
-            // What a lowered share gave back lies behind its last slot, so raising it again finds the same users.
+            // A share that was lowered before that level has no earlier slots. They most likely lie behind its last one.
             free.sort_by_key(|range| range.start < last.start);
         }
         let total = share_of(&free);
-        if let Some(slots) = grown(slots, &free, more) {
+        let regrown = grown(slots, &earlier_first(earlier, &free), more);
+        if let Some(slots) = regrown.or_else(|| grown(slots, &free, more)) {
             return Ok(slots);
         }
         if more <= total {
@@ -470,7 +471,7 @@ impl State {
         let slots = if want >= have {
             self.more_slots(
                 &layer,
-                &record.layer_slots,
+                (&record.layer_slots, &record.earlier_layer_slots),
                 want - have,
                 "basis_points",
                 want,
@@ -481,7 +482,11 @@ impl State {
             shrunk(&record.layer_slots, want)
         };
 
+        let remembers = want < have && self.feature_level() >= levels::NESTED_SHARES;
         if let Some(record) = self.experiment_mut(number) {
+            if remembers {
+                record.earlier_layer_slots = remembered(record);
+            }
             if want < have
                 && let Some(closed) = record.generations.iter_mut().rev().nth(1)
             {

@@ -132,6 +132,38 @@ pub fn shrunk(slots: &[SlotRange], keep: u32) -> Vec<SlotRange> {
     kept
 }
 
+/// The slots of `ordered` that are also in `among`, in the order of `ordered`.
+fn common(ordered: &[SlotRange], among: &[SlotRange]) -> Vec<SlotRange> {
+    let end = |range: &SlotRange| range.start.saturating_add(range.length);
+    let mut both = Vec::new();
+    for range in ordered {
+        for other in among {
+            let start = range.start.max(other.start);
+            let length = end(range).min(end(other)).saturating_sub(start);
+            both.extend((length > 0).then_some(SlotRange { start, length }));
+        }
+    }
+    both
+}
+
+/// The slots of `first`, and then the others of `second`.
+fn followed_by(first: &[SlotRange], second: &[SlotRange]) -> Vec<SlotRange> {
+    let others = common(second, &free_of(first.iter().copied()));
+    [first, others.as_slice()].concat()
+}
+
+/// What an experiment remembers when its share is lowered. Past the limit, it forgets what it gave back longest ago.
+pub(crate) fn remembered(record: &ExperimentRecord) -> Vec<SlotRange> {
+    let mut all = followed_by(&record.layer_slots, &record.earlier_layer_slots);
+    all.truncate(2 * MAX_RANGES);
+    all
+}
+
+/// The free slots, beginning with those that the experiment had earlier.
+pub(crate) fn earlier_first(earlier: &[SlotRange], free: &[SlotRange]) -> Vec<SlotRange> {
+    followed_by(&common(earlier, free), free)
+}
+
 /// The holdout holds units out of the experiment.
 pub fn is_held(record: &ExperimentRecord, id: &str, everywhere: bool) -> bool {
     everywhere || named_holdouts(record).any(|named| named == id)

@@ -166,3 +166,33 @@ fn a_lowered_share_of_a_layer_grows_back_into_its_own_slots() {
         assert_eq!(slots(), before);
     });
 }
+
+#[test]
+fn a_share_of_a_layer_grows_back_around_a_neighbor_that_ended() {
+    with_flag(|_, operator| {
+        operator.run("flag create other");
+        operator.run("metric set purchase --kind proportion");
+        operator.run("layer set page");
+        for flag in ["f", "other"] {
+            operator.run(&format!("flag on {flag} --restore"));
+            operator.run(&format!(
+                "experiment create {flag}-test --flag {flag} --arm off --arm on --primary-metric purchase --layer page --layer-share 20%"
+            ));
+            operator.run(&format!("experiment start {flag}-test"));
+        }
+        let slots_at = |share: u32| {
+            operator.run(&format!("experiment layer-share f-test {share}%"));
+            operator.json("flag get f")["allocation"]["slots"].clone()
+        };
+        let before = [30, 50].map(slots_at);
+        assert_eq!(before[1].as_array().map(Vec::len), Some(2));
+
+        operator.run("experiment stop other-test");
+        for cuts in [[40, 10], [25, 5]] {
+            for share in cuts {
+                slots_at(share);
+            }
+            assert_eq!([30, 50].map(slots_at), before);
+        }
+    });
+}
