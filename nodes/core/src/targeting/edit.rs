@@ -1,7 +1,7 @@
 //! Works out what a small edit makes of a flag.
 
 use crate::refusal::Hinted as _;
-use featureops_evaluation::lint;
+use featureops_evaluation::{as_float, lint};
 use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
@@ -364,21 +364,50 @@ fn other_variant(
     other.map(str::to_owned)
 }
 
-/// Refuses a share behind a rule that gives some buckets of the same users the variant, as an imported rollout does.
-fn check_no_bucket_rule(flag: &Flag, variant: &str, audience: &[Condition]) -> Result<(), Status> {
-    let shares_audience = |rule: &&Rule| {
-        let mut others = rule.conditions.clone();
-        others.retain(|condition| condition.operator() != Operator::InBuckets);
-        serves(rule, variant)
-            && others.len() + 1 == rule.conditions.len()
-            && lint::covers(&others, audience)
+fn is_buckets(condition: &Condition) -> bool {
+    condition.operator() == Operator::InBuckets
+}
+
+/// The ends of the range that a condition selects, if it selects one range of buckets.
+fn bucket_range(condition: &Condition) -> Option<(f64, f64)> {
+    let options = condition.options.as_ref()?;
+    match condition.values.as_slice() {
+        [from, to] if is_buckets(condition) && !options.negate => as_float(from).zip(as_float(to)),
+        _ => None,
+    }
+}
+
+/// Whether the condition's buckets are empty, or lie outside those to which the audience is limited.
+fn misses_audience(condition: &Condition, audience: &[Condition]) -> bool {
+    let Some((from, to)) = bucket_range(condition) else {
+        return false;
     };
-    let Some(rule) = flag
-        .rules
+    let mut own_ranges = audience
         .iter()
-        .take_while(|rule| !lint::covers(&rule.conditions, audience))
-        .find(shares_audience)
-    else {
+        .filter(|own| own.options == condition.options)
+        .filter_map(bucket_range);
+
+    from >= to || own_ranges.any(|(own_from, own_to)| to <= own_from || own_to <= from)
+}
+
+/// Refuses a share behind a rule that gives some buckets of the same users the variant, as an imported rollout does.
+/// Each value that the audience lists is checked by itself.
+fn check_no_bucket_rule(flag: &Flag, variant: &str, audience: &[Condition]) -> Result<(), Status> {
+    let mut widened = flag.rules.clone();
+    for rule in widened.iter_mut().filter(|rule| serves(rule, variant)) {
+        rule.conditions
+            .retain(|condition| !is_buckets(condition) || misses_audience(condition, audience));
+    }
+
+    // The first rule for these users, if only its buckets keep it from serving them all.
+    let bucket_rule = |part: &Vec<Condition>| {
+        let first = widened
+            .iter()
+            .position(|rule| lint::covers(&rule.conditions, part))?;
+        let rule = flag.rules.get(first)?;
+        (!lint::covers(&rule.conditions, part)).then_some(rule)
+    };
+    let Some(rule) = parts(&widened, audience).iter().find_map(bucket_rule) else {
         return Ok(());
     };
 

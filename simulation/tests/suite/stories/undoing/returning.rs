@@ -196,3 +196,34 @@ fn a_share_of_a_layer_grows_back_around_a_neighbor_that_ended() {
         }
     });
 }
+
+#[test]
+fn a_share_is_refused_only_where_imported_buckets_would_add_to_it() {
+    let buckets =
+        |from: u32, to: u32| format!(r#"bucket from {from}% to {to}% hashed unleash "f""#);
+    let in_spain = |to: u32| format!(r#"--rule 'country = "ES" and {} -> on'"#, buckets(0, to));
+    let everyone = format!("--rule '{} -> on'", buckets(0, 40));
+    let own_rules = ["ES", "IT"]
+        .map(|country| format!(r#"--rule 'country = "{country}" -> split on=10%,off=90%'"#))
+        .join(" ");
+    let both = r#"country in ["ES", "IT"]"#;
+    let other_buckets = buckets(40, 100);
+
+    for (rules, audience, adds) in [
+        (in_spain(40), both, true),
+        (in_spain(0), both, false),
+        (format!("{own_rules} {everyone}"), both, false),
+        (everyone, other_buckets.as_str(), false),
+    ] {
+        with_flag(|_, operator| {
+            operator.run(&format!("flag set f --update {rules}"));
+            let command = format!("flag on f --for '{audience}' --share 40%");
+            if adds {
+                let answer = operator.attempt(&command);
+                assert_says(&answer.stderr, "a second share would add to it");
+            } else {
+                operator.run(&command);
+            }
+        });
+    }
+}
