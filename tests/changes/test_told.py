@@ -270,6 +270,21 @@ class Told(NodeTest):
         self.assertIn("requested by ann", approved["summary"])
         self.assertIn("Not on a Friday", rejected["summary"])
 
+    def import_with_shared_rule(self, country):
+        targeting = {"if": [{"$ref": "eu"}, "on", "off"]}
+        variants = {"on": True, "off": False}
+        flag = {"state": "ENABLED", "variants": variants, "defaultVariant": "off", "targeting": targeting}
+        document = {"$evaluators": {"eu": {"==": [{"var": "country"}, country]}}, "flags": {"vat": flag}}
+        self.node.run(f"flag import {self.file('flags.json', document)}")
+
+    def test_an_imported_shared_rule_is_told_to_the_flags_that_use_it(self):
+        self.import_with_shared_rule("DE")
+        self.listen("chat", "--flag vat")
+        self.import_with_shared_rule("FR")
+
+        self.assertIn("shared rules", self.heard("chat", 1)[0]["summary"])
+        self.assertEqual([record["action"] for record in self.records("vat")], ["environment.set", "flag.import"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

@@ -76,6 +76,14 @@ impl Audit {
             .any(|record| record.resource == resource)
     }
 
+    /// Whether the newest log entry, which is at `position`, has a record of an action.
+    pub(crate) fn has_action(&self, position: u64, action: AuditAction) -> bool {
+        let newest_first = self.kept.iter().rev();
+        newest_first
+            .take_while(|record| record.position == position)
+            .any(|record| action.is_in(record))
+    }
+
     /// Whether an action was accepted at or after a time, or the kept records do not reach back far enough to tell.
     pub(crate) fn may_have_since(&self, action: AuditAction, since_ms: i64) -> bool {
         for record in self.kept.iter().rev() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::{AuditAction, MAX_REASON_CHARS, detail, kept_reason};
-use featureops_proto::internal::levels;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::review_change::Verdict;
@@ -254,8 +254,8 @@ impl State {
 
     /// Tells of everything that an accepted command has changed, whichever command it is.
     ///
-    /// Its record names every flag that has a new version, and those versions get its reason. A schedule or a segment that
-    /// it has changed without naming it gets a record of its own, and so do the flags that require a changed one.
+    /// Its record names every flag that has a new version, and those versions get its reason. A schedule, a segment or a
+    /// shared rule that it has changed without naming it gets a record of its own, and so do the flags that require a changed one.
     pub(super) fn tell_changes(
         &mut self,
         ctx: &Context,
@@ -296,7 +296,8 @@ impl State {
             }
             about.flags.insert(flag.1);
         }
-        self.tell_dependents(ctx, command, about, &credit.description, effects);
+        self.tell_dependents(ctx, &credit.description, effects);
+        self.tell_settings(ctx, command, &about.reason, effects);
 
         let (_, own_resource) = described(command);
         for (resource, (action, outcome)) in self.side_effects() {
@@ -311,6 +312,54 @@ impl State {
             let act = Act::new(action, resource);
             self.record_about(ctx, act, side_effect, detail, String::new(), effects);
         }
+    }
+
+    /// Names the flags that an import reaches only through their environment's shared rules or hashing.
+    fn tell_settings(
+        &mut self,
+        ctx: &Context,
+        command: &entry::Command,
+        reason: &str,
+        effects: &mut Vec<Effect>,
+    ) {
+        let action = AuditAction::EnvironmentSet;
+        if matches!(command, C::SetEnvironment(_)) || self.audit.has_action(ctx.position, action) {
+            return;
+        }
+
+        let edited = self.flags_with_new_versions();
+        let using = self.flags_using_changed_settings();
+        let mut by_environment = BTreeMap::<String, BTreeSet<String>>::new();
+        for (environment, flag) in using.difference(&edited).cloned() {
+            by_environment.entry(environment).or_default().insert(flag);
+        }
+
+        for (environment, flags) in by_environment {
+            let about = About {
+                flags,
+                reason: reason.to_owned(),
+                ..About::default()
+            };
+            let act = Act::new(action, names::environment(&environment));
+            let detail = "written together with the flags".to_owned();
+            self.record_about(ctx, act, about, detail, String::new(), effects);
+        }
+    }
+
+    /// The flags that may serve otherwise under the settings that the command in hand has written.
+    pub(super) fn flags_using_changed_settings(&self) -> BTreeSet<Key> {
+        let mut flags = BTreeSet::new();
+        for before in &self.before {
+            if let Before::Environment(environment, earlier) = before {
+                let earlier = earlier
+                    .as_ref()
+                    .and_then(|record| record.definition.clone())
+                    .unwrap_or_default();
+                let using = self.flags_changed_by_settings(environment, &earlier);
+                flags.extend(using.iter().map(|flag| key(environment, flag)));
+            }
+        }
+        flags
     }
 
     /// The flags of which the command in hand has made a version.

@@ -8,13 +8,11 @@ use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::flag::serving;
 use featureops_proto::internal::names;
 use featureops_proto::internal::words::ChangeKind;
-use featureops_proto::log::entry::Command;
 use featureops_proto::v1::FlagVersionRecord;
 
+use super::Context;
 use super::audited::{About, Act};
-use super::{Context, described};
 use crate::State;
-use crate::access::changes::part;
 use crate::effect::Effect;
 use crate::state::{Before, Key, key};
 
@@ -50,8 +48,8 @@ impl State {
     }
 
     /// The flags that the command in hand reaches through their segments or their environment's settings.
-    fn flags_using_changed(&self, command: &Command, about: &About) -> BTreeSet<Key> {
-        let mut flags = BTreeSet::new();
+    fn flags_using_changed(&self) -> BTreeSet<Key> {
+        let mut flags = self.flags_using_changed_settings();
         for before in &self.before {
             if let Before::Segment(id, earlier, _) = before
                 && earlier.as_ref() != self.segments.get(id)
@@ -60,23 +58,12 @@ impl State {
                 flags.extend(asking.iter().map(|flag| key(&id.0, flag)));
             }
         }
-        if matches!(command, Command::SetEnvironment(_)) {
-            let resource = described(command).1;
-            flags.extend(about.flags.iter().map(|flag| key(part(&resource, 1), flag)));
-        }
         flags
     }
 
     /// Writes one record for each environment in which the command has changed a flag's direct or indirect prerequisite.
-    pub(super) fn tell_dependents(
-        &mut self,
-        ctx: &Context,
-        command: &Command,
-        about: &About,
-        reason: &str,
-        effects: &mut Vec<Effect>,
-    ) {
-        let using = self.flags_using_changed(command, about);
+    pub(super) fn tell_dependents(&mut self, ctx: &Context, reason: &str, effects: &mut Vec<Effect>) {
+        let using = self.flags_using_changed();
         let edited = self.flags_with_new_versions();
         let is_told = |id: &Key| using.contains(id) || edited.contains(id);
 
