@@ -285,6 +285,14 @@ class Told(NodeTest):
         self.assertIn("shared rules", self.heard("chat", 1)[0]["summary"])
         self.assertEqual([record["action"] for record in self.records("vat")], ["environment.set", "flag.import"])
 
+    def test_a_shared_rules_event_has_the_reason(self):
+        self.import_with_shared_rule("DE")
+        self.listen("chat", "--event change.flag")
+        rule = self.file("rule.json", {"==": [{"var": "country"}, "FR"]})
+        self.node.run(f"change submit --reason 'New tax law' -- environment set production --evaluator eu={rule}")
+
+        self.assertIn("Reason: New tax law", self.heard("chat", 1)[0]["summary"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

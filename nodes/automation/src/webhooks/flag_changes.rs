@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Principal, Webhook, WebhookEvent};
 use featureops_proto::{Collection, Name};
@@ -239,10 +240,22 @@ impl Entry<'_> {
                 record.detail
             ),
             Cause::Settings(record) => format!(
-                "{} changed the environment's shared rules or hashing, which {flag} uses.",
-                id_of(record.principal.as_ref())
+                "{} changed the environment's shared rules or hashing, which {flag} uses.{}",
+                id_of(record.principal.as_ref()),
+                self.request_reason().unwrap_or_default()
             ),
         })
+    }
+
+    /// A sentence with the reason of the change request that the entry has applied.
+    fn request_reason(&self) -> Option<String> {
+        if !AuditAction::of(self.last)?.moves_change_request() {
+            return None;
+        }
+        let id = key_of(&self.last.resource);
+        let stored = self.state.stored::<ChangeRecord>(self.environment, id)?;
+        let reason = stored.value.request?.reason;
+        (!reason.is_empty()).then(|| format!(" Reason: {reason:.500}"))
     }
 
     fn of_flag(&self, flag: &str, webhooks: Vec<String>) -> Option<WebhookEvent> {
