@@ -293,6 +293,18 @@ class Told(NodeTest):
 
         self.assertIn("Reason: New tax law", self.heard("chat", 1)[0]["summary"])
 
+    def test_a_change_of_guardrails_is_told(self):
+        self.node.run("metric set orders --event order")
+        self.listen("chat", "--flag cart")
+        self.node.run("guardrail set cart --metric orders")
+        self.node.run("guardrail remove cart")
+        self.node.run("trip cart --reason slow")
+
+        wait_for("the trip", lambda: "flag.trip" in dict(self.kinds("chat", 1)))
+        added, removed = [event["summary"] for event in self.heard("chat", 1) if event["type"] == "change.flag"]
+        self.assertRegex(added, r"guardrail\.set.*now orders")
+        self.assertRegex(removed, r"guardrail\.remove.*was orders")
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

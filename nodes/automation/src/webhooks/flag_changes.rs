@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::Status;
-use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Principal, Webhook, WebhookEvent};
+use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
-use featureops_state::store::Stored;
+use featureops_state::store::{Resource as _, Stored};
 use featureops_text::format::key_of;
 use featureops_text::title;
 
 use super::events::{CHANGE_CANCELLED, event, of_decision};
-use super::{flags_of, wants_type};
+use super::{flags_of, selects, wants_type};
 use crate::learning::record_id;
 
 /// A flag has a new version, or something that it uses has changed.
@@ -29,6 +29,8 @@ enum Cause<'a> {
     Segment(&'a AuditRecord),
     /// The record of an edit of the environment's shared rules or hashing.
     Settings(&'a AuditRecord),
+    /// The record of an edit or a removal of its guardrails.
+    Guardrails(&'a AuditRecord),
 }
 
 /// Adds `change.flag` to the events of one log entry, for the webhooks that get none of those for the same flag.
@@ -94,6 +96,9 @@ fn causes<'a>(
                 causes.insert(flag.as_str(), Cause::Segment(record));
             } else if AuditAction::EnvironmentSet.is_in(record) {
                 causes.insert(flag.as_str(), Cause::Settings(record));
+            } else if selects(Guard::AUDIT_NAME, &record.action) {
+                let cause = Cause::Guardrails(record);
+                causes.entry(flag.as_str()).or_insert(cause);
             }
         }
     }
@@ -110,7 +115,7 @@ fn dependents<'a>(
     for (&flag, cause) in causes {
         let mut resting = state.resting_on(environment, flag);
         resting.retain(|dependent| !causes.contains_key(dependent.as_str()));
-        if resting.is_empty() {
+        if resting.is_empty() || matches!(cause, Cause::Guardrails(_)) {
             continue;
         }
         if let Cause::Version(version) = cause
@@ -242,6 +247,13 @@ impl Entry<'_> {
             Cause::Settings(record) => format!(
                 "{} changed the environment's shared rules or hashing, which {flag} uses.{}",
                 id_of(record.principal.as_ref()),
+                self.request_reason().unwrap_or_default()
+            ),
+            Cause::Guardrails(record) => format!(
+                "{} changed the guardrails of {flag} ({}): {}.{}",
+                id_of(record.principal.as_ref()),
+                record.action,
+                record.detail,
                 self.request_reason().unwrap_or_default()
             ),
         })
