@@ -305,6 +305,20 @@ class Told(NodeTest):
         self.assertRegex(added, r"guardrail\.set.*now orders")
         self.assertRegex(removed, r"guardrail\.remove.*was orders")
 
+    def start_campaign(self):
+        node = self.node
+        node.run("metric set orders --event order")
+        node.run("flag set label --type string --variant a=Buy --variant b=Go --default a --safe a")
+        node.run("campaign create label --metric orders --idea n=Now --no-generation")
+        wait_for("a round", lambda: "campaign.start_round" in [record["action"] for record in self.records("label")])
+
+    def test_a_change_of_autonomy_hides_no_other_change(self):
+        self.start_campaign()
+        self.listen("versions", "--event change.flag")
+        self.node.run("campaign stop label")
+
+        self.assertIn("(stop, version", self.heard("versions", 1)[0]["summary"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent};
@@ -23,7 +24,7 @@ const MAX_EVENTS: usize = 50;
 
 /// What a log entry has done to a flag.
 enum Cause<'a> {
-    /// The last version that the entry made.
+    /// The last version that the entry made. One that sets autonomy counts only if there is no other.
     Version(Box<FlagVersionRecord>),
     /// The record of an edit of a segment.
     Segment(&'a AuditRecord),
@@ -135,10 +136,11 @@ fn version_made(
     record: &AuditRecord,
 ) -> Option<FlagVersionRecord> {
     let history = state.flag_history(environment, flag)?;
-    let version = history
+    history
         .newest_first()
-        .find(|version| version.position <= record.position)?;
-    (version.position == record.position).then_some(version)
+        .skip_while(|version| version.position > record.position)
+        .take_while(|version| version.position == record.position)
+        .min_by_key(|version| version.change == ChangeKind::SetAutonomy)
 }
 
 fn id_of(principal: Option<&Principal>) -> &str {
