@@ -319,6 +319,14 @@ class Told(NodeTest):
 
         self.assertIn("(stop, version", self.heard("versions", 1)[0]["summary"])
 
+    def test_an_edit_that_ends_a_rollout_is_told_too(self):
+        self.node.run("rollout start cart --by-time --stages 50:1h,100")
+        self.listen("chat", "--event rollout.cancelled,change.flag")
+        self.node.run("flag archive cart")
+
+        self.assertEqual(self.kinds("chat", 2), [("rollout.cancelled", "cart"), ("change.flag", "cart")])
+        self.assertIn("(archive, version", self.heard("chat", 2)[1]["summary"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

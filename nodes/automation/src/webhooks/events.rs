@@ -87,6 +87,7 @@ pub const STALE_WEEKLY: &str = "stale.weekly";
 pub const EXPERIMENT_STOP: &str = "experiment.stop";
 const CHANGE_APPLIED: &str = "change.applied";
 pub(super) const CHANGE_CANCELLED: &str = "change.cancelled";
+pub(super) const ROLLOUT_CANCELLED: &str = "rollout.cancelled";
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
 /// 1970-01-05.
@@ -290,7 +291,7 @@ impl Audited<'_> {
                 format!("The rollout of {id} goes on: {detail}."),
             ),
             AuditAction::RolloutCancel => (
-                "rollout.cancelled",
+                ROLLOUT_CANCELLED,
                 format!("The rollout of {id} has ended: {detail}."),
             ),
             _ => return None,

@@ -13,7 +13,7 @@ use featureops_state::store::{Resource as _, Stored};
 use featureops_text::format::key_of;
 use featureops_text::title;
 
-use super::events::{CHANGE_CANCELLED, event, of_decision};
+use super::events::{CHANGE_CANCELLED, ROLLOUT_CANCELLED, event, of_decision};
 use super::{flags_of, selects, wants_type};
 use crate::learning::record_id;
 
@@ -58,6 +58,7 @@ pub(super) fn add(
             state,
             environment,
             last,
+            is_edit: records.iter().copied().any(edits_flag),
             dependents: dependents(state, environment, &causes),
             causes,
         };
@@ -65,6 +66,19 @@ pub(super) fn add(
         let added = entry.events(webhooks, events);
         events.extend(added);
     }
+}
+
+fn edits_flag(record: &AuditRecord) -> bool {
+    matches!(
+        AuditAction::of(record),
+        Some(
+            AuditAction::FlagArchive
+                | AuditAction::FlagImport
+                | AuditAction::FlagPromote
+                | AuditAction::FlagRevert
+                | AuditAction::FlagSet
+        )
+    )
 }
 
 fn edits_segment(record: &AuditRecord) -> bool {
@@ -153,6 +167,8 @@ struct Entry<'a> {
     environment: &'a str,
     /// The command's own record.
     last: &'a AuditRecord,
+    /// It writes a flag's definition, so a rollout that it ends is only a side effect.
+    is_edit: bool,
     causes: BTreeMap<&'a str, Cause<'a>>,
     /// For each flag that requires a changed flag, directly or indirectly, that flag.
     dependents: BTreeMap<String, &'a str>,
@@ -181,6 +197,7 @@ impl Entry<'_> {
         let told: Vec<_> = specific
             .iter()
             .filter(|event| event.r#type != CHANGE_CANCELLED)
+            .filter(|event| !(self.is_edit && event.r#type == ROLLOUT_CANCELLED))
             .map(|event| (&event.r#type, flags_of(self.state, event)))
             .collect();
 
