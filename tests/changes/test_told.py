@@ -327,6 +327,13 @@ class Told(NodeTest):
         self.assertEqual(self.kinds("chat", 2), [("rollout.cancelled", "cart"), ("change.flag", "cart")])
         self.assertIn("(archive, version", self.heard("chat", 2)[1]["summary"])
 
+    def test_a_campaigns_event_names_the_person(self):
+        self.start_campaign()
+        self.listen("chat", "--event campaign.stop")
+        self.node.run("campaign stop label --principal human:ben")
+
+        self.assertIn("(by ben)", self.heard("chat", 1)[0]["summary"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

@@ -62,7 +62,12 @@ impl State {
     }
 
     /// Writes one record for each environment in which the command has changed a flag's direct or indirect prerequisite.
-    pub(super) fn tell_dependents(&mut self, ctx: &Context, reason: &str, effects: &mut Vec<Effect>) {
+    pub(super) fn tell_dependents(
+        &mut self,
+        ctx: &Context,
+        reason: &str,
+        effects: &mut Vec<Effect>,
+    ) {
         let using = self.flags_using_changed();
         let edited = self.flags_with_new_versions();
         let is_told = |id: &Key| using.contains(id) || edited.contains(id);

@@ -13,7 +13,7 @@ use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AuditRecord, Campaign, Decision, Guard, GuardHealth, GuardTurn, Incident, Webhook,
-    WebhookCursor, WebhookEvent, change_request, incident, schedule,
+    WebhookCursor, WebhookEvent, change_request, incident, principal, schedule,
 };
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
@@ -186,6 +186,7 @@ struct Audited<'a> {
     /// The id of the record's resource.
     id: &'a str,
     author: &'a str,
+    is_automatic: bool,
     detail: &'a str,
 }
 
@@ -236,6 +237,7 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
         environment: record.resource.split('/').nth(1)?,
         id: record.resource.rsplit('/').next()?,
         author: &record.principal.as_ref()?.id,
+        is_automatic: record.principal.as_ref()?.kind() == principal::Kind::System,
         detail: &record.detail,
     };
 
@@ -458,13 +460,17 @@ impl Audited<'_> {
     }
 
     fn campaign_step(&self, state: &State) -> Option<Notice> {
+        let mut summary = format!("Campaign {}: {}", self.id, self.detail);
+        if !self.is_automatic {
+            summary += &format!(" (by {})", self.author);
+        }
         Some(Notice {
             event_type: self.action.as_str(),
             flag: state
                 .stored::<Campaign>(self.environment, self.id)?
                 .value
                 .flag,
-            summary: format!("Campaign {}: {}", self.id, self.detail),
+            summary,
         })
     }
 }

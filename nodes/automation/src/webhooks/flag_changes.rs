@@ -6,7 +6,9 @@ use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::Status;
-use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent};
+use featureops_proto::v1::{
+    AuditRecord, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent,
+};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
 use featureops_state::store::{Resource as _, Stored};
