@@ -325,3 +325,31 @@ class SignIns(unittest.TestCase):
         self.assertEqual(len(self.query(sign_ins)), 3)
         self.node.run("unit erase --key anna --key tablet")
         self.assertEqual(self.query(sign_ins), [tuple(hashes(self.node, ["laptop", "carla"]))])
+
+    def test_the_documented_query_follows_accounts_and_their_erasure(self) -> None:
+        node, sql = self.node, blocks("reference/connectors.md", "sql")[2]
+        start_experiment(node, "--primary-metric revenue --randomize-by accountId", "billing")
+        start_experiment(node, "--primary-metric revenue --randomize-by teamId", "seats")
+        members = (("anna", "a", "acme"), ("ben", "a", "acme"), ("carla", "b", "zeta"))
+        send_events(node, [exposure(user, arm, experiment="billing", accountId=own) for user, arm, own in members])
+        send_events(node, [exposure("ben", "a", experiment="seats", teamId="red")])
+        orders = [
+            event("revenue", "anna", value=1),
+            event("revenue", "ben", value=2, teamId="red"),
+            event("revenue", "clerk", value=4, accountId="zeta", teamId="red"),
+            event("revenue", "anna", value=8, accountId="zeta"),
+            event("revenue", "carla", value=16, accountId="other"),
+        ]
+        send_events(node, events=orders)
+        self.assertEqual(live_totals(node, "billing"), [(1, 3), (1, 12)])
+        self.assertEqual(self.query(sql), [("a", 1, 3), ("b", 1, 12)])
+
+        users = "select distinct user_hash from 'export/accounts/*/*.parquet' order by all"
+        node.run("unit erase --key anna")
+        self.assertEqual(self.query(sql), [("a", 1, 2), ("b", 1, 4)])
+        self.assertEqual(self.query(users), sorted(zip(hashes(node, ["ben", "carla", "clerk"]), strict=True)))
+
+        node.run("unit erase --key zeta --attribute accountId")
+        self.assertEqual(self.query(sql), [("a", 1, 2)])
+        self.assertEqual(self.query("select value from 'export/outcomes/*/*.parquet' order by all"), [(2,), (16,)])
+        self.assertEqual(self.query(users), sorted(zip(hashes(node, ["ben", "carla"]), strict=True)))

@@ -147,7 +147,7 @@ table! {
     UNIFIED_IDS = 10, below: "an early link may be lost, a receipt names the only experiment, and holdouts take users";
     /// A result goes on from the event history after a restore, and stores the time of which the restore has lost events.
     RESTORED_RESULTS = 10, below: "it switches to the ledger, which has no replaced rows";
-    /// The warehouse export has the table `sign_ins`.
+    /// The warehouse export has the tables `sign_ins` and `accounts`.
     EXPORTED_SIGN_INS = 10, below: "it has no sign-ins";
     /// The cluster records when secrets were used, and by which applications.
     RECORDED_USES = 10, below: "a node knows only its own callers, and applications are not listed";

@@ -1,14 +1,18 @@
 //! Finds the export's files of events, and removes erased users from them. Not a stable interface.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use object_store::ObjectStore as _;
 use object_store::path::Path;
+use parquet::errors::ParquetError;
 
 use super::{Destination, Store, Table, absent_is_none};
 use crate::Result;
+
+/// Events, each by its `log_position` and `log_index`.
+pub type Events = BTreeSet<(i64, i64)>;
 
 /// Users whose rows are to go.
 #[derive(Default)]
@@ -42,10 +46,24 @@ impl Erased {
 
     /// The file without the erased users. `None` if it has none of them.
     pub fn rewrite(&self, bytes: Bytes) -> Result<Option<Vec<u8>>> {
-        let left =
-            Table::without(bytes, self).map_err(|error| format!("cannot be read ({error})"))?;
+        let left = Table::without(bytes, self).map_err(|error| unreadable(&error))?;
         left.map(|table| table.encode()).transpose()
     }
+
+    /// The events of a file's rows that name an erased user or account.
+    pub fn events_in(&self, bytes: Bytes) -> Result<Events> {
+        Table::erased_events(bytes, self).map_err(|error| unreadable(&error))
+    }
+}
+
+/// The file without the rows of these events. `None` if it has none of them.
+pub fn without_events(bytes: Bytes, events: &Events) -> Result<Option<Vec<u8>>> {
+    let left = Table::without_events(bytes, events).map_err(|error| unreadable(&error))?;
+    left.map(|table| table.encode()).transpose()
+}
+
+fn unreadable(error: &ParquetError) -> String {
+    format!("cannot be read ({error})")
 }
 
 /// The names of the files and folders directly in a folder, including what an interrupted write left.

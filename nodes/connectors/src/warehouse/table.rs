@@ -8,7 +8,7 @@ use parquet::data_type::ByteArray;
 use parquet::errors::ParquetError;
 use parquet::file::reader::{FileReader as _, RowGroupReader, SerializedFileReader};
 
-use super::internal::Erased;
+use super::internal::{Erased, Events};
 use crate::Result;
 
 /// A value. Its variant is the column's type.
@@ -60,7 +60,6 @@ impl Column {
     }
 
     fn read(group: &dyn RowGroupReader, at: usize) -> parquet::errors::Result<Self> {
-        let foreign = || ParquetError::General("the export did not write it".to_owned());
         let described = group.metadata().column(at).column_descr();
         let cell = match (
             described.physical_type(),
@@ -198,63 +197,115 @@ impl Table {
 
     /// A file of events without the erased users' rows. `None` if it has none of them.
     pub(super) fn without(bytes: Bytes, erased: &Erased) -> parquet::errors::Result<Option<Self>> {
-        let file = SerializedFileReader::new(bytes)?;
-        let foreign = || ParquetError::General("the export did not write it".to_owned());
-        if file.num_row_groups() != 1 {
-            return Err(foreign());
-        }
-        let group = file.get_row_group(0)?;
-        let find = |name: &str| {
-            group
-                .metadata()
-                .columns()
-                .iter()
-                .position(|column_chunk| column_chunk.column_descr().name() == name)
-        };
-        let named = |name: &str| Column::read(group.as_ref(), find(name).ok_or_else(foreign)?);
+        read_rows(bytes, |group| Self::of_kept(group, &kept_rows(group, erased)?))
+    }
 
-        // A sign-in names two ids, and goes with either.
-        let users = named("user_hash")?;
-        let visitors = find("anonymous_hash")
-            .map(|at| Column::read(group.as_ref(), at))
-            .transpose()?;
-        let visitors = visitors.as_ref().unwrap_or(&users).integers();
-        if !users
-            .integers()
-            .iter()
-            .chain(visitors)
-            .any(|id| erased.names(*id))
-        {
-            return Ok(None);
-        }
-        let environments = named("environment")?;
-        let positions = named("log_position")?;
-        let times = named("time")?;
-        let rows = users
-            .integers()
-            .iter()
-            .zip(visitors)
-            .zip(environments.texts())
-            .zip(positions.integers().iter().zip(times.integers()));
+    /// A file without the rows of these events. `None` if it has none of them.
+    pub(super) fn without_events(
+        bytes: Bytes,
+        events: &Events,
+    ) -> parquet::errors::Result<Option<Self>> {
+        read_rows(bytes, |group| {
+            let rows = events_of(group)?.into_iter();
+            let kept: Vec<bool> = rows.map(|event| !events.contains(&event)).collect();
+            Self::of_kept(group, &kept)
+        })
+    }
 
-        let kept: Vec<bool> = rows
-            .map(|(((user, visitor), environment), (position, time))| {
-                let is_erased = |id: &i64| erased.holds(*id, environment, *position, *time);
-                !is_erased(user) && !is_erased(visitor)
-            })
-            .collect();
+    /// The events of the rows that [`Self::without`] removes.
+    pub(super) fn erased_events(bytes: Bytes, erased: &Erased) -> parquet::errors::Result<Events> {
+        read_rows(bytes, |group| {
+            let rows = events_of(group)?.into_iter().zip(kept_rows(group, erased)?);
+            Ok(rows.filter(|(_, is_kept)| !is_kept).map(|(event, _)| event).collect())
+        })
+    }
 
-        if kept.len() != users.integers().len() {
-            return Err(foreign());
-        }
+    /// `None` if every row is kept.
+    fn of_kept(group: &dyn RowGroupReader, kept: &[bool]) -> parquet::errors::Result<Option<Self>> {
         if !kept.contains(&false) {
             return Ok(None);
         }
-        let columns = (0..group.num_columns()).map(|at| Column::read(group.as_ref(), at));
+        let columns = (0..group.num_columns()).map(|at| Column::read(group, at));
         let mut columns = columns.collect::<parquet::errors::Result<Vec<_>>>()?;
-        columns.iter_mut().for_each(|column| column.retain(&kept));
+        columns.iter_mut().for_each(|column| column.retain(kept));
         Ok(Some(Self(columns)))
     }
+}
+
+fn foreign() -> ParquetError {
+    ParquetError::General("the export did not write it".to_owned())
+}
+
+/// The export writes one row group a file.
+fn read_rows<T>(
+    bytes: Bytes,
+    read: impl FnOnce(&dyn RowGroupReader) -> parquet::errors::Result<T>,
+) -> parquet::errors::Result<T> {
+    let file = SerializedFileReader::new(bytes)?;
+    if file.num_row_groups() != 1 {
+        return Err(foreign());
+    }
+    let group = file.get_row_group(0)?;
+    read(group.as_ref())
+}
+
+fn find_column(group: &dyn RowGroupReader, name: &str) -> Option<usize> {
+    let mut columns = group.metadata().columns().iter();
+    columns.position(|column_chunk| column_chunk.column_descr().name() == name)
+}
+
+fn named_column(group: &dyn RowGroupReader, name: &str) -> parquet::errors::Result<Column> {
+    Column::read(group, find_column(group, name).ok_or_else(foreign)?)
+}
+
+/// Each row's `log_position` and `log_index`.
+fn events_of(group: &dyn RowGroupReader) -> parquet::errors::Result<Vec<(i64, i64)>> {
+    let positions = named_column(group, "log_position")?;
+    let indices = named_column(group, "log_index")?;
+    let rows = positions.integers().iter().zip(indices.integers());
+    let events: Vec<_> = rows.map(|(position, index)| (*position, *index)).collect();
+
+    if events.len() != group.metadata().num_rows() as usize {
+        return Err(foreign());
+    }
+    Ok(events)
+}
+
+/// For each row, whether it outlasts the erasures.
+fn kept_rows(group: &dyn RowGroupReader, erased: &Erased) -> parquet::errors::Result<Vec<bool>> {
+    // A row of `sign_ins` or `accounts` names two ids, and goes with either.
+    let users = named_column(group, "user_hash")?;
+    let others = find_column(group, "anonymous_hash")
+        .or_else(|| find_column(group, "account_hash"))
+        .map(|at| Column::read(group, at))
+        .transpose()?;
+    let others = others.as_ref().unwrap_or(&users).integers();
+    let mut ids = users.integers().iter().chain(others);
+    if !ids.any(|id| erased.names(*id)) {
+        return Ok(vec![true; users.integers().len()]);
+    }
+
+    let environments = named_column(group, "environment")?;
+    let positions = named_column(group, "log_position")?;
+    let times = named_column(group, "time")?;
+    let rows = users
+        .integers()
+        .iter()
+        .zip(others)
+        .zip(environments.texts())
+        .zip(positions.integers().iter().zip(times.integers()));
+
+    let kept: Vec<bool> = rows
+        .map(|(((user, other), environment), (position, time))| {
+            let is_erased = |id: &i64| erased.holds(*id, environment, *position, *time);
+            !is_erased(user) && !is_erased(other)
+        })
+        .collect();
+
+    if kept.len() != users.integers().len() {
+        return Err(foreign());
+    }
+    Ok(kept)
 }
 
 #[cfg(test)]

@@ -11,14 +11,14 @@ use featureops_actors::supervisor;
 use featureops_automation::history::erased_with_links;
 use featureops_connectors::Result;
 use featureops_connectors::warehouse::Destination;
-use featureops_connectors::warehouse::internal::{Erased, names_in};
+use featureops_connectors::warehouse::internal::{Erased, names_in, without_events};
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, note_error};
 use crate::host::Host;
 
 /// The tables that name users.
-const TABLES: [&str; 3] = ["exposures", "outcomes", "sign_ins"];
+const TABLES: [&str; 4] = ["accounts", "exposures", "outcomes", "sign_ins"];
 const TURN: Duration = Duration::from_millis(100);
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A pass reads every file, so it is followed by a pause this many times as long.
@@ -191,21 +191,56 @@ impl Pass {
                 }
             }
             Step::Leftover(path) => destination.delete(&path).await?,
-            Step::File(path) => {
-                // A retention rule may have deleted it.
-                let Some(bytes) = destination.get(&path).await? else {
-                    return Ok(());
-                };
-                let erased = Arc::clone(&self.erased);
-                let left = super::compute(move || erased.rewrite(bytes)).await;
-                if let Some(left) = left.map_err(|cause| {
-                    format!("{path} {cause}; delete it, or move it out of the export")
-                })? {
-                    destination.put(&path, left).await?;
-                }
-            }
+            Step::File(path) => match path.strip_prefix("accounts/") {
+                Some(file) => self.erase_by_accounts(file, destination).await?,
+                None => self.erase_rows(&path, destination).await?,
+            },
         }
 
         Ok(())
     }
+
+    async fn erase_rows(&self, path: &str, destination: &Destination) -> Result<()> {
+        // A retention rule may have deleted it.
+        let Some(bytes) = destination.get(path).await? else {
+            return Ok(());
+        };
+        let erased = Arc::clone(&self.erased);
+        let left = super::compute(move || erased.rewrite(bytes)).await;
+        if let Some(left) = left.map_err(|cause| damaged(path, &cause))? {
+            destination.put(path, left).await?;
+        }
+        Ok(())
+    }
+
+    /// An account's outcomes go with it, as in the history. They are in the file of the same name.
+    async fn erase_by_accounts(&self, file: &str, destination: &Destination) -> Result<()> {
+        let accounts = format!("accounts/{file}");
+        let Some(bytes) = destination.get(&accounts).await? else {
+            return Ok(());
+        };
+        let erased = Arc::clone(&self.erased);
+        let found = super::compute(move || erased.events_in(bytes)).await;
+        let events = Arc::new(found.map_err(|cause| damaged(&accounts, &cause))?);
+        if events.is_empty() {
+            return Ok(());
+        }
+
+        // Only `accounts` tells which outcomes are meant, so it changes last.
+        for path in [format!("outcomes/{file}"), accounts] {
+            let Some(bytes) = destination.get(&path).await? else {
+                continue;
+            };
+            let events = Arc::clone(&events);
+            let left = super::compute(move || without_events(bytes, &events)).await;
+            if let Some(left) = left.map_err(|cause| damaged(&path, &cause))? {
+                destination.put(&path, left).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn damaged(path: &str, cause: &str) -> String {
+    format!("{path} {cause}; delete it, or move it out of the export")
 }

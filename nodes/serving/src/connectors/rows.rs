@@ -14,6 +14,7 @@ use featureops_proto::log::entry::Command;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, OutboxEntry};
 use featureops_proto::v1::{Decision, Experiment, ExperimentSummary, Verdict};
+use featureops_state::history::attribute_id;
 use featureops_text::format::key_of;
 use featureops_text::json::Json;
 use prost::Message;
@@ -23,8 +24,8 @@ use crate::transport::stored_json;
 
 /// Paths and contents: one file per table and day of arrival.
 pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(String, Vec<u8>)>> {
-    // Below that level, an older node could lead next, and would erase nobody from the table.
-    let has_sign_ins = replica.read(|state| state.feature_level() >= levels::EXPORTED_SIGN_INS);
+    // Below that level, an older node could lead next, and would erase nobody from `sign_ins` and `accounts`.
+    let has_links = replica.read(|state| state.feature_level() >= levels::EXPORTED_SIGN_INS);
     let mut files = Vec::new();
     for day in entries.chunk_by(|a, b| a.time_ms / DAY_MS == b.time_ms / DAY_MS) {
         let (Some(first), Some(last)) = (day.first(), day.last()) else {
@@ -32,7 +33,7 @@ pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(Str
         };
         let mut export = Export {
             replica,
-            has_sign_ins,
+            has_links,
             tables: BTreeMap::new(),
             experiments: BTreeMap::new(),
             metrics: BTreeMap::new(),
@@ -57,7 +58,7 @@ pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(Str
 
 struct Export<'a> {
     replica: &'a Replica,
-    has_sign_ins: bool,
+    has_links: bool,
     tables: BTreeMap<&'static str, Table>,
     experiments: BTreeMap<u32, Experiment>,
     metrics: BTreeMap<u32, String>,
@@ -149,8 +150,9 @@ impl Export<'_> {
 
                 self.add_exposures(&applied);
                 self.add_outcomes(&applied);
-                if self.has_sign_ins {
+                if self.has_links {
                     self.add_sign_ins(&applied);
+                    self.add_accounts(&applied);
                 }
             }
 
@@ -192,6 +194,41 @@ impl Export<'_> {
                 ("user_hash", Integer(link.user_hash)),
                 ("anonymous_hash", Integer(link.anonymous_hash)),
             ]);
+        }
+    }
+
+    /// Adds a row for each account that an event names. An outcome can name one for each attribute.
+    fn add_accounts(&mut self, applied: &Applied<'_>) {
+        let mut add = |index: u32, user: u64, attribute: u32, account: u64| {
+            if applied.is_erased(index) {
+                return;
+            }
+            self.tables.entry("accounts").or_default().push(&[
+                ("time", Time(applied.entry.time_ms)),
+                ("log_position", Integer(applied.reply.position)),
+                ("log_index", Integer(applied.first_index + u64::from(index))),
+                ("environment", Text(&applied.batch.environment)),
+                ("user_hash", Integer(user)),
+                ("attribute_id", Integer(u64::from(attribute))),
+                ("account_hash", Integer(account)),
+            ]);
+        };
+
+        for event in &applied.batch.exposures {
+            let experiment = experiment(&mut self.experiments, self.replica, event.experiment);
+            if !experiment.unit_attribute.is_empty() {
+                let attribute = attribute_id(&experiment.unit_attribute);
+                add(event.index, event.user_hash, attribute, event.unit_hash);
+            }
+        }
+
+        for event in &applied.batch.outcomes {
+            let groups = &applied.batch.groups;
+            let first = groups.partition_point(|group| group.index < event.index);
+            let later = groups.iter().skip(first);
+            for group in later.take_while(|group| group.index == event.index) {
+                add(event.index, event.unit_hash, group.attribute, group.hash);
+            }
         }
     }
 
