@@ -156,7 +156,7 @@ pub enum Kind {
         time_ms: i64,
         why: String,
     },
-    /// A freeze or a guardrail no longer holds a schedule that was due at this time, so it runs at once.
+    /// A freeze, a guardrail or a proposed rollback no longer holds a schedule that was due at this time, so it runs at once.
     ScheduleReleased {
         time_ms: i64,
     },

@@ -1,5 +1,6 @@
 //! Stepped ramps in the state machine: one step at a time, none before its time, none that takes an approval without one.
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::decision::{Action, Status};
@@ -504,5 +505,27 @@ fn a_snapshot_keeps_since_when_a_step_is_held() {
         "WRONG_STATE"
     );
     d.tick(31_000);
+    assert!(done(submit(&mut d, number, &[9_500, 500])).took_effect);
+}
+
+#[test]
+fn no_step_is_taken_while_a_rollback_waits() {
+    let (mut d, number) = climbing();
+    d.raise(levels::LASTING_GUARDS);
+    d.tick(61_000);
+
+    let (stamp, mut rollback) = d.reallocation(number, &[]);
+    rollback.set_action(Action::Trip);
+    rollback.variant = "on".to_owned();
+    rollback.needs_approval = true;
+    assert!(!done(d.submit(stamp, rollback)).took_effect);
+    let proposed = newest(&d);
+
+    d.tick(2_000);
+    let refused = refusal(submit(&mut d, number, &[9_500, 500]));
+    assert!(refused.message.contains("rollback waits"), "{refused:?}");
+
+    d.done(resolve(&proposed.name, Resolution::Reject));
+    d.tick(2_000);
     assert!(done(submit(&mut d, number, &[9_500, 500])).took_effect);
 }
