@@ -201,6 +201,25 @@ impl Audience {
         distinct
     }
 
+    /// The required flags whose ramps can take users from the experiment by this time.
+    pub fn ramping_out(&self, until_ms: i64) -> BTreeSet<&str> {
+        let loses = |wanted: &&Prerequisite| {
+            self.required.get(&wanted.flag).is_some_and(|required| {
+                let [now, then] =
+                    [self.now_ms, until_ms].map(|time_ms| required.bands(&wanted.variants, time_ms));
+                !losing_bands(&now, &then).is_empty()
+            })
+        };
+
+        let others = self.required.values().map(|other| &other.record);
+        others
+            .chain([&self.flag])
+            .flat_map(|record| prerequisites(record))
+            .filter(loses)
+            .map(|wanted| wanted.flag.as_str())
+            .collect()
+    }
+
     /// What can make a user fail a prerequisite who met it before.
     fn losses_by(
         &self,

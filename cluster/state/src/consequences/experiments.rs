@@ -76,6 +76,22 @@ pub(super) fn compare(old: &FlagPicture, new: &FlagPicture, named: Named) -> Vec
         .collect()
 }
 
+/// The ramps of required flags that will take users from an experiment which the write has started.
+pub(super) fn ramps_ahead(state: &State, old: &FlagPicture, now: &FlagPicture) -> Vec<Finding> {
+    let Some(experiment) = &now.experiment else {
+        return Vec::new();
+    };
+    if old.record.experiment == now.record.experiment {
+        return Vec::new();
+    }
+
+    let end_ms = state.enrollment_end_ms(&experiment.record);
+    let flags = experiment.audience.ramping_out(end_ms).into_iter();
+    flags
+        .map(|flag| finding(&experiment.record, Kind::RampAhead { flag: flag.to_owned() }))
+        .collect()
+}
+
 /// Whom the flag's experiment loses once a flag that it requires has the record `required`.
 pub(super) fn moved_by(
     state: &State,

@@ -167,6 +167,10 @@ pub enum Kind {
         time_ms: i64,
         changes_value: bool,
     },
+    /// A ramp of the required `flag` will take users from an experiment that starts.
+    RampAhead {
+        flag: String,
+    },
     /// Something rests on the reverted decision. `variant` is the one that it shipped, if any.
     BuiltOnDecision {
         variant: String,
@@ -345,6 +349,7 @@ impl State {
                     .flat_map(|old| experiments::compare(old, new, named)),
             );
             if let Some(old) = old {
+                items.extend(experiments::ramps_ahead(self, old, new));
                 items.extend(reverts::of_start(self, id, old, new));
                 for number in &reach.reverts {
                     items.extend(reverts::of_revert(self, *number, id, old, new));

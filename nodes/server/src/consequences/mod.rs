@@ -129,6 +129,10 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             "schedule_ahead".clone_into(&mut message.cause);
             message.names = vec![schedule.clone(), flag.clone()];
         }
+        Kind::RampAhead { flag } => {
+            "ramp_ahead".clone_into(&mut message.cause);
+            message.names = vec![flag.clone()];
+        }
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
         | Kind::GuardrailsDisarmed
@@ -202,7 +206,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,
         Kind::TrafficMissing { .. } => Code::TrafficMissing,
-        Kind::ScheduleFails { .. } | Kind::ScheduleAhead { .. } | Kind::HiddenFromClients => {
+        Kind::ScheduleFails { .. } | Kind::ScheduleAhead { .. } | Kind::RampAhead { .. } | Kind::HiddenFromClients => {
             Code::CannotFinish
         }
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,

@@ -157,6 +157,7 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
             time_ms,
             changes_value,
         } => schedule_ahead(finding, schedule, flag, *time_ms, *changes_value),
+        Kind::RampAhead { flag } => ramp_ahead(flag, id),
         Kind::BuiltOnDecision { variant, dependent } => built_on(finding, variant, dependent),
         Kind::ExclusionKept { variant, decision } => kept_exclusion(variant, decision),
         Kind::ExcludedVariantTested {
@@ -195,6 +196,10 @@ fn released_schedule(flag: &str, schedule: &str, time_ms: i64) -> String {
         "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {schedule}).",
         moment_text(Some(&timestamp(time_ms)))
     )
+}
+
+fn ramp_ahead(required_flag: &str, experiment: &str) -> String {
+    format!("The ramp of the prerequisite {required_flag} can take users out of experiment {experiment}.")
 }
 
 fn schedule_ahead(

@@ -321,3 +321,23 @@ fn a_prerequisites_change_is_in_the_audit_log_of_the_flags_that_require_it() {
         );
     });
 }
+
+#[test]
+fn an_experiment_that_starts_names_a_prerequisite_that_ramps_out() {
+    const AHEAD: &str = "ramp of the prerequisite wallet can take users out of";
+    const START: &str = "experiment run cart --metric purchase";
+    let ramp = |variant: &str, rest: &str, year: u32| {
+        let span = format!(r#"from 0% at "{year}-01-01T00:00:00Z" to 100% at "2075-01-01T00:00:00Z""#);
+        format!("flag set wallet --update --rule 'always -> ramp {variant} {span} else {rest}'")
+    };
+
+    play(|_, operator| {
+        create_behind_wallet(operator, "cart");
+        operator.run(&ramp("on", "off", 2010));
+        assert_omits(operator, START, AHEAD);
+        operator.run(&ramp("off", "on", 2070));
+        assert_omits(operator, START, AHEAD);
+        operator.run(&ramp("off", "on", 2010));
+        assert_warns(operator, START, AHEAD);
+    });
+}
