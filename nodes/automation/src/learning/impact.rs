@@ -6,7 +6,7 @@ mod revenue_sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::gather::{Gathered, Question, gaps_text};
+use featureops_core::gather::{Gathered, Question, gap_messages, gaps_text};
 use featureops_core::usage::rule_attributes::covers;
 use featureops_core::usage::sample::Replayable;
 use featureops_core::usage::{read, sample};
@@ -753,7 +753,10 @@ pub fn assess_gathered(
     // Also for a draft that affects nobody, so that an invalid plan is rejected.
     let mut forecast = impact::forecast(&serving.model, inputs, &known)
         .map_err(|error| refusal::invalid("request", key, error))?;
-    let subject = subject_of(key, new_flag, &replay, request.listed_users);
+    let mut subject = subject_of(key, new_flag, &replay, request.listed_users);
+    if request.listed_users.is_none() {
+        subject.traffic_gaps = gap_messages(&gathered.gaps());
+    }
     notes.extend(featureops_text::internal::review::assumed_users(&subject));
 
     let changes_nobody = no_change.is_some();

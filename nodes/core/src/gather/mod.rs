@@ -20,10 +20,10 @@ use featureops_cluster::environment::BoxFuture;
 use featureops_cluster::peer::relay::RelayReply;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp;
-use featureops_proto::v1::ContextSample;
+use featureops_proto::v1::traffic_gap::Cause;
+use featureops_proto::v1::{ContextSample, TrafficGap};
 use featureops_state::consequences::{Finding, Gap, GapCause, Kind};
-use featureops_text::internal::review::TRAFFIC_MISSING;
-use featureops_text::span::moment_text;
+use featureops_text::internal::review::missing_traffic;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -204,19 +204,25 @@ impl Gathered {
 /// Says whose traffic is missing. `None` if nobody's is.
 #[must_use]
 pub fn gaps_text(gaps: &[Gap]) -> Option<String> {
-    let clause = |gap: &Gap| {
-        let node = gap.node;
-        match gap.cause {
-            GapCause::NoAnswer => format!("node {node} did not answer"),
-            GapCause::OlderRelease => format!("node {node} runs an older release"),
-            GapCause::Restarted { since_ms } => format!(
-                "node {node} has sampled only since {}",
-                moment_text(Some(&timestamp(since_ms)))
-            ),
+    missing_traffic(&gap_messages(gaps))
+}
+
+/// The gaps as the API has them.
+#[must_use]
+pub fn gap_messages(gaps: &[Gap]) -> Vec<TrafficGap> {
+    let message = |gap: &Gap| {
+        let (cause, since_ms) = match gap.cause {
+            GapCause::NoAnswer => (Cause::NoAnswer, None),
+            GapCause::OlderRelease => (Cause::OlderRelease, None),
+            GapCause::Restarted { since_ms } => (Cause::Restarted, Some(since_ms)),
+        };
+        TrafficGap {
+            node: gap.node,
+            cause: cause.into(),
+            sample_start_time: since_ms.map(timestamp),
         }
     };
-    let clauses: Vec<String> = gaps.iter().map(clause).collect();
-    (!clauses.is_empty()).then(|| format!("{TRAFFIC_MISSING}, because {}.", clauses.join(", and ")))
+    gaps.iter().map(message).collect()
 }
 
 fn peers(core: &Core) -> Vec<u64> {

@@ -292,6 +292,7 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
             assessed.assumed_users = 0;
             assessed.named_users_note.clear();
             assessed.changes_nobody = false;
+            assessed.traffic_gaps.clear();
         }
         review.impacts.insert(key_of(&name).to_owned(), assessed);
     }

@@ -5,10 +5,11 @@ use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::flag_status::Kind;
-use featureops_proto::v1::{ExperimentReview, Flag, FlagStatus, ImpactAssessment};
+use featureops_proto::v1::traffic_gap::Cause;
+use featureops_proto::v1::{ExperimentReview, Flag, FlagStatus, ImpactAssessment, TrafficGap};
 
 use crate::format::{key_of, plural, word_of};
-use crate::span::span_text;
+use crate::span::{moment_text, span_text};
 use crate::words::{basis_points, percent};
 
 #[must_use]
@@ -256,14 +257,22 @@ pub fn gate_by_prerequisites(before: &Flag, after: &mut Flag) -> bool {
     true
 }
 
-/// How the note begins that names the nodes whose traffic an answer lacks.
-pub const TRAFFIC_MISSING: &str = "Some traffic was not checked";
-
-/// The note that must accompany every summary of an estimate.
+/// Says whose traffic is missing. It must accompany every summary of an estimate. `None` if nobody's is.
 #[must_use]
-pub fn missing_traffic(assessment: &ImpactAssessment) -> Option<&str> {
-    let mut notes = assessment.notes.iter().map(String::as_str);
-    notes.find(|note| note.starts_with(TRAFFIC_MISSING))
+pub fn missing_traffic(gaps: &[TrafficGap]) -> Option<String> {
+    let clause = |gap: &TrafficGap| {
+        let node = gap.node;
+        match gap.cause() {
+            Cause::NoAnswer | Cause::Unspecified => format!("node {node} did not answer"),
+            Cause::OlderRelease => format!("node {node} runs an older release"),
+            Cause::Restarted => format!(
+                "node {node} has sampled only since {}",
+                moment_text(gap.sample_start_time.as_ref())
+            ),
+        }
+    };
+    let causes = Vec::from_iter(gaps.iter().map(clause)).join(", and ");
+    (!gaps.is_empty()).then(|| format!("Some traffic was not checked, because {causes}."))
 }
 
 /// Says that an estimate may be too high, because some users count for every flag.
@@ -289,7 +298,7 @@ pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {
         names if names.is_empty() => names,
         names => format!(" The rules on {names} reach an unknown number besides."),
     };
-    let missing = missing_traffic(assessment).map_or_else(String::new, |note| format!(" {note}"));
+    let missing = missing_traffic(&assessment.traffic_gaps).map_or_else(String::new, |note| format!(" {note}"));
     Some(format!(
         "{flag} changes for about {} of users ({} to {}), by {}.{unknown}{missing}",
         percent(share.estimate),

@@ -33,7 +33,7 @@ pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
                 (assessment.named_users_note) " "
             }
             (affected(assessment)) " "
-            @if let Some(note) = featureops_text::internal::review::missing_traffic(assessment) {
+            @if let Some(note) = featureops_text::internal::review::missing_traffic(&assessment.traffic_gaps) {
                 (note) " "
             }
             @if let Some(note) = featureops_text::internal::review::assumed_users(assessment) {
