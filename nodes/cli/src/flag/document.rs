@@ -17,7 +17,7 @@ use featureops_terminal::render;
 use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
-use featureops_text::internal::cut::Cut;
+use featureops_text::internal::splits::splitting_flags_text;
 use prost::Message as _;
 use tonic::metadata::MetadataValue;
 
@@ -493,19 +493,12 @@ pub async fn export(session: &Session, args: &ExportArgs) -> Result<(), Failure>
     for warning in &written.warnings {
         progress(&format!("warning: {}: {}", warning.path, warning.message));
     }
-    if written.document.contains("\"fractional\":") {
-        // A document that is too deep to read here is still exported.
-        let flags = serde_json::from_str::<serde_json::Value>(&written.document).map_or_else(
-            |_| "these flags".to_owned(),
-            |document| Cut::new(splitting_flags(&document), NAMES_SHOWN).joined(", "),
-        );
-        if !flags.is_empty() {
-            progress(&format!(
-                "note: a flagd client may give the percentages of {flags} to other users than the nodes do. \
-                 flagd's Node.js provider does so for keys with characters beyond ASCII. \
-                 To test your code, use `featureops flag export --for-tests`"
-            ));
-        }
+    if let Some(flags) = splitting_flags_text(&written.document) {
+        progress(&format!(
+            "note: a flagd client may give the percentages of {flags} to other users than the nodes do. \
+             flagd's Node.js provider does so for keys with characters beyond ASCII. \
+             To test your code, use `featureops flag export --for-tests`"
+        ));
     }
 
     match session.settings.output {
@@ -516,33 +509,5 @@ pub async fn export(session: &Session, args: &ExportArgs) -> Result<(), Failure>
                 .map_err(|error| Failure::internal(format!("the export is not JSON: {error}")))?;
             session.show_value(&parsed, |_| {})
         }
-    }
-}
-
-/// The keys of a flagd document's flags that hash their users, by their own rules or by shared ones.
-fn splitting_flags(document: &serde_json::Value) -> Vec<&String> {
-    let shares_split = document
-        .get("$evaluators")
-        .is_some_and(|shared| has_operator(shared, "fractional"));
-    let splits = |rule: &serde_json::Value| {
-        has_operator(rule, "fractional") || (shares_split && has_operator(rule, "$ref"))
-    };
-
-    let flags = document.get("flags").and_then(serde_json::Value::as_object);
-    flags
-        .into_iter()
-        .flatten()
-        .filter(|(_, flag)| flag.get("targeting").is_some_and(splits))
-        .map(|(key, _)| key)
-        .collect()
-}
-
-fn has_operator(rule: &serde_json::Value, name: &str) -> bool {
-    match rule {
-        serde_json::Value::Object(fields) => {
-            fields.contains_key(name) || fields.values().any(|inner| has_operator(inner, name))
-        }
-        serde_json::Value::Array(items) => items.iter().any(|inner| has_operator(inner, name)),
-        _ => false,
     }
 }

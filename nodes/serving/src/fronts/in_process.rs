@@ -1,4 +1,5 @@
-//! Tracks the clients that sync flags from this node, to warn when they receive a flag with an experiment.
+//! Tracks the clients that sync flags from this node, to warn when they receive a flag with an experiment, or a split
+//! that they may hash differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +9,9 @@ use featureops_core::usage::read::{is_read_only_in_bulk, keyless_evaluations, wr
 use featureops_proto::v1::{ExperimentStatus, HygieneFinding};
 use featureops_proto::{Collection, Name};
 use featureops_text::format::plural;
+use featureops_text::internal::splits::splitting_flags_text;
 use parking_lot::Mutex;
+use tonic::metadata::MetadataMap;
 
 use crate::fronts::selector::Scope;
 use crate::host::Host;
@@ -57,6 +60,25 @@ impl<'a> Stream<'a> {
         }
         self.warned = flags;
     }
+}
+
+/// Whether a sync request comes from Node.js, by the name that its gRPC library sends.
+pub(crate) fn is_node_js(metadata: &MetadataMap) -> bool {
+    let agent = metadata.get("user-agent");
+    agent.is_some_and(|agent| agent.to_str().is_ok_and(|name| name.contains("grpc-node")))
+}
+
+/// Logs the flags of a document whose splits flagd's Node.js provider may hash differently. Returns whether there are any.
+pub(crate) async fn warn_of_splits(host: &Host, document: Arc<str>) -> bool {
+    let Ok(Some(flags)) = host.beside(move || splitting_flags_text(&document)).await else {
+        return false;
+    };
+    tracing::warn!(
+        flags = flags.as_str(),
+        "a Node.js client syncs flags with a split: flagd's provider gives keys with characters beyond ASCII other \
+         variants than the nodes do; if you have such keys, use its rpc resolver or the featureops SDK"
+    );
+    true
 }
 
 impl Drop for Stream<'_> {
@@ -220,4 +242,19 @@ pub fn annotate_with(
     }
 
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_js_client_is_taken_for_one() {
+        let mut metadata = MetadataMap::new();
+        assert!(!is_node_js(&metadata));
+        for (agent, expected) in [("grpc-go/1.70.0", false), ("shop grpc-node-js/1.13.4", true)] {
+            metadata.insert("user-agent", agent.parse().unwrap());
+            assert_eq!(is_node_js(&metadata), expected, "{agent}");
+        }
+    }
 }

@@ -140,6 +140,7 @@ impl FlagSyncService for Sync {
         let reports_exposures = request.get_ref().provider_id == OWN_SDK;
         let version = request.metadata().get("featureops-sync");
         let takes_status = reports_exposures && version.is_some_and(|version| version == "2");
+        let warns_of_splits = !reports_exposures && in_process::is_node_js(request.metadata());
         let provider = takes_status.then(|| Provider::of(&request));
         let scope = self.scope(request, |message| message.selector)?;
         let host = Arc::clone(&self.0);
@@ -153,6 +154,7 @@ impl FlagSyncService for Sync {
                     follower,
                     Some(static_context(&self.0)),
                     reports_exposures,
+                    warns_of_splits,
                     sender,
                 ))
             }
@@ -228,6 +230,7 @@ async fn run(
     mut follower: Follower,
     sync_context: Option<Struct>,
     reports_exposures: bool,
+    mut warns_of_splits: bool,
     sender: Sender<Result<SyncFlagsResponse, Status>>,
 ) {
     let deadline = host
@@ -273,6 +276,9 @@ async fn run(
                         sync_context: sync_context.clone(),
                     }));
 
+                    if warns_of_splits {
+                        warns_of_splits = !in_process::warn_of_splits(&host, Arc::clone(&document)).await;
+                    }
                     sent = Some(document);
                     stream.iter_mut().for_each(in_process::Stream::warn);
                 }

@@ -19,6 +19,7 @@ pub mod review;
 pub mod rule_text;
 pub mod serving;
 pub mod sheet;
+pub mod splits;
 pub mod timed;
 pub mod uplift;
 pub mod variant;
