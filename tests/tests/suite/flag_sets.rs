@@ -547,7 +547,7 @@ fn flags_that_rest_on_another_and_units_that_are_forced() {
         let file = line.file("flags.json", &document);
         line.says(
             0,
-            "prerequisites and user overrides are replaced",
+            "its prerequisites are replaced",
             &["flag", "import", &file],
         );
 

@@ -527,26 +527,24 @@ fn warning_of(left_out: LeftOut) -> ImportWarning {
 
 /// Warns about the parts of a flag that a document replaces because it cannot express them. An export writes
 /// prerequisites and user overrides as targeting, so the document's author either did the same or means to
-/// drop them.
+/// drop them. `given` is the flag after the merge with what was changed here.
 fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec<ImportWarning> {
     let mut warnings = Vec::new();
-    if !held.prerequisites.is_empty() || !held.forced.is_empty() {
-        let message =
-            "its prerequisites and user overrides are replaced by the document's targeting";
+    let loses_overrides = !held.forced.is_empty() && given.forced.is_empty();
+    let lost = [
+        loses_prerequisites(given, held).then_some("prerequisites"),
+        loses_overrides.then_some("user overrides"),
+    ];
+    let lost = Vec::from_iter(lost.into_iter().flatten()).join(" and ");
+    if !lost.is_empty() {
         warnings.push(ImportWarning {
             path: path.to_owned(),
-            message: message.to_owned(),
+            message: format!("its {lost} are replaced by the document's targeting"),
             hint: String::new(),
         });
     }
 
-    let segments: BTreeSet<&str> = held
-        .rules
-        .iter()
-        .flat_map(|rule| &rule.conditions)
-        .flat_map(flagd::asked)
-        .collect();
-
+    let segments = &segments_of(held) - &segments_of(given);
     if !segments.is_empty() {
         let names = segments.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!(
@@ -570,6 +568,15 @@ fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec
     }
 
     warnings
+}
+
+fn loses_prerequisites(given: &Flag, held: &Flag) -> bool {
+    !held.prerequisites.is_empty() && given.prerequisites.is_empty()
+}
+
+fn segments_of(flag: &Flag) -> BTreeSet<&str> {
+    let conditions = flag.rules.iter().flat_map(|rule| &rule.conditions);
+    conditions.flat_map(flagd::asked).collect()
 }
 
 /// Hands over the flags of an environment that are not archived.

@@ -524,3 +524,24 @@ fn a_whole_definition_gives_its_default_to_the_users_outside_an_audience() {
         assert!(operator.json("flag get f")["rules"].is_null());
     });
 }
+
+#[test]
+fn a_repeated_import_warns_of_no_loss_of_the_overrides_that_it_keeps() {
+    with_flag(|story, operator| {
+        let import = |default: &str| {
+            let flag = format!(
+                r#"{{"state":"ENABLED","variants":{{"on":true,"off":false}},"defaultVariant":"{default}"}}"#
+            );
+            let file = story.file("flags.json", &format!(r#"{{"flags":{{"tips":{flag}}}}}"#));
+            let output = operator.attempt(&format!("flag import {file}"));
+            assert_eq!(output.exit_code, 0, "{}", output.stderr);
+            format!("{}{}", output.stdout, output.stderr)
+        };
+        import("off");
+        operator.run("flag force tips --unit anna --variant off");
+
+        let said = import("on");
+        assert!(!said.contains("replaced"), "{said}");
+        assert_eq!(operator.json("flag get tips")["forced"]["anna"], "off");
+    });
+}

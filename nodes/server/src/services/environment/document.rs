@@ -6,7 +6,7 @@ use featureops_core::publish::publisher::READ_MAX;
 use featureops_core::refusal::{self, Hinted as _};
 use featureops_core::replication::replica::Replica;
 use featureops_evaluation::CompileError;
-use featureops_evaluation::flagd::{self, What};
+use featureops_evaluation::flagd::{self, LeftOut, What};
 use featureops_flagfile::Vendor;
 use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest, ImportWarning, Purpose};
 use featureops_proto::{Collection, id_of};
@@ -15,7 +15,7 @@ use featureops_state::{MAX_SEGMENTS, State};
 use tonic::Status;
 
 use super::super::import_merge::Merge;
-use super::{goes, staying, warning_of};
+use super::{goes, loses_prerequisites, staying, warning_of};
 
 /// Parses a document, and returns the names of the flags that it replaces. A flag whose entry equals its own
 /// export is kept unchanged.
@@ -44,6 +44,7 @@ pub(super) fn taken_in(
     let again = flagd::again(&read.flags, &flags, present, &segments);
     let left_out = flagd::left_out_of(&flags, present, &segments);
     let mut replaced = BTreeSet::new();
+    let mut replaced_by_document = BTreeMap::new();
     let level = replica.read(State::feature_level);
     let keeps_origins = level >= ORIGIN_LEVEL;
     if !keeps_origins && read.flags.iter().any(|flag| flag.origin.is_some()) {
@@ -97,16 +98,9 @@ pub(super) fn taken_in(
         ));
         if again.is_none() || native.contains(&flag.name) {
             replaced.insert(flag.name.clone());
-
-            // An edited export that is reimported already has this omission.
-            let lost = left_out(&held)
-                .into_iter()
-                .filter(|lost| lost.what == What::Prerequisite);
             if !native.contains(&flag.name) {
-                warnings.extend(lost.map(warning_of));
-                warnings.extend(goes(flag, &held, &read.environment, &path));
+                replaced_by_document.insert(flag.name.clone(), held);
             }
-
             continue;
         }
 
@@ -122,19 +116,7 @@ pub(super) fn taken_in(
         keep_definition(flag, held);
     }
 
-    let source = if level >= featureops_state::relays::LEVEL {
-        request.source.as_str()
-    } else {
-        ""
-    };
-
-    let projects = if level >= featureops_state::changes::INTENT_LEVEL {
-        request.projects.clone()
-    } else {
-        BTreeMap::new()
-    };
-
-    let mut merge = Merge::new(request.conflicts(), source.to_owned(), projects);
+    let mut merge = merge_at(level, request);
     if is_file && level >= featureops_state::changes::STRICT_LEVEL {
         let state = replica.copy();
         let mut said = said.into_iter();
@@ -142,6 +124,12 @@ pub(super) fn taken_in(
         read.flags.retain_mut(|flag| {
             merge.flag(&state, environment, flag, said.next().unwrap_or_default())
         });
+    }
+
+    for flag in &read.flags {
+        if let Some(held) = replaced_by_document.get(&flag.name) {
+            warnings.extend(losses(flag, held, &read.environment, left_out(held)));
+        }
     }
 
     if read.environment.evaluators != present.evaluators
@@ -159,6 +147,38 @@ pub(super) fn taken_in(
     read.warnings = warnings;
     read.more = more;
     Ok((read, replaced, merge))
+}
+
+/// A merge that records only what the feature level can store.
+fn merge_at(level: u32, request: &ImportFlagsRequest) -> Merge {
+    let source = if level >= featureops_state::relays::LEVEL {
+        request.source.as_str()
+    } else {
+        ""
+    };
+
+    let projects = if level >= featureops_state::changes::INTENT_LEVEL {
+        request.projects.clone()
+    } else {
+        BTreeMap::new()
+    };
+
+    Merge::new(request.conflicts(), source.to_owned(), projects)
+}
+
+/// Warns of what a live flag loses by its merged replacement. `left_out` is what the live flag's export lacks.
+fn losses(
+    merged: &Flag,
+    held: &Flag,
+    environment: &Environment,
+    mut left_out: Vec<LeftOut>,
+) -> Vec<ImportWarning> {
+    // An edited export that is reimported already has this omission.
+    left_out.retain(|lost| lost.what == What::Prerequisite && loses_prerequisites(merged, held));
+
+    let path = format!("flags.{}", id_of(&merged.name, Collection::Flags));
+    let omissions = left_out.into_iter().map(warning_of);
+    omissions.chain(goes(merged, held, environment, &path)).collect()
 }
 
 /// The refusal of a document that cannot be taken in.
