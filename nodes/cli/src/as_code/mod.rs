@@ -21,6 +21,7 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::render;
 use featureops_terminal::session::{RequestArgs, Session, WriteArgs, print, progress};
 use featureops_terminal::settings::Output;
+use featureops_text::internal::everywhere::remove_audience_rule;
 use featureops_text::format::plural;
 use file::{Definitions, by_key};
 use prost_types::Timestamp;
@@ -148,9 +149,12 @@ pub async fn preview(session: &Session, change: ChangeRequest) -> Result<ChangeR
 
 /// With archived flags.
 async fn fetch(session: &Session) -> Result<Definitions, Failure> {
-    let flags = by_key(crate::flag::fetch_all(session, true).await?.flags, |flag| {
+    let mut flags = by_key(crate::flag::fetch_all(session, true).await?.flags, |flag| {
         &flag.name
     });
+    // The rule ends with its experiment. From a file, a later `apply` would write it back.
+    flags.values_mut().for_each(remove_audience_rule);
+
     let guards = read_pages(session, MAX_LISTED, 500, v1::ListGuardsRequest::default()).await?;
     let mut guardrails = by_key(guards.guards, |guard| &guard.name);
     guardrails.retain(|key, guard| {

@@ -545,3 +545,18 @@ fn a_repeated_import_warns_of_no_loss_of_the_overrides_that_it_keeps() {
         assert_eq!(operator.json("flag get tips")["forced"]["anna"], "off");
     });
 }
+
+#[test]
+fn an_export_during_an_experiment_brings_back_no_audience() {
+    with_flag(|story, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        let file = story.file("flags.yaml", &operator.run("export"));
+        let plan = operator.attempt(&format!("plan {file}"));
+        let said = format!("{}{}", plan.stdout, plan.stderr);
+        assert!(!said.contains("cannot change"), "{said}");
+
+        operator.run("experiment stop f-test");
+        operator.run(&format!("apply {file}"));
+        assert!(operator.json("flag get f")["rules"].is_null());
+    });
+}
