@@ -14,7 +14,6 @@ use featureops_terminal::recording::Recording;
 use featureops_terminal::session::{Session, WriteArgs, principal_text, rehearsed};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, word_of};
-use featureops_text::results::fallback;
 use featureops_text::words;
 
 use crate::listing::{MAX_LISTED, note_older_changes, read_pages};
@@ -244,7 +243,7 @@ async fn warn_of_shipping(session: &Session, change: &ChangeRequest) {
         })) = &step.request
             && let Ok(status) = calls::experiment_status(session, name).await
         {
-            results::warn_of_shipping(&fallback::of_status(&status), variant);
+            results::warn_of_shipping(&status, variant);
         }
     }
 }

@@ -115,7 +115,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
             let decision = writer.write(request).await?;
             resolved(session, &decision, args.write.dry_run)?;
             if let Some(status) = &before {
-                results::warn_of_shipping(&fallback::of_status(status), &decision.variant);
+                results::warn_of_shipping(status, &decision.variant);
             }
             if decision.action() == v1::decision::Action::Promote {
                 let experiment = key_of(&decision.experiment);

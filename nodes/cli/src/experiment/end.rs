@@ -114,7 +114,7 @@ pub async fn run(
 
     if let Some(variant) = &ship {
         results::warn_of_shipping(
-            &fallback::of_status(before.as_ref().unwrap_or(&current)),
+            before.as_ref().unwrap_or(&current),
             variant,
         );
 

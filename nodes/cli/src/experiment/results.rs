@@ -1,12 +1,14 @@
 //! Prints the result message, for every command that shows one.
 
 use featureops_proto::v1::experiment_result::Reading;
-use featureops_proto::v1::{ExperimentResult, HygieneFinding};
+use featureops_proto::v1::{ExperimentResult, ExperimentStatus, HygieneFinding};
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::progress;
 use featureops_text::format;
 use featureops_text::internal::hints;
+use featureops_text::internal::outcome::shipping_result;
 use featureops_text::internal::result as text;
+use featureops_text::results::fallback;
 pub use featureops_tools::analyze::result_table::reading_cell;
 use featureops_tools::analyze::result_table::{table, tone};
 use prost_types::Timestamp;
@@ -106,8 +108,9 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
 }
 
 /// Says on standard error what speaks against shipping the variant, if anything does.
-pub fn warn_of_shipping(result: &ExperimentResult, variant: &str) {
-    let Some(caution) = text::caution(result, variant) else {
+pub fn warn_of_shipping(status: &ExperimentStatus, variant: &str) {
+    let result = shipping_result(&fallback::of_status(status), &status.earlier_phases);
+    let Some(caution) = text::caution(&result, variant) else {
         return;
     };
     let mut page = Page::new(false);

@@ -10,6 +10,7 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::{self, AskPlan, AskResponse, AskStep, metric};
 use featureops_text::format::key_of;
+use featureops_text::internal::outcome::shipping_result;
 use featureops_text::internal::result::{caution, reading_title};
 use featureops_text::results::fallback;
 use tonic::Status;
@@ -227,7 +228,8 @@ fn ship(caller: &Caller, step: &Step, analysis: &v1::ExperimentAnalysis) -> Plan
             .then(|| format!("The results do not show that {variant} has won.")),
     );
 
-    notes.extend(caution(&result, &variant).map(|caution| {
+    let judged = shipping_result(&result, &analysis.earlier_phases);
+    notes.extend(caution(&judged, &variant).map(|caution| {
         format!(
             "{}: {}",
             reading_title(caution.reading),

@@ -32,7 +32,33 @@ pub fn deciding_phase<'p>(
     last: &ExperimentResult,
     earlier: &'p [PhaseResult],
 ) -> Option<&'p PhaseResult> {
-    if experiment.end_time.is_none() || compares(last, &last.metrics) {
+    experiment.end_time.and(earlier_comparison(last, earlier))
+}
+
+/// The result to judge a ship by. A ship ends the experiment, so that is the result of the [`deciding_phase`], whose
+/// variants then say which phase it is. A last phase that is blocked stays, because that speaks against a ship.
+#[must_use]
+pub fn shipping_result(last: &ExperimentResult, earlier: &[PhaseResult]) -> ExperimentResult {
+    let mut variants = last.variants.iter();
+    let is_blocked = variants.any(|variant| variant.reading() == Reading::Blocked);
+    let (Some(phase), false) = (earlier_comparison(last, earlier), is_blocked) else {
+        return last.clone();
+    };
+
+    let source = deciding_phase_text(phase);
+    let mut result = fallback::of_phase(phase).into_owned();
+    for variant in &mut result.variants {
+        variant.text = format!("{source} {}", variant.text).trim_end().to_owned();
+    }
+    result
+}
+
+/// The latest of the `earlier` phases that compared its variants, if the `last` one did not.
+fn earlier_comparison<'p>(
+    last: &ExperimentResult,
+    earlier: &'p [PhaseResult],
+) -> Option<&'p PhaseResult> {
+    if compares(last, &last.metrics) {
         return None;
     }
     earlier.iter().rev().find(|phase| {

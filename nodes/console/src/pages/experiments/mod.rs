@@ -333,7 +333,7 @@ fn actions(
             (cx.confirm("stop", "Stop", "danger", html! {
                 p { "The experiment ends for good, without changing the flag's default variant." }
             }))
-            (shipping::dialog(cx, experiment, &result, check))
+            (shipping::dialog(cx, experiment, &shipping::judged_result(current), check))
         }
     }
 }

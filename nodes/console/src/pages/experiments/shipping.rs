@@ -3,6 +3,7 @@
 use featureops_proto::PERSONALIZED_ARM;
 use featureops_proto::internal::words::VerdictWord;
 use featureops_text::check::{is_ship_point, ship_point};
+use featureops_text::internal::outcome::shipping_result;
 use featureops_text::internal::result as format;
 use featureops_text::results::fallback;
 use v1::bandit_settings::Algorithm;
@@ -57,6 +58,11 @@ pub async fn proposed_result(
     }
 }
 
+/// The result by which a person's ship is judged.
+pub fn judged_result(status: &v1::ExperimentStatus) -> v1::ExperimentResult {
+    shipping_result(&fallback::of_status(status), &status.earlier_phases)
+}
+
 /// What speaks against shipping the variant. Empty if nothing does.
 pub fn caution(cx: &Context, result: &v1::ExperimentResult, variant: &str) -> Markup {
     let variant = &cx.variant_name(variant);
@@ -86,7 +92,9 @@ pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup
             ..
         })) = &step.request
         {
-            all.push(caution(cx, &result(cx, name).await?, variant));
+            let name = cx.name("experiments", key_of(name));
+            let status = cx.read_or_empty(v1::GetExperimentStatusRequest { name }).await?;
+            all.push(caution(cx, &judged_result(&status), variant));
         }
     }
     Ok(html! {

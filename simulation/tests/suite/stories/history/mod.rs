@@ -334,3 +334,27 @@ fn the_holdout_of_a_campaign_is_no_losing_variant() {
         );
     });
 }
+
+#[test]
+fn a_ship_is_judged_by_the_last_phase_with_a_comparison() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "off") => 9,
+                _ => 2,
+            }
+        });
+        story.skip(9 * DAY);
+        admin.run("experiment set-allocation banner-test off=0% on=100%");
+        story.wait(10 * SECOND);
+
+        let mut browser = Browser::sign_in(story, &admin);
+        assert_says(&browser.read("experiments/banner-test"), "result is that of phase 1");
+        let shipped = admin.attempt("experiment stop banner-test --ship on");
+        assert_says(&shipped.stderr, "shipping on: worse");
+    });
+}
