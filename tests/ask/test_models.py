@@ -78,15 +78,17 @@ class Models(unittest.TestCase):
             return list_flags(node)[0]["rules"][0]["split"]["variants"][0]["weightBasisPoints"]
 
         sentence = "bestow dark mode on 10% of users, or was it 20%"
-        self.replies = [completion(), completion(percent=20)]
+        self.replies = [completion(), completion(percent=30), completion(percent=20)]
         ask(node, sentence, "--plan-only")
-        self.assertTrue(ask(node, sentence, "--yes --trust-model")["reused"])
+        self.assertTrue(ask(node, sentence, "--yes --trust-model --as-read")["reused"])
         self.assertEqual((share(), len(self.requests)), (1000, 1))
 
         # An applied plan is forgotten.
+        self.assertIn("--plan-only", node.refused(f"ask '{sentence}' --yes --trust-model --as-read"))
+        self.assertEqual((share(), len(self.requests)), (1000, 2))
         unread = node.attempt(f"ask '{sentence}' --yes --trust-model")
         self.assertIn("has just written this plan", unread.stderr)
-        self.assertEqual((share(), len(self.requests)), (2000, 2))
+        self.assertEqual((share(), len(self.requests)), (2000, 3))
 
     def test_a_failing_model_changes_nothing_and_sees_no_secret(self) -> None:
         node = self.start("llm.timeout_seconds=3")

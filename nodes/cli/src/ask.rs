@@ -34,6 +34,9 @@ pub struct AskArgs {
     /// Let --yes also apply a plan that came from a language model. If you have just read its plan for the same text, that plan is applied.
     #[arg(long, requires = "yes")]
     trust_model: bool,
+    /// With --trust-model, refuse a model's plan unless it is the one that you read.
+    #[arg(long, requires = "trust_model", conflicts_with = "chat")]
+    as_read: bool,
     /// Use only the built-in parser.
     #[arg(long)]
     no_model: bool,
@@ -110,7 +113,7 @@ async fn turn(
         Some(plan) if !args.plan_only => {
             let is_by_model = response.source == "model";
             if is_by_model && args.trust_model && !args.chat && !response.reused {
-                confirm_new_plan()?;
+                confirm_new_plan(args)?;
             }
 
             let is_confirmed = args.yes && (args.trust_model || !is_by_model);
@@ -161,7 +164,12 @@ async fn turn(
 }
 
 /// Whoever has read a plan expects that one, and cannot know that its node has restarted since.
-fn confirm_new_plan() -> Result<(), Failure> {
+fn confirm_new_plan(args: &AskArgs) -> Result<(), Failure> {
+    if args.as_read {
+        let message = "no running node has a plan that you read for this request; nothing was changed";
+        return Err(Failure::refused(message).note("read the plan again with --plan-only"));
+    }
+
     progress(
         "warning: the language model has just written this plan, because no running node has one that you read for this request",
     );
