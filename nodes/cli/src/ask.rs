@@ -166,7 +166,8 @@ async fn turn(
 /// Whoever has read a plan expects that one, and cannot know that its node has restarted since.
 fn confirm_new_plan(args: &AskArgs) -> Result<(), Failure> {
     if args.as_read {
-        let message = "no running node has a plan that you read for this request; nothing was changed";
+        let message =
+            "no running node has a plan that you read for this request; nothing was changed";
         return Err(Failure::refused(message).note("read the plan again with --plan-only"));
     }
 

@@ -394,6 +394,7 @@ impl State {
                 now_ms: self.clock.now_ms(),
                 principal,
                 owner: None,
+                is_scheduled: false,
             };
 
             let resource = self.name_of(experiment);

@@ -110,6 +110,7 @@ impl State {
             now_ms: self.clock.now_ms(),
             principal: author.clone(),
             owner: None,
+            is_scheduled: false,
         };
         self.check_level(command)?;
         if self.may_only_request(author, command) {
@@ -435,6 +436,7 @@ impl State {
             now_ms: self.clock.now_ms(),
             principal: Principal::default(),
             owner: None,
+            is_scheduled: false,
         };
         self.run_change(&ctx, &mut record, &mut request, &mut Vec::new())
             .err()

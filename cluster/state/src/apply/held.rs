@@ -67,6 +67,7 @@ impl State {
             .get(flag)
             .and_then(|record| record.guard.as_ref());
         if ctx.is_human()
+            && !ctx.is_scheduled
             && progress.is_some_and(|progress| progress.pause_binds_agents)
             && let Some(record) = self.flag_mut(flag)
         {

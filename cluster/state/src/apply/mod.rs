@@ -91,6 +91,8 @@ pub struct Context {
     pub principal: Principal,
     /// Present on an owner's command.
     pub owner: Option<OwnerStamp>,
+    /// A schedule writes in its author's name, who did not know what guardrails would see. From feature level 10.
+    pub is_scheduled: bool,
 }
 
 impl Context {
@@ -316,6 +318,7 @@ impl State {
             },
             principal: command.principal.clone(),
             owner: command.owner,
+            is_scheduled: false,
         };
 
         if command.request_id.len() > MAX_REQUEST_ID_BYTES {

@@ -406,6 +406,7 @@ impl State {
 
         let author = Context {
             principal: record.author.clone().unwrap_or_default(),
+            is_scheduled: self.feature_level() >= levels::LASTING_GUARDS,
             ..ctx.clone()
         };
 

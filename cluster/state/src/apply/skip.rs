@@ -42,6 +42,7 @@ impl State {
             now_ms: self.clock.now_ms(),
             principal,
             owner: None,
+            is_scheduled: false,
         };
 
         let first_effect = effects.len();

@@ -42,6 +42,7 @@ impl State {
             now_ms: self.log_time_ms(),
             principal,
             owner: None,
+            is_scheduled: false,
         };
 
         self.put_record(&ctx, checkpoint)?;

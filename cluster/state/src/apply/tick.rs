@@ -53,6 +53,7 @@ impl State {
                 verified: true,
             },
             owner: None,
+            is_scheduled: false,
         };
 
         let [ctx, guard, stores] = ["clock", "guard", "stores"].map(system);

@@ -205,8 +205,8 @@ impl Audience {
     pub fn ramping_out(&self, until_ms: i64) -> BTreeSet<&str> {
         let loses = |wanted: &&Prerequisite| {
             self.required.get(&wanted.flag).is_some_and(|required| {
-                let [now, then] =
-                    [self.now_ms, until_ms].map(|time_ms| required.bands(&wanted.variants, time_ms));
+                let [now, then] = [self.now_ms, until_ms]
+                    .map(|time_ms| required.bands(&wanted.variants, time_ms));
                 !losing_bands(&now, &then).is_empty()
             })
         };

@@ -88,7 +88,14 @@ pub(super) fn ramps_ahead(state: &State, old: &FlagPicture, now: &FlagPicture) -
     let end_ms = state.enrollment_end_ms(&experiment.record);
     let flags = experiment.audience.ramping_out(end_ms).into_iter();
     flags
-        .map(|flag| finding(&experiment.record, Kind::RampAhead { flag: flag.to_owned() }))
+        .map(|flag| {
+            finding(
+                &experiment.record,
+                Kind::RampAhead {
+                    flag: flag.to_owned(),
+                },
+            )
+        })
         .collect()
 }
 

@@ -194,7 +194,12 @@ impl State {
         // Turning the flag off outdates a step by the flag's version. A proposed rollback leaves that version alone.
         if self.awaits_protection(&key(&record.environment, &definition.flag)) {
             let message = "a proposed rollback waits for a person";
-            return refuse(ErrorCode::StaleDecision, "decision", &decision.experiment, message);
+            return refuse(
+                ErrorCode::StaleDecision,
+                "decision",
+                &decision.experiment,
+                message,
+            );
         }
 
         let weight = treatment_weight(record);

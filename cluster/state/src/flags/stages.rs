@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use featureops_proto::internal::flag::off_variant;
-use featureops_proto::internal::levels;
 use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::{Action, State as Phase};
@@ -147,18 +146,6 @@ pub(crate) fn widens_overrides(old: &Flag, new: &Flag, safe: &str) -> bool {
     new.forced.iter().any(is_added) || old.forced.iter().any(is_lifted)
 }
 
-/// Whether a change reaches more users without changing a share: by overrides, or by opening the flag to clients.
-fn widens_beside_shares(present: &Flag, change: &ScheduledChange, safe: &str) -> bool {
-    let Some(written) = &change.flag else {
-        return false;
-    };
-    // With a named base, only what differs from that base is written.
-    let base = change.base.as_ref().filter(|base| !base.name.is_empty());
-
-    (writes(change, "forced") && widens_overrides(base.unwrap_or(present), written, safe))
-        || (writes(change, "for_clients") && written.for_clients && !present.for_clients)
-}
-
 /// Whether an end brings back rules or exceptions that its edit removed, reordered or gave to other users, or lifts what the edit
 /// required. Shares do not show whom that reaches. Only ends from feature level 10 have a named base, and can do this.
 fn restores_audiences(earlier: &Flag, end: &ScheduledChange, safe: &str) -> bool {
@@ -269,30 +256,6 @@ impl State {
             && widens(definition, change, plan.control(), self.log_time_ms())
     }
 
-    /// Whether a guardrail's pause holds a schedule that is no stage, because it reaches more users in another way.
-    fn is_held_beside_stages(&self, record: &ScheduleRecord) -> bool {
-        let flag = flag_of(record);
-        if self.feature_level() < levels::APPROVAL_BY_EFFECT
-            || intent_of(record).is_some()
-            || self.guard_hold_ms(&flag) == 0
-        {
-            return false;
-        }
-        let definition = self
-            .flags
-            .get(&flag)
-            .and_then(|flag| flag.definition.as_ref());
-
-        let (Some(change), Some(definition), Some(plan)) = (
-            change_of(record),
-            definition,
-            self.guard_plan(&flag.0, &flag.1),
-        ) else {
-            return false;
-        };
-        widens_beside_shares(definition, change, plan.control())
-    }
-
     /// The largest share that the flag's next stage gives to anything but control, or 0 if it is due after `by_ms`.
     pub(crate) fn next_scheduled_share(&self, plan: &GuardPlan, by_ms: i64) -> Option<u32> {
         let id = Some(key(&plan.environment, &plan.flag))
@@ -361,7 +324,7 @@ impl State {
                 || lateness_ms() <= ON_TIME_MS
                 || self.log_time_ms() >= time_ms(record).saturating_add(lateness_ms())
         };
-        !(self.is_stage(record) || self.is_held_beside_stages(record))
+        !self.is_stage(record)
             || self.is_withdrawal(record)
             || is_overtaken()
             || (is_next && self.guard_hold_ms(&flag_of(record)) == 0 && is_spaced())

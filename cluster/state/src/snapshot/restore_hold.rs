@@ -74,6 +74,7 @@ impl State {
                 verified: true,
             },
             owner: None,
+            is_scheduled: false,
         };
         let hold = FreezeWindow {
             start: Some(timestamp(ctx.now_ms)),

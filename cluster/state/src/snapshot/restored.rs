@@ -211,6 +211,7 @@ impl State {
                 verified: true,
             },
             owner: None,
+            is_scheduled: false,
         };
 
         let detail = format!(

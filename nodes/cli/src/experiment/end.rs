@@ -113,10 +113,7 @@ pub async fn run(
     }
 
     if let Some(variant) = &ship {
-        results::warn_of_shipping(
-            before.as_ref().unwrap_or(&current),
-            variant,
-        );
+        results::warn_of_shipping(before.as_ref().unwrap_or(&current), variant);
 
         check::warn_of_partial_shipping(session, key, variant).await;
     }

@@ -197,7 +197,9 @@ impl Table {
 
     /// A file of events without the erased users' rows. `None` if it has none of them.
     pub(super) fn without(bytes: Bytes, erased: &Erased) -> parquet::errors::Result<Option<Self>> {
-        read_rows(bytes, |group| Self::of_kept(group, &kept_rows(group, erased)?))
+        read_rows(bytes, |group| {
+            Self::of_kept(group, &kept_rows(group, erased)?)
+        })
     }
 
     /// A file without the rows of these events. `None` if it has none of them.
@@ -216,7 +218,10 @@ impl Table {
     pub(super) fn erased_events(bytes: Bytes, erased: &Erased) -> parquet::errors::Result<Events> {
         read_rows(bytes, |group| {
             let rows = events_of(group)?.into_iter().zip(kept_rows(group, erased)?);
-            Ok(rows.filter(|(_, is_kept)| !is_kept).map(|(event, _)| event).collect())
+            Ok(rows
+                .filter(|(_, is_kept)| !is_kept)
+                .map(|(event, _)| event)
+                .collect())
         })
     }
 

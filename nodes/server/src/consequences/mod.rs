@@ -206,9 +206,10 @@ const fn code(kind: &Kind) -> Code {
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,
         Kind::TrafficMissing { .. } => Code::TrafficMissing,
-        Kind::ScheduleFails { .. } | Kind::ScheduleAhead { .. } | Kind::RampAhead { .. } | Kind::HiddenFromClients => {
-            Code::CannotFinish
-        }
+        Kind::ScheduleFails { .. }
+        | Kind::ScheduleAhead { .. }
+        | Kind::RampAhead { .. }
+        | Kind::HiddenFromClients => Code::CannotFinish,
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
         Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,
         Kind::ExclusionKept { .. } => Code::ExclusionKept,

@@ -199,7 +199,9 @@ fn released_schedule(flag: &str, schedule: &str, time_ms: i64) -> String {
 }
 
 fn ramp_ahead(required_flag: &str, experiment: &str) -> String {
-    format!("The ramp of the prerequisite {required_flag} can take users out of experiment {experiment}.")
+    format!(
+        "The ramp of the prerequisite {required_flag} can take users out of experiment {experiment}."
+    )
 }
 
 fn schedule_ahead(

@@ -252,7 +252,10 @@ mod tests {
     fn only_a_node_js_client_is_taken_for_one() {
         let mut metadata = MetadataMap::new();
         assert!(!is_node_js(&metadata));
-        for (agent, expected) in [("grpc-go/1.70.0", false), ("shop grpc-node-js/1.13.4", true)] {
+        for (agent, expected) in [
+            ("grpc-go/1.70.0", false),
+            ("shop grpc-node-js/1.13.4", true),
+        ] {
             metadata.insert("user-agent", agent.parse().unwrap());
             assert_eq!(is_node_js(&metadata), expected, "{agent}");
         }

@@ -277,7 +277,8 @@ async fn run(
                     }));
 
                     if warns_of_splits {
-                        warns_of_splits = !in_process::warn_of_splits(&host, Arc::clone(&document)).await;
+                        warns_of_splits =
+                            !in_process::warn_of_splits(&host, Arc::clone(&document)).await;
                     }
                     sent = Some(document);
                     stream.iter_mut().for_each(in_process::Stream::warn);

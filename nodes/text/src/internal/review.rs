@@ -298,7 +298,8 @@ pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {
         names if names.is_empty() => names,
         names => format!(" The rules on {names} reach an unknown number besides."),
     };
-    let missing = missing_traffic(&assessment.traffic_gaps).map_or_else(String::new, |note| format!(" {note}"));
+    let missing = missing_traffic(&assessment.traffic_gaps)
+        .map_or_else(String::new, |note| format!(" {note}"));
     Some(format!(
         "{flag} changes for about {} of users ({} to {}), by {}.{unknown}{missing}",
         percent(share.estimate),

@@ -327,7 +327,8 @@ fn an_experiment_that_starts_names_a_prerequisite_that_ramps_out() {
     const AHEAD: &str = "ramp of the prerequisite wallet can take users out of";
     const START: &str = "experiment run cart --metric purchase";
     let ramp = |variant: &str, rest: &str, year: u32| {
-        let span = format!(r#"from 0% at "{year}-01-01T00:00:00Z" to 100% at "2075-01-01T00:00:00Z""#);
+        let span =
+            format!(r#"from 0% at "{year}-01-01T00:00:00Z" to 100% at "2075-01-01T00:00:00Z""#);
         format!("flag set wallet --update --rule 'always -> ramp {variant} {span} else {rest}'")
     };
 

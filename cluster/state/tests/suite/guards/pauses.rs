@@ -547,3 +547,31 @@ fn a_freeze_leaves_a_falling_ramp_and_a_later_one_alone() {
     freeze(&mut driver, None);
     assert_eq!(percent_after(&mut driver, 70), 10);
 }
+
+#[test]
+fn a_scheduled_cut_leaves_the_pause_on() {
+    for (level, is_kept) in [
+        (levels::LASTING_GUARDS, true),
+        (levels::LASTING_GUARDS - 1, false),
+    ] {
+        let mut driver = Driver::at_level(level);
+        driver.done(set(flag_at("checkout", 4_000)));
+        driver.done(guard("errors", "rate"));
+        claim(&mut driver, 1);
+        schedule_rules(&mut driver, vec![rule("all", split(100))]);
+        done(act(&mut driver, GuardAction::StepDown, 1_000));
+        driver.tick(2_000);
+
+        let execution = log::ExecuteSchedule {
+            name: "environments/production/schedules/rules".into(),
+            flag: Some(flag_at("checkout", 100)),
+            ..Default::default()
+        };
+        assert!(done(driver.command_as(system(), Command::ExecuteSchedule(execution))).took_effect);
+        let is_paused = |driver: &Driver| plan(driver).progress.hold_until_ms > driver.now_ms;
+        assert_eq!(is_paused(&driver), is_kept, "{level}");
+
+        driver.done(set(flag_at("checkout", 200)));
+        assert!(!is_paused(&driver), "{level}");
+    }
+}

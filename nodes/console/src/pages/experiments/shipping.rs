@@ -93,7 +93,9 @@ pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup
         })) = &step.request
         {
             let name = cx.name("experiments", key_of(name));
-            let status = cx.read_or_empty(v1::GetExperimentStatusRequest { name }).await?;
+            let status = cx
+                .read_or_empty(v1::GetExperimentStatusRequest { name })
+                .await?;
             all.push(caution(cx, &judged_result(&status), variant));
         }
     }

@@ -178,7 +178,9 @@ fn losses(
 
     let path = format!("flags.{}", id_of(&merged.name, Collection::Flags));
     let omissions = left_out.into_iter().map(warning_of);
-    omissions.chain(goes(merged, held, environment, &path)).collect()
+    omissions
+        .chain(goes(merged, held, environment, &path))
+        .collect()
 }
 
 /// The refusal of a document that cannot be taken in.

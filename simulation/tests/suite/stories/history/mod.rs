@@ -353,7 +353,10 @@ fn a_ship_is_judged_by_the_last_phase_with_a_comparison() {
         story.wait(10 * SECOND);
 
         let mut browser = Browser::sign_in(story, &admin);
-        assert_says(&browser.read("experiments/banner-test"), "result is that of phase 1");
+        assert_says(
+            &browser.read("experiments/banner-test"),
+            "result is that of phase 1",
+        );
         let shipped = admin.attempt("experiment stop banner-test --ship on");
         assert_says(&shipped.stderr, "shipping on: worse");
     });
