@@ -177,6 +177,8 @@ table! {
     EXCLUDED_SEGMENTS = 10, below: "they are refused";
     /// Lost telemetry and events hold the flags whose guardrails would have read them.
     TELEMETRY_LOSSES = 10, below: "losses are only counted";
+    /// An experiment neither grows, ships nor takes its last look while its events wait in Kafka.
+    KAFKA_BACKLOG = 10, below: "it decides without them";
     /// A node decodes the spans that it receives, traces have a memory setting, and an environment stores more routes.
     TELEMETRY_AT_SCALE = 10, below: "the leader decodes all spans, the setting is refused, and guarded flags share 2,000 routes";
     /// A change request can create the layer for its experiment, and so can a team's member.

@@ -1,6 +1,7 @@
 //! Experiments: shares, limits, and the message a reader gets.
 
 pub(crate) mod allocation;
+mod backlog;
 pub mod campaigns;
 pub(crate) mod covariates;
 pub(crate) mod decisions;

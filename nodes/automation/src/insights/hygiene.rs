@@ -18,6 +18,8 @@ use super::obstacles;
 pub struct Look {
     history: Option<History>,
     proposed_ms: Option<i64>,
+    /// The time from which events may wait in Kafka.
+    backlog_since_ms: Option<i64>,
 }
 
 impl Look {
@@ -32,6 +34,7 @@ impl Look {
             proposed_ms: waits
                 .and_then(|decision| decision.time)
                 .map(|time| unix_ms(&time)),
+            backlog_since_ms: state.kafka_backlog_since_ms(environment),
         }
     }
 
@@ -47,7 +50,7 @@ impl Look {
             .max()
             .unwrap_or(0);
         let started_ms = view.experiment.start_time.as_ref().map_or(0, unix_ms);
-        findings(&Evidence {
+        let mut found = findings(&Evidence {
             inputs: &view.inputs,
             running: view.experiment.state() == experiment::State::Running,
             started_ms,
@@ -55,6 +58,25 @@ impl Look {
             verdicts: &view.verdicts,
             edits: self.edits(view, started_ms),
             proposed_ms: self.proposed_ms,
+        });
+        found.extend(self.backlog(&view.experiment));
+        found
+    }
+
+    /// Events from the experiment's time may wait in Kafka.
+    fn backlog(&self, experiment: &Experiment) -> Option<Finding> {
+        let since_ms = self.backlog_since_ms?;
+        let ended_ms = experiment.end_time.as_ref().map_or(i64::MAX, unix_ms);
+        let is_affected =
+            experiment.start_time.is_some() && experiment.external.is_none() && since_ms < ended_ms;
+
+        is_affected.then(|| Finding {
+            id: "kafka_backlog",
+            text: "Kafka cannot be read or is read too slowly, so the result lacks the events that wait there; \
+                   check the connector kafka-in with 'featureops connector list'"
+                .to_owned(),
+            blocks: false,
+            arm: None,
         })
     }
 

@@ -26,7 +26,7 @@ use super::{Material, hygiene, phases};
 /// The status; nothing when there is no such experiment.
 #[must_use]
 pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentStatus> {
-    let (material, safe_variant, policy_state) = replica.read(|state| {
+    let (material, safe_variant, policy_state, awaits_kafka) = replica.read(|state| {
         let material = Material::of(state, environment, id)?;
         let tripped = material.view.experiment.state() == experiment::State::Tripped;
         let safe_variant = tripped
@@ -38,7 +38,8 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
             .flatten();
 
         let policy_state = state.served_policy_state(material.view.experiment.number);
-        Some((material, safe_variant, policy_state))
+        let awaits_kafka = state.awaits_kafka(material.view.experiment.number);
+        Some((material, safe_variant, policy_state, awaits_kafka))
     })?;
 
     let outcome = material.outcome().ok();
@@ -84,7 +85,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         follow_up: judged.and_then(Judgement::follow_up),
         earlier_phases,
         exposed_units: view.rows,
-        blocked: blocked(&view, running),
+        blocked: blocked(&view, running, awaits_kafka),
         decisions: outcome.as_ref().map(Outcome::verdicts).unwrap_or_default(),
         promotion: running
             .map(|found| promotion(&view.inputs, found))
@@ -217,7 +218,7 @@ fn ramp_of(inputs: &DecisionInputs) -> Option<RampStatus> {
 }
 
 /// Why no autonomous growth happens now; the state machine has the last word on each.
-fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
+fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaits_kafka: bool) -> Vec<String> {
     let mut reasons = Vec::new();
     if view.experiment.state() != experiment::State::Running {
         reasons.push(format!(
@@ -249,6 +250,9 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
         reasons.push("cool-down after a manual change".to_owned());
     }
 
+    if awaits_kafka {
+        reasons.push("the result does not yet include all events from Kafka".to_owned());
+    }
     if view.frozen_until_ms > 0 {
         reasons.push("freeze window".to_owned());
     }

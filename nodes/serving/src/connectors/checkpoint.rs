@@ -58,9 +58,17 @@ impl Checkpoint {
             saved_at: Instant::now(),
         };
 
+        // After a long stop, the stored health says nothing until Kafka has been polled.
+        let has_backlog = matches!(job, Job::KafkaIn)
+            && host
+                .replica
+                .read(|state| state.kafka_backlog_since_ms(&settings.kafka.environment))
+                .is_some();
+
         let configure = |value: &mut ConnectorCheckpoint, status: &mut Connector| {
             status.id = id.to_owned();
             status.target = job.target(settings);
+            status.healthy &= !has_backlog;
             value.outbox_bytes = match job {
                 Job::KafkaIn => 0,
                 Job::KafkaOut => kafka_out::OUTBOX_BYTES,
@@ -89,6 +97,13 @@ impl Checkpoint {
         let mut status = value.status.take().unwrap_or_default();
         change(&mut value, &mut status);
         value.status = Some(status);
+        if self.id == Job::KafkaIn.id() {
+            let environment = &self.host.connectors.settings.kafka.environment;
+            self.host
+                .replica
+                .read(|state| state.note_kafka_progress(environment, &mut value));
+        }
+
         let name = record_name::<ConnectorCheckpoint>(CLUSTER, self.id);
         let put = PutRecord {
             name,

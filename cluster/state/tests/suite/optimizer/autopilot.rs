@@ -11,9 +11,11 @@ use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{self, AutonomyLevel};
+use featureops_state::connectors::KAFKA_IN;
+use featureops_state::store::{CLUSTER, put_record};
 
 use super::trial::{NAME, PRIMARY, Setup, Trial, exposure, outcome};
-use crate::driver::user;
+use crate::driver::{done, system, user};
 
 /// Conversions in a thousand users of a variant, and the hours that they take.
 type Response = (u32, u32);
@@ -295,6 +297,44 @@ fn a_duration_closes_the_enrollment_and_records_one_last_look() {
         (result.reading(), result.last_look_time),
         (Reading::Inconclusive, None)
     );
+}
+
+/// Writes the Kafka reader's checkpoint, as its connector does.
+fn report_kafka(trial: &mut Trial, environment: &str, healthy: bool) {
+    let mut checkpoint = log::ConnectorCheckpoint {
+        status: Some(v1::Connector {
+            healthy,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let driver = &mut trial.driver;
+    driver
+        .state
+        .note_kafka_progress(environment, &mut checkpoint);
+    done(driver.command_as(system(), put_record(CLUSTER, KAFKA_IN, &checkpoint, "")));
+}
+
+#[test]
+fn an_experiment_does_not_grow_while_its_events_wait_in_kafka() {
+    let setup = Setup {
+        level: 10,
+        ..autopilot(2)
+    };
+    let mut shop = Shop::new(setup, &[(100, 0); 2]);
+    shop.run_until(1, |_| ());
+
+    for (environment, healthy, may_grow) in [
+        ("staging", false, true),
+        ("production", false, false),
+        ("production", true, true),
+    ] {
+        report_kafka(&mut shop.trial, environment, healthy);
+        let number = shop.trial.experiment().number;
+        let view = shop.trial.driver.state.owner_view(number).unwrap();
+        assert_eq!(view.reallocate != AutonomyLevel::A0Off, may_grow);
+        assert_ne!(view.trip, AutonomyLevel::A0Off);
+    }
 }
 
 #[test]
