@@ -118,7 +118,7 @@ impl State {
         let minutes = i64::from(optimizer.window_minutes).min(limit);
         let due_ms = enrollment_close_ms(record)? + minutes * 60_000;
         let time_ms = self.clock.now_ms();
-        if time_ms < due_ms {
+        if time_ms < due_ms || self.lacks_kafka_events(record) {
             return None;
         }
         let generation = record.generations.len() as u32;

@@ -338,6 +338,22 @@ fn an_experiment_does_not_grow_while_its_events_wait_in_kafka() {
 }
 
 #[test]
+fn the_last_look_waits_for_the_events_in_kafka() {
+    let setup = Setup {
+        level: 10,
+        ..even_split(1)
+    };
+    let mut shop = Shop::new(setup, &[(100, 0); 2]);
+    report_kafka(&mut shop.trial, "production", false);
+    shop.run_until(9, |_| ());
+    assert_eq!(shop.result().last_look_time, None);
+
+    report_kafka(&mut shop.trial, "production", true);
+    shop.trial.driver.tick(60_000);
+    assert!(shop.result().last_look_time.is_some());
+}
+
+#[test]
 fn the_duration_of_a_started_experiment_cannot_change() {
     let mut trial = Trial::new(1, even_split(10));
     let experiment = Some(v1::Experiment {
