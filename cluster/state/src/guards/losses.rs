@@ -102,6 +102,8 @@ pub enum Loss {
     Kafka,
     /// The attributes that decide a user's variant could not be looked up.
     Lookups,
+    /// A relay does not report, so its events wait in its queue.
+    Relay,
 }
 
 /// How much of a loss leaves a guardrail blind.
@@ -124,6 +126,29 @@ pub struct Description {
     pub fix: &'static str,
 }
 
+/// The fields of a [`Description`], in order.
+type Row = (&'static str, Threshold, &'static str, &'static str);
+
+// The outages of other systems.
+const KAFKA: Row = (
+    "kafka",
+    Threshold::Lasting,
+    "events wait in Kafka, which cannot be read or is read too slowly",
+    "Check the connector kafka-in and its brokers",
+);
+const LOOKUPS: Row = (
+    "lookups",
+    Threshold::Lasting,
+    "lookups in Redis fail, so the variants of some events are unknown",
+    "Check Redis, or send its attributes with the events",
+);
+const RELAY: Row = (
+    "relay",
+    Threshold::Any,
+    "a relay has stopped reporting, so its events do not arrive",
+    "Reconnect the relay, or remove it from the cluster if it is gone",
+);
+
 impl Loss {
     pub const ALL: &[Self] = &[
         Self::TracesForgotten,
@@ -145,6 +170,7 @@ impl Loss {
         Self::Crash,
         Self::Kafka,
         Self::Lookups,
+        Self::Relay,
     ];
 
     #[must_use]
@@ -164,7 +190,7 @@ impl Loss {
         }
     }
 
-    const fn row(self) -> (&'static str, Threshold, &'static str, &'static str) {
+    const fn row(self) -> Row {
         match self {
             Self::TracesForgotten => (
                 "traces_forgotten",
@@ -268,18 +294,9 @@ impl Loss {
                 "a node crashed or was cut off before it had stored what it received, which left a gap",
                 "Check that all nodes are up",
             ),
-            Self::Kafka => (
-                "kafka",
-                Threshold::Lasting,
-                "events wait in Kafka, which cannot be read or is read too slowly",
-                "Check the connector kafka-in and its brokers",
-            ),
-            Self::Lookups => (
-                "lookups",
-                Threshold::Lasting,
-                "lookups in Redis fail, so the variants of some events are unknown",
-                "Check Redis, or send its attributes with the events",
-            ),
+            Self::Kafka => KAFKA,
+            Self::Lookups => LOOKUPS,
+            Self::Relay => RELAY,
         }
     }
 }
@@ -631,7 +648,12 @@ impl State {
         let since_ms = (now_ms / period_ms - HELD_PERIODS) * period_ms;
         let mut found = Vec::<(Lost<'a>, &GuardRule)>::new();
 
-        for lost in self.losses(environment, since_ms, now_ms) {
+        let mut losses = self.losses(environment, since_ms, now_ms);
+        if self.has_silent_relay(environment, now_ms) {
+            losses.push(Lost::once(Loss::Relay, Affected::EVENTS));
+        }
+
+        for lost in losses {
             let affected = lost.affected;
             let is_told = found.iter().any(|(told, _)| told.loss == lost.loss);
             if is_told || ![ANY, flag].contains(&affected.flag) {

@@ -144,6 +144,16 @@ impl State {
             .collect()
     }
 
+    /// Whether one of an environment's relays has missed its reports, and has neither stopped nor been removed.
+    pub(crate) fn has_silent_relay(&self, environment: &str, now_ms: i64) -> bool {
+        self.raw_records::<UseReporter>()
+            .take_while(|record| now_ms - record.update_ms > LATE_MS)
+            .filter(|record| record.environment == environment)
+            .filter(|record| self.lists_relay(&key(environment, &record.id)))
+            .filter_map(|record| self.stored::<UseReporter>(environment, &record.id))
+            .any(|stored| stored.value.boot != 0 && !stored.value.stopped)
+    }
+
     fn lists_relay(&self, id: &Key) -> bool {
         self.store.get(RelayStatus::COLLECTION, id).is_some()
     }

@@ -84,6 +84,44 @@ fn a_full_record_keeps_the_latest_and_notes_the_drop_but_age_is_no_drop() {
 }
 
 #[test]
+fn a_relay_that_misses_its_reports_blinds_guardrails_on_events_until_it_stops() {
+    use featureops_proto::v1::GuardRule;
+    use featureops_proto::v1::guard_rule::Source;
+
+    use crate::guards::losses::Loss;
+
+    let from_relay = |stopped: bool| {
+        let mut received = report(0, 1, stopped);
+        received.environment = "production".into();
+        received.report.as_mut().unwrap().relay_id = "a".into();
+        received
+    };
+    let rules = [GuardRule {
+        metric: "errors".into(),
+        source: Source::Outcomes.into(),
+        ..GuardRule::default()
+    }];
+    let losses = |state: &State, environment: &str, seconds: i64| -> Vec<Loss> {
+        let found = state.blinding_losses((environment, "checkout"), &rules, at(seconds).now_ms);
+        found.iter().map(|(lost, _)| lost.loss).collect()
+    };
+
+    let mut state = recording_state();
+    let status = RelayStatus {
+        reports_uses: true,
+        ..RelayStatus::default()
+    };
+    state.write_derived("production", "a", &status, at(0));
+    state.merge_report(from_relay(false), at(1));
+    assert_eq!(losses(&state, "production", 50), []);
+    assert_eq!(losses(&state, "production", 70), [Loss::Relay]);
+    assert_eq!(losses(&state, "staging", 70), []);
+
+    state.merge_report(from_relay(true), at(80));
+    assert_eq!(losses(&state, "production", 500), []);
+}
+
+#[test]
 fn only_an_end_without_a_last_report_leaves_a_gap() {
     let mut state = recording_state();
     assert_eq!(gaps(&state, &[1]), [(Cause::NotRecorded, 0, None)]);
