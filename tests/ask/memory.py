@@ -75,8 +75,7 @@ def check_files(node: Node) -> None:
     assert_rejects(node, "memory meta -", "line 2", "effect,se\n0.1,0\n")
 
     table = "device,arm,bought\n" + "".join(f"{d},{v},{y}\n" for d, v, y in users()) + "mobile,,\n"
-    command = "uplift - --treatment arm --outcome bought --share on=20% --scores scores.csv --plot plots"
-    report = node.read(command, stdin=table)
+    report = node.read("uplift - --treatment arm --outcome bought --scores scores.csv --plot plots", stdin=table)
     assert report["qini"] > report["qini_lower"] > 0 and report["rules"][0] == 'device = "mobile" -> on', report
     scores = csv.DictReader((node.folder / "scores.csv").read_text().splitlines())
     assert [float(row["uplift"]) > 0 for row in scores] == [number % 2 == 0 for number in range(2_001)]

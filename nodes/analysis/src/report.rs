@@ -251,11 +251,7 @@ pub const fn method_word(method: Method) -> &'static str {
 }
 
 /// Planned shares, in all 1.
-///
-/// # Errors
-/// A share that is malformed, or of no known arm.
-#[doc(hidden)]
-pub fn shares(arms: &[String], args: &Options) -> Result<Vec<f64>, InputError> {
+fn shares(arms: &[String], args: &Options) -> Result<Vec<f64>, InputError> {
     let mut said: Vec<Option<f64>> = vec![None; arms.len()];
     for text in &args.share {
         let wrong = |why: String| InputError::new(format!("--share '{text}': {why}"));

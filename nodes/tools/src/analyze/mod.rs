@@ -38,17 +38,7 @@ pub use segments::segments;
 use serde_json::{Value, json};
 
 const USUAL_MDE: f64 = 0.02;
-pub(crate) const USUAL_SRM_THRESHOLD: f64 = 0.001;
-
-/// Refuses an option's value unless it lies strictly between the bounds.
-pub(crate) fn inside(name: &str, value: f64, low: f64, high: f64) -> Result<(), Failure> {
-    if value > low && value < high {
-        return Ok(());
-    }
-    Err(Failure::usage(format!(
-        "{name} is {value}; it must be above {low} and below {high}"
-    )))
-}
+const USUAL_SRM_THRESHOLD: f64 = 0.001;
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = "Examples:
@@ -219,6 +209,16 @@ impl AnalyzeArgs {
     }
 
     fn check(&self) -> Result<(), Failure> {
+        let inside = |name: &str, value: f64, low: f64, high: f64| {
+            if value > low && value < high {
+                Ok(())
+            } else {
+                Err(Failure::usage(format!(
+                    "{name} is {value}; it must be above {low} and below {high}"
+                )))
+            }
+        };
+
         inside("--alpha", self.alpha, 0.0, 0.5)?;
         inside("--mde", self.mde, 0.0, 100.0)?;
         inside("--srm-threshold", self.srm_threshold, 0.0, 1.0)?;

@@ -10,7 +10,7 @@ use featureops_decision::blocks::CROSSED_SHARE_MAX;
 use featureops_decision::sample_ratio;
 use featureops_terminal::session::progress;
 use featureops_terminal::table_args::print_notes;
-use featureops_text::format::plural;
+use featureops_text::format::{count_text, plural};
 use featureops_uplift::{Column, Data, Options, Values};
 
 use super::UpliftArgs;
@@ -436,48 +436,32 @@ impl Users {
         let is_uneven = unequal_spread([present, missing], sample_ratio::ALPHA).is_some();
         (data, is_uneven)
     }
+}
 
-    /// Describes a sample ratio mismatch. As in `analyze`, all variants count, and so do users without an outcome.
-    fn mismatch(&self, args: &UpliftArgs) -> Result<Option<String>, String> {
-        let users_of = |code: u32| {
-            let users = self.arms.codes.iter().enumerate();
-            users
-                .filter(|(position, own)| **own == code && !self.crossed.contains(position))
-                .count() as u64
-        };
-        let (names, units): (Vec<String>, Vec<u64>) = self
-            .arms
-            .levels
-            .iter()
-            .filter(|(name, _)| !name.is_empty())
-            .map(|(name, code)| (name.clone(), users_of(*code)))
-            .unzip();
+/// Names a split that is not equal. A file does not say what was planned, and unequal splits are common, so it cannot block.
+fn split_note(data: &Data, options: &Options) -> Option<String> {
+    let users = |is_treated: bool| {
+        let rows = data.treated.iter().zip(&data.outcomes);
+        rows.filter(|(treated, outcome)| **treated == is_treated && !outcome.is_nan())
+            .count() as u64
+    };
+    let in_control = users(false);
+    let in_variant = users(true);
+    let p_value = sample_ratio::p_value(&[sample_ratio::Shares {
+        units: &[in_control, in_variant],
+        expected: &[0.5, 0.5],
+    }])?;
 
-        let plan = featureops_analysis::Options {
-            share: args.share.clone(),
-            ..featureops_analysis::Options::default()
-        };
-        let planned =
-            featureops_analysis::report::shares(&names, &plan).map_err(|error| error.message)?;
-        let p_value = sample_ratio::p_value(&[sample_ratio::Shares {
-            units: &units,
-            expected: &planned,
-        }]);
-        if p_value.is_none_or(|p_value| p_value >= args.srm_threshold) {
-            return Ok(None);
-        }
-
-        let sizes: Vec<String> = names
-            .iter()
-            .zip(units)
-            .map(|(name, users)| format!("'{name:.40}' has {}", plural(users, "user")))
-            .collect();
-        Ok(Some(format!(
-            "sample ratio mismatch: the variant sizes do not match the planned split ({}), so the results are unreliable; \
-             if the split was meant to be unequal, give it with --share",
-            sizes.join(", ")
-        )))
-    }
+    (p_value < sample_ratio::ALPHA).then(|| {
+        format!(
+            "'{}' has {} users and '{}' has {}. Unless that split was planned and never changed, this is a sample ratio mismatch, \
+             and the effects and the advice are unreliable. Check it with 'featureops srm --users {in_control},{in_variant} --weights W,W'.",
+            options.control,
+            count_text(in_control),
+            options.treatment,
+            count_text(in_variant)
+        )
+    })
 }
 
 pub fn read(args: &UpliftArgs) -> Result<Input, String> {
@@ -534,7 +518,8 @@ pub fn read(args: &UpliftArgs) -> Result<Input, String> {
         seed: args.seed,
     };
 
-    let mut notes = screen_features(&mut data, &options, are_chosen);
+    let mut notes = Vec::from_iter(split_note(&data, &options));
+    notes.extend(screen_features(&mut data, &options, are_chosen));
     if filled > 0 {
         notes.push(format!(
             "{} is missing for {} and never 0, so missing counts as 0. To leave those users out, remove their rows.",
@@ -573,7 +558,7 @@ pub fn read(args: &UpliftArgs) -> Result<Input, String> {
         options,
         ids: user_name.map(|name| (name.to_owned(), ids)),
         notes,
-        block: block.or(users.mismatch(args)?),
+        block,
     })
 }
 

@@ -17,7 +17,7 @@ use featureops_text::rule::describe_rule;
 use featureops_uplift::{Fit, Score};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-use crate::analyze::{USUAL_SRM_THRESHOLD, inside, print_value};
+use crate::analyze::print_value;
 
 #[derive(Debug, Args)]
 pub struct UpliftArgs {
@@ -45,12 +45,6 @@ pub struct UpliftArgs {
     /// The seed of the folds.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Planned traffic share of a variant, as in new=10%. With percentages or fractions, unlisted variants split the remainder; with weights, each has weight 1.
-    #[arg(long, value_name = "VARIANT=SHARE")]
-    share: Vec<String>,
-    /// The p-value below which a sample ratio mismatch blocks the decision.
-    #[arg(long, value_name = "P", default_value_t = USUAL_SRM_THRESHOLD)]
-    srm_threshold: f64,
     #[command(flatten)]
     model: ModelArgs,
     #[command(flatten)]
@@ -137,7 +131,6 @@ fn to_json(report: &UpliftReport, is_blocked: bool) -> Result<serde_json::Value,
 }
 
 pub fn run(output: Option<Output>, args: &UpliftArgs) -> Result<(), Failure> {
-    inside("--srm-threshold", args.srm_threshold, 0.0, 1.0)?;
     let target = args
         .scores
         .as_ref()

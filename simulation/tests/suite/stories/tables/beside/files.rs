@@ -284,7 +284,7 @@ fn users_without_an_order_count_in_both_commands() {
 }
 
 #[test]
-fn a_split_blocks_both_commands_or_neither() {
+fn uplift_names_a_split_that_blocks_the_analysis() {
     Story::play(1, |story| {
         for loses_users in [false, true] {
             let pays = |user: usize| user / 2 % 10 < 2;
@@ -295,20 +295,10 @@ fn a_split_blocks_both_commands_or_neither() {
             };
             let rows = (0..1_200).filter(|user| !is_lost(*user)).map(row);
             let file = csv(story, "variant,tier,paid", rows);
+            let notes = uplift(story, &file, "")["notes"].to_string();
 
-            for (options, is_blocked) in [
-                ("", loses_users),
-                ("--share new=41%", !loses_users),
-                ("--srm-threshold 0.0000000001", false),
-            ] {
-                let analysis = analyze(story, &file, options);
-                assert_eq!(analysis["srm"]["mismatch"], is_blocked, "{options}");
-
-                let report = uplift(story, &file, options);
-                let summary = report["summary"].to_string();
-                assert_eq!(report["blocked"], is_blocked, "{options}");
-                assert_eq!(summary.contains("mismatch"), is_blocked, "{summary}");
-            }
+            assert_eq!(notes.contains("--users 600,420"), loses_users, "{notes}");
+            assert_eq!(notes.contains("mismatch"), loses_users, "{notes}");
         }
     });
 }
