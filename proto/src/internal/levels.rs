@@ -205,6 +205,8 @@ table! {
     DATED_CLAUSES = 10, below: "an edit of its labels counts as one of its clauses";
     /// A loaded experiment records its daily arrivals.
     LOADED_ARRIVALS = 10, below: "its monthly gain extends its pace although its audience has run out";
+    /// A guardrail follows a change of its metric's direction.
+    FOLLOWED_DIRECTIONS = 10, below: "it keeps the direction that the metric had when the guardrail was set";
 }
 
 table! {

@@ -78,6 +78,9 @@ impl State {
 
         let chooses_direction =
             stored.iter().any(|before| before.direction_assumed) && !definition.direction_assumed;
+        let is_turned = stored
+            .iter()
+            .any(|before| before.direction != definition.direction);
         let is_redefined = stored.as_ref().is_some_and(|stored| {
             !has_same_sums(stored, &definition)
                 || stored.event_definition() != definition.event_definition()
@@ -100,6 +103,9 @@ impl State {
         self.metric_keys.insert(number, id.clone());
         if chooses_direction {
             self.pass_on_direction(&id, metric.direction());
+        }
+        if is_turned {
+            self.turn_guardrails(&id, metric.direction());
         }
         if is_redefined {
             self.restart_measurements_of(ctx, &id, number, effects);

@@ -2,13 +2,65 @@
 
 use featureops_proto::internal::levels;
 use featureops_proto::log::ExperimentRecord;
-use featureops_proto::v1::Metric;
+use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::metric::Direction;
+use featureops_proto::v1::{Guard, GuardRule, GuardSettings, Metric};
 
 use crate::State;
-use crate::state::Key;
+use crate::guards::rollouts::active;
+use crate::state::{Key, key};
+
+/// Turns the rules that have the metric's old direction, and returns whether there were any.
+/// An absolute limit has a direction of its own, and a metric that is guarded both ways stays so.
+fn turn_rules(rules: &mut [GuardRule], metric: &str, is_higher_better: bool) -> bool {
+    let has = |rule: &GuardRule, direction: bool| {
+        rule.metric == metric
+            && rule.source() == Source::Outcomes
+            && rule.bound.is_none()
+            && rule.higher_is_better == Some(direction)
+    };
+    if rules.iter().any(|rule| has(rule, is_higher_better)) {
+        return false;
+    }
+
+    let mut has_turned = false;
+    for rule in rules.iter_mut().filter(|rule| has(rule, !is_higher_better)) {
+        rule.higher_is_better = Some(is_higher_better);
+        has_turned = true;
+    }
+    has_turned
+}
 
 impl State {
+    /// Gives a metric's new direction to the guardrails of flags and rollouts, and to the environment's default ones.
+    pub(super) fn turn_guardrails(&mut self, (environment, metric): &Key, direction: Direction) {
+        if self.feature_level() < levels::FOLLOWED_DIRECTIONS {
+            return;
+        }
+        let is_higher_better = direction != Direction::LowerIsBetter;
+        let turn = |rules: &mut [GuardRule]| turn_rules(rules, metric, is_higher_better);
+
+        self.amend_stored(environment, |guard: &mut Guard| turn(&mut guard.rules));
+        self.amend_stored(environment, |settings: &mut GuardSettings| {
+            let defaults = settings.defaults.as_mut();
+            defaults.is_some_and(|defaults| turn(&mut defaults.rules))
+        });
+
+        let of_rollouts: Vec<(Key, Vec<GuardRule>)> = self
+            .environment_flags(environment)
+            .filter_map(|record| {
+                let mut rules = active(record)?.guardrails.clone();
+                turn(&mut rules).then(|| (key(environment, &record.flag), rules))
+            })
+            .collect();
+        for (flag, rules) in of_rollouts {
+            let record = self.flag_mut(&flag);
+            if let Some(rollout) = record.and_then(|record| record.rollout.as_mut()) {
+                rollout.guardrails = rules;
+            }
+        }
+    }
+
     /// Whether the direction is only assumed after this write. A direction that was chosen once stays chosen.
     pub(super) fn is_direction_assumed(&self, stored: Option<&Metric>, given: &Metric) -> bool {
         let was_chosen = stored

@@ -216,6 +216,32 @@ impl State {
         self.store.table_mut(collection).insert(record);
     }
 
+    /// Changes the environment's records for which `change` returns true. They keep their etags.
+    pub(crate) fn amend_stored<R: Resource>(
+        &mut self,
+        environment: &str,
+        change: impl Fn(&mut R) -> bool,
+    ) {
+        let amend = |mut stored: Stored<R>| {
+            if !change(&mut stored.value) {
+                return None;
+            }
+            let id = key(environment, &stored.id);
+            Some(StoredRecord {
+                value: prost::Message::encode_to_vec(&stored.value),
+                ..self.store.get(R::COLLECTION, &id)?.clone()
+            })
+        };
+        let amended: Vec<StoredRecord> = self
+            .stored_in::<R>(environment, "")
+            .filter_map(amend)
+            .collect();
+
+        for record in amended {
+            self.insert_record(R::COLLECTION, record);
+        }
+    }
+
     /// Below feature level 10 the index has one record for each position, because older nodes refuse a snapshot with more.
     /// A write there clears the position that the record leaves, and the one that it takes.
     fn vacate_positions(&mut self, collection: &'static str, id: &Key, taken: Option<u64>) {

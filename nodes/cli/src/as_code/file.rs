@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::flag::definition;
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Environment, Flag, Guard, Metric, Rule, Segment, ValueType};
+use featureops_proto::v1::{Environment, Flag, Guard, GuardRule, Metric, Rule, Segment, ValueType};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::render;
 use featureops_terminal::render::Named;
@@ -284,6 +286,23 @@ pub fn by_key<T>(all: Vec<T>, name: impl Fn(&T) -> &str) -> BTreeMap<String, T> 
 }
 
 impl Definitions {
+    /// Whether higher is better by the metric that a guardrail reads. `None` for telemetry, and for an unknown metric.
+    pub fn direction_of(&self, rule: &GuardRule) -> Option<bool> {
+        let metric = self.metrics.get(&rule.metric)?;
+        (rule.source() != Source::Telemetry).then(|| metric.direction() != Direction::LowerIsBetter)
+    }
+
+    /// Leaves out each direction that is the metric's, so that an edit of the metric reaches its guardrails.
+    fn write_guard(&self, guard: &Guard) -> Result<Json, Failure> {
+        let mut guard = featureops_core::definition::guard(guard.clone());
+        for rule in &mut guard.rules {
+            if rule.bound.is_none() && rule.higher_is_better == self.direction_of(rule) {
+                rule.higher_is_better = None;
+            }
+        }
+        fields(&guard).map(Json::from)
+    }
+
     /// The file's sections, in their order.
     pub fn write(&self) -> Result<Vec<(&'static str, Json)>, Failure> {
         fn section<T>(
@@ -295,7 +314,7 @@ impl Definitions {
                 .collect()
         }
 
-        use featureops_core::definition::{environment, guard, metric};
+        use featureops_core::definition::{environment, metric};
         let sections = [
             fields(&environment(self.environment.clone().unwrap_or_default()))?.into(),
             section(&self.segments, write_segment)?,
@@ -303,9 +322,7 @@ impl Definitions {
                 fields(&metric(stored_metric.clone())).map(Json::from)
             })?,
             section(&self.flags, write_flag)?,
-            section(&self.guardrails, |stored_guard| {
-                fields(&guard(stored_guard.clone())).map(Json::from)
-            })?,
+            section(&self.guardrails, |guard| self.write_guard(guard))?,
         ];
 
         Ok(SECTIONS

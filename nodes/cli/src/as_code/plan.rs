@@ -482,16 +482,31 @@ impl<'a> Plan<'a> {
 
             let present = live.guardrails.get(key);
             let etag = self.etag(present.map(|live_guard| &live_guard.etag));
-            let operation = Operation::SetGuard(v1::SetGuardRequest {
-                guard: Some(guard),
-                etag,
-                ..Default::default()
-            });
+            let write = |guard: &v1::Guard| {
+                Operation::SetGuard(v1::SetGuardRequest {
+                    guard: Some(guard.clone()),
+                    etag: etag.clone(),
+                    ..Default::default()
+                })
+            };
 
             let differs = match present.cloned().map(definition::guard) {
-                Some(present) => present != *wanted && has_effect(session, &operation).await?,
+                Some(present) => present != *wanted && has_effect(session, &write(&guard)).await?,
                 None => true,
             };
+
+            // The server would fill in the direction that the metric has before this change.
+            let is_turned = |rule: &v1::GuardRule| {
+                let directions = live.direction_of(rule).zip(file.direction_of(rule));
+                directions.is_some_and(|(before, after)| before != after)
+                    && self.operations.iter().any(|((section, metric), _)| {
+                        *section == "metrics" && *metric == rule.metric
+                    })
+            };
+            for rule in guard.rules.iter_mut().filter(|rule| is_turned(rule)) {
+                rule.higher_is_better = rule.higher_is_better.or(file.direction_of(rule));
+            }
+            let operation = write(&guard);
 
             match live.flags.get(key).and_then(hold).filter(|_| differs) {
                 Some(reason) => {

@@ -398,3 +398,26 @@ fn a_file_edits_an_imported_flag_as_it_does_any_other() {
         }
     });
 }
+
+#[test]
+fn a_guardrail_follows_the_direction_of_its_metric() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create cart");
+        operator.run("metric set refund --kind proportion");
+        operator.run("guardrail set cart --metric refund");
+        let is_higher_better =
+            || operator.json("guardrail get cart")["rules"][0]["higherIsBetter"].as_bool();
+
+        let corrected = operator
+            .run("export")
+            .replace("HIGHER_IS_BETTER", "LOWER_IS_BETTER");
+        let apply = format!("apply {}", story.file("flags.yaml", corrected));
+        operator.run(&apply);
+        assert_eq!(is_higher_better(), Some(false));
+        assert_says(&operator.run(&apply), "nothing to apply");
+
+        operator.run("metric set refund --update --direction higher");
+        assert_eq!(is_higher_better(), Some(true));
+    });
+}
