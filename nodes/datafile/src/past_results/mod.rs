@@ -264,6 +264,8 @@ pub struct Reader {
     entries: Vec<MemoryEntry>,
     /// The places in `entries` of each name's runs.
     positions: BTreeMap<String, Vec<usize>>,
+    /// The places of the entries and their effects whose standard errors have no unit.
+    unscaled: Vec<(usize, usize)>,
     above: Option<Above>,
     remarks: Vec<Remark>,
     bytes: usize,
@@ -287,6 +289,7 @@ impl Reader {
             used: Used::default(),
             entries: Vec::new(),
             positions: BTreeMap::new(),
+            unscaled: Vec::new(),
             above: None,
             remarks: Vec::new(),
             bytes: 0,
@@ -353,7 +356,7 @@ impl Reader {
             .or_else(|| runs.last().filter(|latest| !is_rerun(latest)));
 
         (effect.lift, effect.standard_error) = match (measure, control) {
-            (Measure::Lift(lift, error), _) => (lift, error),
+            (Measure::Lift(lift, error) | Measure::Unscaled(lift, error), _) => (lift, error),
             (Measure::Arm(_), Some(_)) if sheet::is_control(&effect.variant) => {
                 return Err(
                     "control must be its experiment's first row; sort the rows so".to_owned(),
@@ -408,6 +411,7 @@ impl Reader {
         self.continue_above(&mut line);
         self.remarks.extend(clip(&mut line.entry.learned));
         self.remarks.extend(clip(&mut line.entry.conclusion));
+        let is_unscaled = matches!(line.measure, Measure::Unscaled(..));
         let Some((mut entry, mut effect)) = self.compare(line)? else {
             return Ok(());
         };
@@ -431,6 +435,8 @@ impl Reader {
                 .first()
                 .is_some_and(|first| first.metric != effect.metric);
             self.bytes += effect.encoded_len() + 3;
+            self.unscaled
+                .extend(is_unscaled.then_some((at, entry.effects.len())));
             entry.effects.push(effect);
         }
 
@@ -445,6 +451,7 @@ impl Reader {
 
     #[must_use]
     pub fn finish(mut self, table: &Table) -> (Vec<MemoryEntry>, Vec<Remark>) {
+        self.scale_errors();
         let mut remarks = std::mem::take(&mut self.remarks);
         let last = self.entries.last().filter(|entry| is_total(&entry.id));
         remarks.extend(last.map(|entry| Remark::LastRowIsTotal(entry.id.clone())));
@@ -466,6 +473,26 @@ impl Reader {
         }
 
         (self.entries, remarks)
+    }
+
+    /// Beside lifts in percent, some sheets have the standard errors in percent too, and others as fractions.
+    fn scale_errors(&mut self) {
+        let lifts: Vec<(f64, f64)> = self
+            .unscaled
+            .iter()
+            .filter_map(|(entry, effect)| self.entries.get(*entry)?.effects.get(*effect))
+            .map(|effect| (effect.lift, effect.standard_error))
+            .collect();
+        if !sheet::are_errors_in_percent(&lifts) {
+            return;
+        }
+
+        for (entry, effect) in &self.unscaled {
+            let entry = self.entries.get_mut(*entry);
+            if let Some(effect) = entry.and_then(|entry| entry.effects.get_mut(*effect)) {
+                effect.standard_error /= 100.0;
+            }
+        }
     }
 
     fn effects(&self) -> impl Iterator<Item = &MemoryEffect> {

@@ -51,6 +51,8 @@ pub type Counts = (f64, f64);
 pub enum Measure {
     /// With its standard error.
     Lift(f64, f64),
+    /// A lift in percent, whose standard error has no unit. [`are_errors_in_percent`] decides it for the whole sheet.
+    Unscaled(f64, f64),
     Arm(Counts),
 }
 
@@ -97,6 +99,15 @@ fn is_in_percent(table: &Table, column: usize) -> bool {
 pub fn heading_in_percent(table: &Table) -> Option<&String> {
     let column = find(table, EFFECT).filter(|column| is_in_percent(table, *column))?;
     table.columns().get(column)
+}
+
+/// Whether these lifts' standard errors are percentages: as fractions, they would be large and dwarf their lifts.
+pub fn are_errors_in_percent(lifts: &[(f64, f64)]) -> bool {
+    const LARGE_ERROR: f64 = 0.05;
+    let dwarfed = lifts
+        .iter()
+        .filter(|(lift, error)| *error > LARGE_ERROR.max(10.0 * lift.abs()));
+    2 * dwarfed.count() > lifts.len()
 }
 
 /// A cell's number. Under a heading in percent, 6.5 is 0.065.
@@ -256,8 +267,21 @@ pub fn measure(row: Row<'_>, used: &Used) -> Result<Measure, String> {
     let take_both = |(first, second)| (take(first), take(second));
 
     let effect = named(EFFECT)?;
-    if let Some((effect, error)) = effect.zip(named(ERROR)?).map(take_both) {
-        return Ok(Measure::Lift(effect, error));
+    let is_percentage = |figure: Figure| {
+        is_in_percent(table, figure.column)
+            || row.text(figure.column).is_some_and(|text| text.contains('%'))
+    };
+    let lacks_unit = |spread: Figure| effect.is_some_and(is_percentage) && !is_percentage(spread);
+    let with_error = |lift: f64, error: f64, spread: Figure| {
+        if lacks_unit(spread) {
+            Measure::Unscaled(lift, error)
+        } else {
+            Measure::Lift(lift, error)
+        }
+    };
+
+    if let Some((effect, error)) = effect.zip(named(ERROR)?) {
+        return Ok(with_error(take(effect), take(error), error));
     }
     if let Some((control, variant)) = counts(CONTROL)?.zip(counts(TREATMENT)?) {
         return lift(take_both(control), take_both(variant))
@@ -277,24 +301,31 @@ pub fn measure(row: Row<'_>, used: &Used) -> Result<Measure, String> {
     }
 
     let effect = take(effect.ok_or("the effect is missing")?);
-    match named(LOWER)?.zip(named(UPPER)?).map(take_both) {
-        Some((lower, upper)) if (lower..=upper).contains(&effect) => Ok(Measure::Lift(
+    let Some((lower, upper)) = named(LOWER)?.zip(named(UPPER)?) else {
+        return by_p_value(effect, p_value(row, used)?);
+    };
+
+    let interval = take(lower)..=take(upper);
+    let error = (upper.value - lower.value) / (2.0 * normal_quantile(0.975));
+    if interval.contains(&effect) {
+        Ok(with_error(effect, error, upper))
+    } else if lacks_unit(upper) && interval.contains(&(100.0 * effect)) {
+        Ok(Measure::Lift(effect, error / 100.0))
+    } else {
+        Err("the interval does not contain the effect; give both as relative lifts".to_owned())
+    }
+}
+
+fn by_p_value(effect: f64, p_value: Option<f64>) -> Result<Measure, String> {
+    match p_value {
+        Some(p) if p > 0.0 && p < 1.0 && effect != 0.0 => Ok(Measure::Lift(
             effect,
-            (upper - lower) / (2.0 * normal_quantile(0.975)),
+            effect.abs() / -normal_quantile(p / 2.0),
         )),
         Some(_) => {
-            Err("the interval does not contain the effect; give both as relative lifts".to_owned())
+            Err("a p-value or a confidence must lie strictly between 0 and 1, and its effect cannot be 0".to_owned())
         }
-        None => match p_value(row, used)? {
-            Some(p) if p > 0.0 && p < 1.0 && effect != 0.0 => Ok(Measure::Lift(
-                effect,
-                effect.abs() / -normal_quantile(p / 2.0),
-            )),
-            Some(_) => {
-                Err("a p-value or a confidence must lie strictly between 0 and 1, and its effect cannot be 0".to_owned())
-            }
-            None => Err("the standard error is missing".to_owned()),
-        },
+        None => Err("the standard error is missing".to_owned()),
     }
 }
 

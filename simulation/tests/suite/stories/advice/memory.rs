@@ -87,6 +87,9 @@ fn percentages_bounds_and_confidences_are_read_as_a_person_means_them() {
             "Test,Uplift (%),p-value\nBadges,4.5,<0.01\n",
             "Test,Lift %,Confidence\nBadges,4.5%,99%\n",
             "Test,Lift,Confidence\nBadges,0.045,>99%\n",
+            "Test,Lift (%),SE\nBadges,4.5,1.747\n",
+            "Test,Lift (%),SE\nBadges,4.5,0.01747\n",
+            "Test,Lift (%),CI lower,CI upper\nBadges,4.5,1.076,7.924\n",
         ] {
             let (effect, notes) = import(sheet);
             let figure = |name: &str| effect[name].as_f64().expect(&notes);
