@@ -11,7 +11,7 @@ use featureops_terminal::session;
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
-use featureops_text::internal::everywhere::uncopied_kill_switch;
+use featureops_text::internal::everywhere::{uncopied_kill_switch, uncopied_shared_rule};
 use featureops_text::internal::pages;
 
 use super::name;
@@ -70,7 +70,9 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     let done = writer.change(request.clone()).await?;
     note_replaced_labels(&done, key_of(&to));
 
-    let warnings = left_behind(session, key_of(&request.from), &done).await?;
+    let mut warnings = left_behind(session, key_of(&request.from), &done).await?;
+    let shared_rules = done.differing_shared_rules.iter();
+    warnings.extend(shared_rules.map(|name| uncopied_shared_rule(name, key_of(&to))));
     for warning in &warnings {
         session::progress(&format!("warning: {warning}"));
     }

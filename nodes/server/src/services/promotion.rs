@@ -22,7 +22,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
-use featureops_text::internal::everywhere::{remove_audience_rule, uncopied_kill_switch};
+use featureops_text::internal::everywhere::{differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_shared_rule};
 use prost::Message as _;
 use tonic::Status;
 
@@ -40,12 +40,40 @@ struct Promotion {
     segments: Vec<log::PromotedSegment>,
     /// Those that have other users in the target, and stay as they are.
     differing_segments: Vec<String>,
+    /// Those that are different in the target, and stay as they are.
+    shared_rules: BTreeSet<String>,
     /// The target's settings, if it gains shared rules.
     environment: Option<Environment>,
     remaining: usize,
     not_copied: Vec<NotCopied>,
     /// For a change request's review.
     warnings: Vec<String>,
+}
+
+impl Promotion {
+    /// Takes along the segments that the flags need, or notes that they differ.
+    fn add_segments(
+        &mut self,
+        state: &State,
+        [from, to]: [&str; 2],
+        flags: &BTreeMap<String, Flag>,
+        replaces: bool,
+    ) {
+        for segment in state.segments_in_order(from, flags.values()) {
+            if state.is_same_segment(&segment, [from, to]) {
+                continue;
+            }
+            if replaces || state.segment(to, &segment).is_none() {
+                let pin = state.members_pin(from, &segment);
+                let can_copy =
+                    replaces || state.feature_level() >= featureops_state::changes::STRICT_LEVEL;
+                self.segments
+                    .extend(can_copy.then_some(log::PromotedSegment { segment, pin }));
+            } else {
+                self.differing_segments.push(segment);
+            }
+        }
+    }
 }
 
 /// One attempt to promote, against the target's current state.
@@ -102,6 +130,7 @@ pub async fn promote(
         against,
         segments,
         differing_segments,
+        shared_rules,
         environment,
         remaining,
         not_copied,
@@ -110,6 +139,8 @@ pub async fn promote(
 
     // A change request has a review in place of this response.
     featureops_core::capture::warn(warnings);
+    let target = featureops_text::format::key_of(&request.to);
+    featureops_core::capture::warn(shared_rules.iter().map(|name| uncopied_shared_rule(name, target)));
     featureops_core::capture::warn((remaining > 0).then(|| {
         format!("{remaining} more flags do not fit into one change. Copy them in another.")
     }));
@@ -150,6 +181,7 @@ pub async fn promote(
         Some(PromoteFlagsResponse {
             copied_segments,
             differing_segments,
+            differing_shared_rules: shared_rules.into_iter().collect(),
             remaining_count: remaining as u32,
             not_copied,
             ..told(done, differences)
@@ -205,22 +237,12 @@ fn plan(
     };
 
     let coming: BTreeSet<&str> = held.keys().map(String::as_str).collect();
-    let replaces = request.replace_segments;
-    for segment in state.segments_in_order(from, held.values()) {
-        if state.is_same_segment(&segment, [from, to]) {
-            continue;
-        }
-        if replaces || state.segment(to, &segment).is_none() {
-            let pin = state.members_pin(from, &segment);
-            let can_copy =
-                replaces || state.feature_level() >= featureops_state::changes::STRICT_LEVEL;
-            promotion
-                .segments
-                .extend(can_copy.then_some(log::PromotedSegment { segment, pin }));
-        } else {
-            promotion.differing_segments.push(segment);
-        }
-    }
+    promotion.add_segments(state, [from, to], &held, request.replace_segments);
+    let source_environment = state.environment(from);
+    promotion.shared_rules = held
+        .values()
+        .flat_map(|flag| differing_shared_rules(flag, &source_environment, &environment))
+        .collect();
 
     for (id, source) in &held {
         let present = state.flag(to, id);

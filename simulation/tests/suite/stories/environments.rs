@@ -421,3 +421,24 @@ fn a_guardrail_follows_the_direction_of_its_metric() {
         assert_eq!(is_higher_better(), Some(true));
     });
 }
+
+#[test]
+fn a_copy_names_the_shared_rule_that_differs() {
+    with_cart(|story, admin| {
+        let set_age = |environment: &str, age: u32| {
+            let logic = format!(r#"{{">=": [{{"var": "age"}}, {age}]}}"#);
+            let rule = story.file("adult.json", logic);
+            admin.run(&format!("environment set {environment} --evaluator adult={rule}"));
+        };
+        set_age("production", 21);
+        set_age("staging", 18);
+        admin.working_in("staging").run(
+            r#"flag set cart --type boolean --variant on=true --variant off=false --default off --targeting '{"if": [{"$ref": "adult"}, "on", "off"]}'"#,
+        );
+
+        let warning = "The shared rule adult is different in production";
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
+        set_age("production", 18);
+        assert!(!admin.attempt(PROMOTE).stderr.contains(warning));
+    });
+}

@@ -1,6 +1,9 @@
 //! What stays behind when a flag is copied.
 
-use featureops_proto::v1::Flag;
+use std::collections::BTreeSet;
+
+use featureops_proto::v1::{Environment, Flag};
+use serde_json::Value as Json;
 
 use crate::format::key_of;
 
@@ -13,6 +16,41 @@ pub fn uncopied_kill_switch(flag: &Flag, from: &str) -> Option<String> {
             key_of(&flag.name)
         )
     })
+}
+
+/// The shared rules that a flag refers to, also through others, and that the two environments define differently.
+#[must_use]
+pub fn differing_shared_rules(flag: &Flag, from: &Environment, to: &Environment) -> Vec<String> {
+    let parse = |text: &str| serde_json::from_str::<Json>(text).ok();
+    let rule = |environment: &Environment, name: &str| parse(environment.evaluators.get(name)?);
+
+    let mut names = BTreeSet::new();
+    let mut waiting = Vec::from_iter(parse(&flag.targeting));
+    while let Some(logic) = waiting.pop() {
+        if let Some(name) = logic.get("$ref").and_then(Json::as_str)
+            && names.insert(name.to_owned())
+        {
+            waiting.extend(rule(from, name));
+        }
+        match logic {
+            Json::Array(items) => waiting.extend(items),
+            Json::Object(fields) => waiting.extend(fields.into_values()),
+            _ => {}
+        }
+    }
+
+    names
+        .into_iter()
+        .filter(|name| rule(from, name) != rule(to, name))
+        .collect()
+}
+
+/// Warns of one of the [`differing_shared_rules`].
+#[must_use]
+pub fn uncopied_shared_rule(name: &str, to: &str) -> String {
+    format!(
+        "The shared rule {name} is different in {to}, and is not copied. To change it there, use 'featureops environment set {to} --evaluator {name}=FILE'."
+    )
 }
 
 /// Removes the rule that keeps the flag's experiment to its audience. In a copy, nothing would ever remove it.
