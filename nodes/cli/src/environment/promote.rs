@@ -11,7 +11,9 @@ use featureops_terminal::session;
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
-use featureops_text::internal::everywhere::{uncopied_kill_switch, uncopied_shared_rule};
+use featureops_text::internal::everywhere::{
+    uncopied_kill_switch, uncopied_rollout, uncopied_shared_rule,
+};
 use featureops_text::internal::pages;
 
 use super::name;
@@ -99,7 +101,7 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     })
 }
 
-/// Warns of the kill switches and the ends of timed changes that the copied flags have only in `from`.
+/// Warns of the kill switches, rollouts and ends of timed changes that the copied flags have only in `from`.
 async fn left_behind(
     session: &Session,
     from: &str,
@@ -124,16 +126,18 @@ async fn left_behind(
     };
     let pending = pages::all(filters, |page| session.read(page)).await?;
 
-    let kill_switches = flags
+    let of_flags = flags
         .iter()
         .filter(|flag| is_copied(key_of(&flag.name)))
-        .filter_map(|flag| uncopied_kill_switch(flag, from));
+        .filter_map(|flag| {
+            uncopied_kill_switch(flag, from).or_else(|| uncopied_rollout(flag, from))
+        });
     let ends = pending
         .schedules
         .iter()
         .filter(|schedule| is_copied(&schedule.flag))
         .filter_map(|schedule| uncopied_end(schedule, from));
-    Ok(kill_switches.chain(ends).collect())
+    Ok(of_flags.chain(ends).collect())
 }
 
 /// Who would get what, as a change request of the same promotion says.

@@ -269,7 +269,9 @@ pub fn measure(row: Row<'_>, used: &Used) -> Result<Measure, String> {
     let effect = named(EFFECT)?;
     let is_percentage = |figure: Figure| {
         is_in_percent(table, figure.column)
-            || row.text(figure.column).is_some_and(|text| text.contains('%'))
+            || row
+                .text(figure.column)
+                .is_some_and(|text| text.contains('%'))
     };
     let lacks_unit = |spread: Figure| effect.is_some_and(is_percentage) && !is_percentage(spread);
     let with_error = |lift: f64, error: f64, spread: Figure| {

@@ -22,7 +22,10 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
-use featureops_text::internal::everywhere::{differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_shared_rule};
+use featureops_text::internal::everywhere::{
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_rollout,
+    uncopied_shared_rule,
+};
 use prost::Message as _;
 use tonic::Status;
 
@@ -140,7 +143,11 @@ pub async fn promote(
     // A change request has a review in place of this response.
     featureops_core::capture::warn(warnings);
     let target = featureops_text::format::key_of(&request.to);
-    featureops_core::capture::warn(shared_rules.iter().map(|name| uncopied_shared_rule(name, target)));
+    featureops_core::capture::warn(
+        shared_rules
+            .iter()
+            .map(|name| uncopied_shared_rule(name, target)),
+    );
     featureops_core::capture::warn((remaining > 0).then(|| {
         format!("{remaining} more flags do not fit into one change. Copy them in another.")
     }));
@@ -296,9 +303,9 @@ fn plan(
         fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
-            promotion
-                .warnings
-                .extend(uncopied_kill_switch(source, from));
+            promotion.warnings.extend(
+                uncopied_kill_switch(source, from).or_else(|| uncopied_rollout(source, from)),
+            );
             promotion.differences.push(FlagDifference {
                 flag: id.clone(),
                 created,

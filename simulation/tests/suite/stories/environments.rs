@@ -428,7 +428,9 @@ fn a_copy_names_the_shared_rule_that_differs() {
         let set_age = |environment: &str, age: u32| {
             let logic = format!(r#"{{">=": [{{"var": "age"}}, {age}]}}"#);
             let rule = story.file("adult.json", logic);
-            admin.run(&format!("environment set {environment} --evaluator adult={rule}"));
+            admin.run(&format!(
+                "environment set {environment} --evaluator adult={rule}"
+            ));
         };
         set_age("production", 21);
         set_age("staging", 18);
@@ -440,5 +442,18 @@ fn a_copy_names_the_shared_rule_that_differs() {
         assert_says(&admin.attempt(PROMOTE).stderr, warning);
         set_age("production", 18);
         assert!(!admin.attempt(PROMOTE).stderr.contains(warning));
+    });
+}
+
+#[test]
+fn a_copy_says_that_its_rollout_stays_behind() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        staging.run("rollout start cart --stages 25,100 --by-time");
+
+        let warning = "The rollout of cart is under way in staging";
+        let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
+        assert_says(&admin.run(&request), warning);
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
     });
 }

@@ -18,6 +18,17 @@ pub fn uncopied_kill_switch(flag: &Flag, from: &str) -> Option<String> {
     })
 }
 
+/// Warns that the copy of a flag stays at the stage that its rollout has reached.
+#[must_use]
+pub fn uncopied_rollout(flag: &Flag, from: &str) -> Option<String> {
+    (flag.rollout_basis_points.is_some() && flag.trip.is_none() && !flag.disabled).then(|| {
+        format!(
+            "The rollout of {} is under way in {from}. It is not copied, so the copy stays at the present share, without the rollout's guardrails.",
+            key_of(&flag.name)
+        )
+    })
+}
+
 /// The shared rules that a flag refers to, also through others, and that the two environments define differently.
 #[must_use]
 pub fn differing_shared_rules(flag: &Flag, from: &Environment, to: &Environment) -> Vec<String> {

@@ -7,7 +7,10 @@ mod copies;
 mod edit;
 mod start;
 
-pub use copies::{differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_shared_rule};
+pub use copies::{
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_rollout,
+    uncopied_shared_rule,
+};
 pub use edit::{Edit, Labels};
 use featureops_proto::internal::{Rpc, WriteRpc, levels, names};
 use featureops_proto::v1::ask_step::Request as Operation;
