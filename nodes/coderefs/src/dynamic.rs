@@ -4,13 +4,21 @@ use std::collections::BTreeSet;
 
 use crate::constants::{Constants, original_name};
 use crate::evaluations::Evaluation;
-use crate::repository::{Note, Source, is_test};
+use crate::repository::{Note, Source, extension, is_test};
 use crate::scan::excerpt;
 use crate::sdk::FLAG_WORDS;
 use crate::syntax::{Node, STRINGS, contains_any, listed, words};
 use crate::wrappers::{function_name, parameter_of};
 
 const MAX_LINE_BYTES: usize = 500;
+const QUOTES: [char; 3] = ['"', '\'', '`'];
+const JOINERS: [char; 4] = ['.', ':', '-', '_'];
+/// Templates, and scripts with components.
+const MARKUP_EXTENSIONS: &str =
+    "js jsx tsx vue html htm erb haml slim heex twig j2 jinja jinja2 hbs liquid ejs cshtml razor jsp";
+/// Parts of the names of the SDKs' methods, without underscores.
+const READS: &str = "enabled variation checkgate gettreatment booleanvalue stringvalue numbervalue integervalue \
+    floatvalue doublevalue objectvalue booleandetails stringdetails";
 
 /// A string with `*` in place of its substitutions: `${a}`, `#{a}`, `{a}`, `$a` and `%s`.
 pub fn glob(template: &str) -> String {
@@ -102,6 +110,52 @@ pub fn matches(pattern: &str, key: &str) -> bool {
     .is_some()
 }
 
+/// Whether a string after this text goes to a call, a label or a component that is about flags.
+fn takes_key(head: &str) -> bool {
+    fn last_name(text: &str) -> &str {
+        text.rsplit([' ', '(']).next().unwrap_or_default()
+    }
+
+    let label = last_name(head.trim_end_matches(['(', ':', ' ', '{', '"']));
+    let callee = head
+        .rsplit_once('(')
+        .filter(|(_, arguments)| !arguments.contains(')'))
+        .map(|(before, _)| last_name(before));
+
+    let component = head
+        .rsplit_once('<')
+        .and_then(|(_, tag)| tag.split(' ').next());
+
+    let holder = if listed("name= :name=", label) { component.or(callee) } else { callee };
+    let mut names = [Some(label), holder].into_iter().flatten();
+    names.any(|name| contains_any(name, FLAG_WORDS) || contains_any(&name.replace('_', ""), READS))
+}
+
+/// The string that opens at an offset of a line and its glob, if it is a key with substitutions or a part of one.
+fn built_key<'l>(above: &str, line: &'l str, at: usize, quote: &str) -> Option<(&'l str, String)> {
+    let before = line.get(..at)?.trim();
+    let (key, after) = line.get(at + quote.len()..)?.split_once(quote)?;
+
+    // Swift writes a substitution as `\(name)`.
+    let mut pattern = glob(&key.replace("\\(", "{").replace(')', "}"));
+
+    // Languages join strings with `+`, `.`, `..`, `~` or `<>`.
+    if key.starts_with(JOINERS) && before.ends_with(['+', '.', '~', '>']) {
+        pattern.insert(0, '*');
+    }
+    if key.ends_with(JOINERS) && after.trim_start().starts_with(['+', '.', '~', '<']) {
+        pattern.push('*');
+    }
+
+    let is_key = pattern.contains('*')
+        && pattern.contains(char::is_alphanumeric)
+        && pattern.chars().all(|character| {
+            character.is_alphanumeric() || character == '*' || JOINERS.contains(&character)
+        });
+
+    (is_key && takes_key(&format!("{} {before}", above.trim()))).then_some((key, pattern))
+}
+
 pub struct DynamicKey {
     pub note: Note,
     pub pattern: String,
@@ -145,39 +199,35 @@ impl DynamicKeys {
         }
     }
 
-    /// Finds an interpolated first argument of a flag call in a file without a syntax tree.
-    pub fn add_text(&mut self, source: &Source) {
+    /// Finds built keys where no call is recognized: in a file without a syntax tree, a template or a component's property.
+    pub fn add_text(&mut self, source: &Source, is_parsed: bool, evaluations: &[Evaluation<'_>]) {
+        let is_searched =
+            !is_parsed && source.is_code() || listed(MARKUP_EXTENSIONS, extension(&source.path));
+        if !is_searched || is_test(&source.path) {
+            return;
+        }
+
         let lines = source
             .text
             .lines()
             .zip(1..)
             .filter(|(line, _)| line.len() < MAX_LINE_BYTES);
 
-        for (line, number) in lines.filter(|_| source.is_code() && !is_test(&source.path)) {
-            let Some((head, rest)) = line.split_once('"') else {
+        let mut previous = "";
+        for (line, number) in lines {
+            let above = std::mem::replace(&mut previous, line);
+            let is_here = |evaluation: &Evaluation<'_>| evaluation.key_node.line() == number;
+            if evaluations.iter().any(is_here) {
                 continue;
-            };
-            let key = rest.split('"').next().unwrap_or_default();
-            let callee = head
-                .trim_end_matches(['(', ':', ' '])
-                .rsplit([' ', '('])
-                .next()
-                .unwrap_or_default();
+            }
 
-            let pattern = glob(key);
-            if pattern.contains('*')
-                && pattern.contains(char::is_alphanumeric)
-                && !pattern.contains([' ', '/'])
-                && (contains_any(callee, FLAG_WORDS) || contains_any(callee, "enabled variation"))
-            {
-                let note = Note::new(
-                    &source.path,
-                    number,
-                    format!("dynamic key `{}`", excerpt(key)),
-                );
-
+            for (at, quote) in line.match_indices(QUOTES) {
+                let Some((key, pattern)) = built_key(above, line, at, quote) else {
+                    continue;
+                };
+                let message = format!("dynamic key `{}`", excerpt(key));
                 self.sites.push(DynamicKey {
-                    note,
+                    note: Note::new(&source.path, number, message),
                     pattern,
                     wrapper: None,
                     is_object: false,

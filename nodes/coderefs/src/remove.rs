@@ -461,9 +461,7 @@ pub fn remove(
             is_used_whole.insert(&source.path);
         }
 
-        if !index.is_parsed(source) {
-            dynamic.add_text(source);
-        }
+        dynamic.add_text(source, index.is_parsed(source), &evaluations);
         let evaluates = evaluations
             .iter()
             .any(|found| found.key.as_deref() == Some(key));

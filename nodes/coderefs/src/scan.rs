@@ -141,9 +141,6 @@ pub fn survey(
         progress(scan.files + done, 2 * scan.files);
         scan.lines += source.text.lines().count();
         let mut calls = BTreeSet::new();
-        if !index.is_parsed(source) {
-            dynamic.add_text(source);
-        }
         let tree = index
             .may_evaluate(source)
             .then(|| source.parse().ok())
@@ -154,6 +151,7 @@ pub fn survey(
             .map(|tree| index.evaluations(tree))
             .unwrap_or_default();
 
+        dynamic.add_text(source, index.is_parsed(source), &evaluations);
         dynamic.add_unrecognized(source, &evaluations);
         for evaluation in evaluations {
             dynamic.add(&index.constants, &evaluation);

@@ -565,3 +565,22 @@ fn a_wrapper_that_adds_a_prefix_reads_another_flag() {
         "{left:?}"
     );
 }
+
+#[test]
+fn a_built_key_casts_doubt_in_every_language_and_template() {
+    for file in [
+        ("A.kt", "if (a == \"b\" && of.getBooleanValue(\"pay-$way\", false)) a()"),
+        ("A.kt", "val on = ld.boolVariation(\n    \"pay-${way}\", false)"),
+        ("a.php", "<?php $of->getBooleanValue('pay-' . $way, false);"),
+        ("a.swift", "ld.boolVariation(forKey: \"pay-\\(way)\", defaultValue: false)"),
+        ("a.dart", "final on = ld.boolVariation('pay-$way', false);"),
+        ("a.html.erb", "<% if feature_enabled?(\"pay-#{way}\") %>"),
+        ("a.vue", "<template><p v-if=\"isEnabled(`pay-${way}`)\"/></template>"),
+        ("a.jsx", "const a = <Gate flagKey={`pay-${way}`} />;"),
+        ("a.jsx", "const a = <Feature name={`pay-${way}`} className={`tips-${way}`} />;"),
+    ] {
+        let survey = scanned(&[file], &["pay-card", "tips-jar"]);
+        assert_eq!(survey.uncertain, ["pay-card"], "{file:?}");
+        assert_eq!(survey.scan.unreferenced, ["tips-jar"], "{file:?}");
+    }
+}
