@@ -34,6 +34,24 @@ fn without_extension(path: &str) -> &str {
         .map_or(path, |(stem, _)| stem)
 }
 
+/// How well a relative Python module, written in the file `from`, fits a file without its extension.
+fn python_fit(file: &str, module: &str, from: &str) -> usize {
+    let name = module.trim_start_matches('.');
+    let mut target: Vec<_> = from.split('/').collect();
+    let Some(depth) = target.len().checked_sub(module.len() - name.len()) else {
+        return 0;
+    };
+    target.truncate(depth);
+    target.extend(words(name));
+
+    let parts: Vec<_> = file.split('/').collect();
+    match parts.strip_prefix(target.as_slice()) {
+        Some([] | ["__init__"]) => 2,
+        Some(_) => 1,
+        None => 0,
+    }
+}
+
 impl Origin {
     pub fn of(name: Node<'_>) -> Self {
         let owner = if name.parent_in("pair").is_some() {
@@ -96,6 +114,10 @@ impl Origin {
                 );
         }
 
+        if from.language == Language::Python && module.starts_with('.') {
+            return python_fit(file, module, &from.path);
+        }
+
         let module = without_extension(module);
         let Some(last) = words(module)
             .next_back()
@@ -112,11 +134,22 @@ impl Origin {
                 .count()
         };
 
+        // An absolute module starts in one of the importer's folders. Only the build knows in which, so they rank the same.
+        let is_near = |count: usize| {
+            if !matches!(from.language, Language::Script | Language::Python) {
+                return folder(file) == folder(&from.path);
+            }
+            let path = if shared(file) == count { file } else { folder(file) };
+            let root = words(path).count() - count;
+            (from.language == Language::Python || count == words(module).count())
+                && words(path).take(root).eq(words(folder(&from.path)).take(root))
+        };
+
         match shared(file).max(shared(folder(file))) {
             0 => usize::from(
                 words(file).any(|part| part == last) || self.owner.as_deref() == Some(last),
             ),
-            count => 2 * count + usize::from(folder(file) == folder(&from.path)),
+            count => 2 * count + usize::from(is_near(count)),
         }
     }
 
@@ -136,6 +169,12 @@ impl Origin {
                 }
             },
             None if tree.language == Language::Go => same_folder,
+            // A name that is inherited, or imported with `*`, is no likelier to come from a neighbor.
+            None if qualifier.is_none()
+                && matches!(tree.language, Language::Java | Language::Python) =>
+            {
+                1 + same_file
+            }
             None => 1 + same_folder + same_file,
         };
 

@@ -584,3 +584,33 @@ fn a_built_key_casts_doubt_in_every_language_and_template() {
         assert_eq!(survey.scan.unreferenced, ["tips-jar"], "{file:?}");
     }
 }
+
+#[test]
+fn a_nearer_name_does_not_replace_the_imported_one() {
+    let python = |import: &str| format!("{import}\nif unleash.is_enabled(KEY):\n    a()\n");
+    for import in ["from ..keys import KEY", "from keys import KEY", "from keys import *"] {
+        let code = python(import);
+        let files = [
+            ("keys.py", "KEY = 'tips'\n", SAME),
+            ("pay/keys.py", "KEY = 'fast-pay'\n", SAME),
+            ("pay/a.py", code.as_str(), SAME),
+        ];
+        assert!(!check("true", None, &files).is_empty(), "{import}");
+    }
+
+    let code = python("from .keys import KEY");
+    let files = [
+        ("keys.py", "KEY = 'tips'\n", SAME),
+        ("pay/keys.py", "KEY = 'fast-pay'\n", ""),
+        ("pay/a.py", code.as_str(), "a()\n"),
+    ];
+    check("true", None, &files);
+
+    let code = "import { KEY } from '@/keys';\nif (unleash.isEnabled(KEY)) a();\n";
+    let files = [
+        ("src/keys.ts", "export const KEY = 'tips';\n", SAME),
+        ("src/pay/keys.ts", "export const KEY = 'fast-pay';\n", SAME),
+        ("src/pay/a.ts", code, SAME),
+    ];
+    assert!(!check("true", None, &files).is_empty());
+}
