@@ -24,10 +24,21 @@ fn definition(name: Node<'_>) -> Option<Node<'_>> {
         .then_some(holder)
 }
 
+/// Whether a base class may call a Python method, as libraries do with `_run` or `_save`.
+fn may_be_hook(name: Node<'_>) -> bool {
+    !name.text().starts_with("__")
+        && name
+            .enclosing("class_definition")
+            .and_then(|class| class.field("superclasses"))
+            .is_some_and(|bases| bases.children().any(|base| base.text() != "object"))
+}
+
 fn is_private(name: Node<'_>, definition: Node<'_>) -> bool {
     match name.language() {
         Language::Go => name.text().starts_with(char::is_lowercase),
-        Language::Python => name.text().starts_with('_') && !name.text().ends_with("__"),
+        Language::Python => {
+            name.text().starts_with('_') && !name.text().ends_with("__") && !may_be_hook(name)
+        }
         Language::Java => definition.has_modifier("private"),
         Language::Rust => {
             definition.token("visibility_modifier").is_none()
@@ -273,8 +284,14 @@ impl Rewriter<'_> {
             let is_entry_point = definition
                 .decorators()
                 .any(|decorator| !is_harmless_decorator(decorator));
+            let exception = if may_be_hook(name) {
+                "a base class calls it"
+            } else {
+                "other projects use it"
+            };
+
             let message = format!(
-                "`{word}` has lost its last caller; delete it, with its tests, unless other projects use it"
+                "`{word}` has lost its last caller; delete it, with its tests, unless {exception}"
             );
             (!is_entry_point).then(|| Note::new(&tree.path, name.line(), message))
         };

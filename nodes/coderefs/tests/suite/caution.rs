@@ -614,3 +614,14 @@ fn a_nearer_name_does_not_replace_the_imported_one() {
     ];
     assert!(!check("true", None, &files).is_empty());
 }
+
+#[test]
+fn keeps_a_method_that_a_base_class_may_call() {
+    let head = "class Till(Tool):\n    def _charge(self):\n        return 1\n\n    def pay(self):\n";
+    let before = format!(
+        "{head}        if unleash.is_enabled('fast-pay'):\n            return 2\n        return self._charge()\n"
+    );
+    let after = format!("{head}        return 2\n");
+    let left = check("true", None, &[("a.py", &before, &after)]);
+    assert!(left[0].contains("a base class calls it"), "{left:?}");
+}
