@@ -64,9 +64,11 @@ pub fn edits<'a>(
         .flat_map(dead_code)
         .filter(|node| !baseline.0.contains(&identity(*node)))
         .filter_map(|node| {
-            if node.is("import_spec") && node.text().starts_with("\"image/") {
-                // These packages register decoders.
-                Some(Ok(Edit::replace(node, format!("_ {}", node.text()))))
+            if node.is("import_spec")
+                && let Some(path) = node.field("path")
+                && go_package_registers(rewriter, path)
+            {
+                Some(Ok(Edit::replace(node, format!("_ {}", path.text()))))
             } else if node.is("import_spec") {
                 Some(delete_declarator(node))
             } else if !node.is_name() {
@@ -516,6 +518,33 @@ fn import(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
     }
 
     delete_declarator(statement).ok().map(Ok)
+}
+
+/// Whether importing a Go package registers something: a decoder, a driver, a handler, or whatever its `init` does.
+fn go_package_registers(rewriter: &Rewriter<'_>, path: Node<'_>) -> bool {
+    const ENDINGS: &str = "lib/pq go-sql-driver/mysql go-sqlite3 modernc.org/sqlite pgx/stdlib pgx/v4/stdlib \
+        pgx/v5/stdlib go-mssqldb clickhouse-go/v2 gosnowflake net/http/pprof expvar grpc/encoding/gzip";
+    let package = path.string().unwrap_or_default();
+    let is_in = |folder: &str| {
+        package
+            .strip_suffix(folder)
+            .is_some_and(|module| module.is_empty() || module.ends_with('/'))
+    };
+
+    // A folder named `errors` is not the standard package, and a module may start below the repository's root.
+    let is_own = |source: &Source| {
+        let folder = source.path.rsplit('/').nth(1);
+        package.contains('/') && folder.is_some_and(is_in)
+    };
+
+    package.starts_with("image/")
+        || ENDINGS.split_ascii_whitespace().any(is_in)
+        || rewriter.others(path.tree).any(|source| {
+            is_own(source)
+                && !is_test(&source.path)
+                && !contains_any(package, FLAG_WORDS)
+                && source.text.contains("\nfunc init()")
+        })
 }
 
 /// The name of an imported Go package, by convention.

@@ -625,3 +625,12 @@ fn keeps_a_method_that_a_base_class_may_call() {
     let left = check("true", None, &[("a.py", &before, &after)]);
     assert!(left[0].contains("a base class calls it"), "{left:?}");
 }
+
+#[test]
+fn keeps_a_go_import_that_registers_something() {
+    let before = "package a\n\nimport (\n\tpg \"github.com/lib/pq\"\n\t\"shop/codecs\"\n\t\"strings\"\n)\n\n\
+        func f() {\n\tif !unleash.IsEnabled(\"fast-pay\") {\n\t\tuse(pg.Array, codecs.Old, strings.ToLower)\n\t}\n\tpay()\n}\n";
+    let after = "package a\n\nimport (\n\t_ \"github.com/lib/pq\"\n\t_ \"shop/codecs\"\n)\n\nfunc f() {\n\tpay()\n}\n";
+    let codecs = "package codecs\n\nfunc init() { register() }\n";
+    check("true", None, &[("a.go", before, after), ("codecs/old.go", codecs, SAME)]);
+}
