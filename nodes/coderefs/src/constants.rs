@@ -349,6 +349,21 @@ fn accessor(value: Node<'_>) -> Option<(String, sdk::Method)> {
     ))
 }
 
+/// Whether a framework may replace a field's initial value, as with Angular's `@Input` or Spring's `@Value`.
+fn is_injected(name: Node<'_>) -> bool {
+    let field = name.declarator().or_parent("field_declaration");
+    let has_setters = |class: Node<'_>| {
+        class.decorators().any(|mark| {
+            words(mark.text()).any(|word| listed("Setter Data ConfigurationProperties", word))
+        })
+    };
+
+    field.is("field_declaration field_definition public_field_definition")
+        && !field.has_modifier("final const")
+        && (field.decorators().next().is_some()
+            || !field.has_modifier("static") && field.enclosing(CLASSES).is_some_and(has_setters))
+}
+
 struct Constant {
     origin: Origin,
     /// `None` unless it is a fixed string.
@@ -361,7 +376,7 @@ struct Constant {
 #[derive(Default)]
 pub struct Constants {
     by_name: BTreeMap<String, Vec<Constant>>,
-    /// Members and Go package variables that are assigned somewhere.
+    /// Members, inherited fields and Go package variables that are assigned somewhere.
     assigned: BTreeSet<(Language, String)>,
     /// Files with a flag object whose key is a constant of another file.
     unresolved: BTreeSet<String>,
@@ -376,7 +391,7 @@ impl Constants {
             let name = node.string().unwrap_or(node.text());
             if let Some(value) = defined_value(node) {
                 let holder = node.declarator().or_parent("field_declaration");
-                let fixed = || node.role() != Role::Declaration || node.never_changes();
+                let fixed = || (node.role() != Role::Declaration || node.never_changes()) && !is_injected(node);
                 let constant = Constant {
                     origin: Origin::of(node),
                     value: Self::default().resolve(value).filter(|_| fixed()),
@@ -403,13 +418,19 @@ impl Constants {
             let Some(left) = assignment.field("left") else {
                 continue;
             };
+
+            // A bare name may be a variable of the Go package, or an inherited field.
+            let reaches_other_files = tree.language == Language::Go
+                || tree.language == Language::Java
+                    && assignment.parent_in("expression_statement").is_some();
+
             for target in left.descendants().filter(|node| {
                 *node == left || node.parent_in("expression_list pattern_list").is_some()
             }) {
                 let name = match (target.member(), target.field("index subscript")) {
                     (Some((_, name)), _) => Some(name.text()),
                     (_, Some(index)) => index.string(),
-                    _ => (tree.language == Language::Go && target.declaration().is_none())
+                    _ => (reaches_other_files && target.declaration().is_none())
                         .then(|| target.text()),
                 };
 
@@ -559,6 +580,7 @@ impl Constants {
                 };
 
                 let changes = !name.never_changes()
+                    || is_injected(name)
                     || !name.is_local()
                         && name.language() != Language::Script
                         && self.is_assigned(name);

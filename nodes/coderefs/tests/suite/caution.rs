@@ -634,3 +634,20 @@ fn keeps_a_go_import_that_registers_something() {
     let codecs = "package codecs\n\nfunc init() { register() }\n";
     check("true", None, &[("a.go", before, after), ("codecs/old.go", codecs, SAME)]);
 }
+
+#[test]
+fn a_field_that_others_may_set_is_no_constant() {
+    let java = |field: &str| {
+        format!("class Gate {{ {field} String key = \"fast-pay\"; void f() {{ if (unleash.isEnabled(key)) a(); }} }}\n")
+    };
+    let child = "class Tips extends Gate { Tips() { key = \"tips\"; } }\n";
+    let script = "class Gate {\n  @Input() key = 'fast-pay';\n  f() { if (unleash.isEnabled(this.key)) a(); }\n}\n";
+    let (injected, inherited) = (java("@Value(\"${gate}\") private"), java("protected"));
+    for files in [
+        vec![("gate.ts", script, SAME)],
+        vec![("Gate.java", injected.as_str(), SAME)],
+        vec![("Gate.java", inherited.as_str(), SAME), ("Tips.java", child, SAME)],
+    ] {
+        assert!(!check("true", None, &files).is_empty(), "{files:?}");
+    }
+}
