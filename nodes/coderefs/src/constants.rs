@@ -139,10 +139,16 @@ impl Origin {
             if !matches!(from.language, Language::Script | Language::Python) {
                 return folder(file) == folder(&from.path);
             }
-            let path = if shared(file) == count { file } else { folder(file) };
+            let path = if shared(file) == count {
+                file
+            } else {
+                folder(file)
+            };
             let root = words(path).count() - count;
             (from.language == Language::Python || count == words(module).count())
-                && words(path).take(root).eq(words(folder(&from.path)).take(root))
+                && words(path)
+                    .take(root)
+                    .eq(words(folder(&from.path)).take(root))
         };
 
         match shared(file).max(shared(folder(file))) {
@@ -391,7 +397,9 @@ impl Constants {
             let name = node.string().unwrap_or(node.text());
             if let Some(value) = defined_value(node) {
                 let holder = node.declarator().or_parent("field_declaration");
-                let fixed = || (node.role() != Role::Declaration || node.never_changes()) && !is_injected(node);
+                let fixed = || {
+                    (node.role() != Role::Declaration || node.never_changes()) && !is_injected(node)
+                };
                 let constant = Constant {
                     origin: Origin::of(node),
                     value: Self::default().resolve(value).filter(|_| fixed()),

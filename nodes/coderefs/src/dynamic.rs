@@ -14,8 +14,7 @@ const MAX_LINE_BYTES: usize = 500;
 const QUOTES: [char; 3] = ['"', '\'', '`'];
 const JOINERS: [char; 4] = ['.', ':', '-', '_'];
 /// Templates, and scripts with components.
-const MARKUP_EXTENSIONS: &str =
-    "js jsx tsx vue html htm erb haml slim heex twig j2 jinja jinja2 hbs liquid ejs cshtml razor jsp";
+const MARKUP_EXTENSIONS: &str = "js jsx tsx vue html htm erb haml slim heex twig j2 jinja jinja2 hbs liquid ejs cshtml razor jsp";
 /// Parts of the names of the SDKs' methods, without underscores.
 const READS: &str = "enabled variation checkgate gettreatment booleanvalue stringvalue numbervalue integervalue \
     floatvalue doublevalue objectvalue booleandetails stringdetails";
@@ -126,7 +125,11 @@ fn takes_key(head: &str) -> bool {
         .rsplit_once('<')
         .and_then(|(_, tag)| tag.split(' ').next());
 
-    let holder = if listed("name= :name=", label) { component.or(callee) } else { callee };
+    let holder = if listed("name= :name=", label) {
+        component.or(callee)
+    } else {
+        callee
+    };
     let mut names = [Some(label), holder].into_iter().flatten();
     names.any(|name| contains_any(name, FLAG_WORDS) || contains_any(&name.replace('_', ""), READS))
 }

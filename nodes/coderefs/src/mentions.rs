@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::aliases::{Alias, constant_name, getter_name, owner_name};
 use crate::namesakes;
-use crate::repository::{Source, is_document, is_test};
+use crate::repository::{Source, extension, is_document, is_test};
 use crate::scan::{Kind, Reference, excerpt};
 use crate::spelling::{FLAG_AFFIXES, Spellings, is_one_of, subwords};
 use crate::syntax::{Language, words};
@@ -28,14 +28,23 @@ pub struct Mention {
 impl Mention {
     /// Whether it is in a comment or a document, where it cannot affect the program.
     pub fn is_prose(&self) -> bool {
-        is_document(&self.reference.path) || is_comment(&self.reference.code)
+        let Reference { path, code, .. } = &self.reference;
+
+        // In Python a line that starts with `*` or `//` continues a calculation.
+        is_document(path) || is_comment(code) && (extension(path) != "py" || code.starts_with('#'))
     }
 }
 
 pub fn is_comment(line: &str) -> bool {
-    ["//", "# ", "/*", "* ", "{/*", "<!--"]
-        .iter()
-        .any(|mark| line.trim_start().starts_with(mark))
+    let starts = |mark: &str| line.trim_start().starts_with(mark);
+    let has_code_after = |end: &str| {
+        line.rsplit_once(end)
+            .is_some_and(|(_, rest)| rest.contains(char::is_alphanumeric))
+    };
+
+    ["//", "# ", "* "].into_iter().any(starts)
+        || (starts("/*") || starts("{/*")) && !has_code_after("*/")
+        || starts("<!--") && !has_code_after("-->")
 }
 
 pub struct Search<'k> {

@@ -569,15 +569,30 @@ fn a_wrapper_that_adds_a_prefix_reads_another_flag() {
 #[test]
 fn a_built_key_casts_doubt_in_every_language_and_template() {
     for file in [
-        ("A.kt", "if (a == \"b\" && of.getBooleanValue(\"pay-$way\", false)) a()"),
-        ("A.kt", "val on = ld.boolVariation(\n    \"pay-${way}\", false)"),
+        (
+            "A.kt",
+            "if (a == \"b\" && of.getBooleanValue(\"pay-$way\", false)) a()",
+        ),
+        (
+            "A.kt",
+            "val on = ld.boolVariation(\n    \"pay-${way}\", false)",
+        ),
         ("a.php", "<?php $of->getBooleanValue('pay-' . $way, false);"),
-        ("a.swift", "ld.boolVariation(forKey: \"pay-\\(way)\", defaultValue: false)"),
+        (
+            "a.swift",
+            "ld.boolVariation(forKey: \"pay-\\(way)\", defaultValue: false)",
+        ),
         ("a.dart", "final on = ld.boolVariation('pay-$way', false);"),
         ("a.html.erb", "<% if feature_enabled?(\"pay-#{way}\") %>"),
-        ("a.vue", "<template><p v-if=\"isEnabled(`pay-${way}`)\"/></template>"),
+        (
+            "a.vue",
+            "<template><p v-if=\"isEnabled(`pay-${way}`)\"/></template>",
+        ),
         ("a.jsx", "const a = <Gate flagKey={`pay-${way}`} />;"),
-        ("a.jsx", "const a = <Feature name={`pay-${way}`} className={`tips-${way}`} />;"),
+        (
+            "a.jsx",
+            "const a = <Feature name={`pay-${way}`} className={`tips-${way}`} />;",
+        ),
     ] {
         let survey = scanned(&[file], &["pay-card", "tips-jar"]);
         assert_eq!(survey.uncertain, ["pay-card"], "{file:?}");
@@ -588,7 +603,11 @@ fn a_built_key_casts_doubt_in_every_language_and_template() {
 #[test]
 fn a_nearer_name_does_not_replace_the_imported_one() {
     let python = |import: &str| format!("{import}\nif unleash.is_enabled(KEY):\n    a()\n");
-    for import in ["from ..keys import KEY", "from keys import KEY", "from keys import *"] {
+    for import in [
+        "from ..keys import KEY",
+        "from keys import KEY",
+        "from keys import *",
+    ] {
         let code = python(import);
         let files = [
             ("keys.py", "KEY = 'tips'\n", SAME),
@@ -617,7 +636,8 @@ fn a_nearer_name_does_not_replace_the_imported_one() {
 
 #[test]
 fn keeps_a_method_that_a_base_class_may_call() {
-    let head = "class Till(Tool):\n    def _charge(self):\n        return 1\n\n    def pay(self):\n";
+    let head =
+        "class Till(Tool):\n    def _charge(self):\n        return 1\n\n    def pay(self):\n";
     let before = format!(
         "{head}        if unleash.is_enabled('fast-pay'):\n            return 2\n        return self._charge()\n"
     );
@@ -632,13 +652,19 @@ fn keeps_a_go_import_that_registers_something() {
         func f() {\n\tif !unleash.IsEnabled(\"fast-pay\") {\n\t\tuse(pg.Array, codecs.Old, strings.ToLower)\n\t}\n\tpay()\n}\n";
     let after = "package a\n\nimport (\n\t_ \"github.com/lib/pq\"\n\t_ \"shop/codecs\"\n)\n\nfunc f() {\n\tpay()\n}\n";
     let codecs = "package codecs\n\nfunc init() { register() }\n";
-    check("true", None, &[("a.go", before, after), ("codecs/old.go", codecs, SAME)]);
+    check(
+        "true",
+        None,
+        &[("a.go", before, after), ("codecs/old.go", codecs, SAME)],
+    );
 }
 
 #[test]
 fn a_field_that_others_may_set_is_no_constant() {
     let java = |field: &str| {
-        format!("class Gate {{ {field} String key = \"fast-pay\"; void f() {{ if (unleash.isEnabled(key)) a(); }} }}\n")
+        format!(
+            "class Gate {{ {field} String key = \"fast-pay\"; void f() {{ if (unleash.isEnabled(key)) a(); }} }}\n"
+        )
     };
     let child = "class Tips extends Gate { Tips() { key = \"tips\"; } }\n";
     let script = "class Gate {\n  @Input() key = 'fast-pay';\n  f() { if (unleash.isEnabled(this.key)) a(); }\n}\n";
@@ -646,8 +672,24 @@ fn a_field_that_others_may_set_is_no_constant() {
     for files in [
         vec![("gate.ts", script, SAME)],
         vec![("Gate.java", injected.as_str(), SAME)],
-        vec![("Gate.java", inherited.as_str(), SAME), ("Tips.java", child, SAME)],
+        vec![
+            ("Gate.java", inherited.as_str(), SAME),
+            ("Tips.java", child, SAME),
+        ],
     ] {
         assert!(!check("true", None, &files).is_empty(), "{files:?}");
+    }
+}
+
+#[test]
+fn code_that_starts_like_a_comment_is_a_use() {
+    for (file, uses) in [
+        (("a.jsx", "{/* soon */} <Gate name=\"fast-pay\" />"), 1),
+        (("a.py", "x = (a\n    * rates.get('fast-pay', 1))\n"), 1),
+        (("a.jsx", "{/* fast-pay */}"), 0),
+    ] {
+        let repository = Repository::from_files([file]);
+        let found = featureops_coderefs::leftovers(&repository, &[], "fast-pay", &|_, _| {});
+        assert_eq!(found.uses.len(), uses, "{file:?}");
     }
 }
