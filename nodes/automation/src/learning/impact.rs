@@ -753,9 +753,8 @@ pub fn assess_gathered(
     // Also for a draft that affects nobody, so that an invalid plan is rejected.
     let mut forecast = impact::forecast(&serving.model, inputs, &known)
         .map_err(|error| refusal::invalid("request", key, error))?;
-    let uses_samples = request.listed_users.is_none();
     let mut subject = subject_of(key, new_flag, &replay, request.listed_users);
-    if uses_samples {
+    if subject.listed_users.is_none() {
         subject.traffic_gaps = gap_messages(&gathered.gaps());
     }
     notes.extend(featureops_text::internal::review::assumed_users(&subject));
