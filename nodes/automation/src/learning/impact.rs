@@ -754,7 +754,7 @@ pub fn assess_gathered(
     let mut forecast = impact::forecast(&serving.model, inputs, &known)
         .map_err(|error| refusal::invalid("request", key, error))?;
     let mut subject = subject_of(key, new_flag, &replay, request.listed_users);
-    if subject.listed_users.is_none() {
+    if !replay.from_listed_users {
         subject.traffic_gaps = gap_messages(&gathered.gaps());
     }
     notes.extend(featureops_text::internal::review::assumed_users(&subject));
