@@ -332,6 +332,8 @@ struct Loading<'a> {
     units: Vec<Unit>,
     links: Vec<Link>,
     known: IdMap<u32>,
+    /// When the devices of other parts entered, for those that compete for a user of this one.
+    entries_ms: IdMap<i64>,
     object_bytes: usize,
     is_full: bool,
 }
@@ -358,13 +360,14 @@ impl<'a> Loading<'a> {
             is_of_people: order.subject.is_of_people(),
             ..Population::default()
         };
-        let (units, links, known) = Default::default();
+        let (units, links, known, entries_ms) = Default::default();
         Self {
             order,
             population,
             units,
             links,
             known,
+            entries_ms,
             object_bytes: 0,
             is_full: false,
         }
@@ -536,6 +539,7 @@ impl<'a> Loading<'a> {
         let Size { units, links } = self.order.row_bytes;
         (self.units.len() + self.population.units.len()) * units
             + (self.links.len() + self.population.links.len()) * links
+            + self.entries_ms.capacity() * size_of::<(i64, i64)>()
             + self.object_bytes
     }
 

@@ -7,10 +7,11 @@
 
 use parking_lot::Mutex;
 
-use super::{Link, Loading, push};
+use super::{Link, Loading, Owners, in_sample, push};
 use crate::Result;
 use crate::entries::{SIGN_IN, TIMELESS};
 use crate::format::{Key, Read, Row, Table};
+use crate::ids::IdMap;
 use crate::replaced::load_of_tag;
 use crate::source::Source;
 
@@ -40,7 +41,7 @@ impl Pair {
         }
     }
 
-    /// From each of its ids to the other. The earliest pair decides.
+    /// From each of its ids to the other. The earliest pair decides, unless [`Loading::rank_by_entry`] does.
     fn links(self, rank: i64) -> [Link; 2] {
         let link = |id, target, is_user| Link {
             id,
@@ -124,13 +125,73 @@ impl Loading<'_> {
         })
     }
 
+    /// Calls `add` with the rank of each pair that may link an id to a unit.
+    fn read_direct_pairs(
+        &mut self,
+        source: &Source,
+        add: impl Fn(&mut Self, Pair, i64) + Sync,
+    ) -> Result<()> {
+        self.read_loaded_pairs(source, |loading, pair| add(loading, pair, LOADED_RANK))?;
+        if self.order.subject.is_external {
+            self.read_sign_ins(source, |loading, pair| add(loading, pair, SIGN_IN_RANK))?;
+        }
+        Ok(())
+    }
+
+    /// Fills [`Loading::entries_ms`], so that all parts choose the same device for a user.
+    fn read_entries_of_other_parts(&mut self, source: &Source) -> Result<()> {
+        self.read_direct_pairs(source, |loading, pair, _| {
+            if loading.needs_link(pair.user, pair.device, true) {
+                loading.entries_ms.insert(pair.device, i64::MAX);
+            }
+        })?;
+        if self.entries_ms.is_empty() {
+            return Ok(());
+        }
+
+        let subject = self.order.subject;
+        let owners = Owners::new(Table::Exposures, [(0, subject)].into_iter());
+        let wanted = |key: &Key| owners.of(key).next().map(|_| Read::Numbers);
+        let shared = Mutex::new(&mut self.entries_ms);
+        source.each(Table::Exposures, &wanted, &|_, columns| {
+            let mut entries_ms = shared.lock();
+            for row in columns.rows().filter(|row| in_sample(subject, row)) {
+                if let Some(entry_ms) = entries_ms.get_mut(&row.unit()) {
+                    *entry_ms = row.event_time.min(*entry_ms);
+                }
+            }
+        })
+    }
+
+    /// The rank of a user's link to an enrolled device. The device that entered first decides.
+    fn rank_by_entry(&self, device: i64) -> Option<i64> {
+        let units = &self.population.units;
+        let unit = units.find(device).and_then(|at| units.get(at as usize));
+        let entry_ms = unit
+            .map(|unit| unit.time_ms)
+            .or_else(|| self.entries_ms.get(&device).copied())?;
+
+        // Without a ledger, it competes with the links in loaded exposures.
+        let first = if self.order.subject.is_external {
+            i64::MIN
+        } else {
+            LOADED_RANK
+        };
+        Some(first.saturating_add(entry_ms.max(0)))
+    }
+
     fn add_direct_pair(&mut self, pair: Pair, rank: i64, outward: bool) {
-        for link in pair.links(rank) {
+        for mut link in pair.links(rank) {
             let may_move = || match self.population.is_of_people {
                 true => !link.is_user,
                 false => !self.population.is_enrolled(link.id),
             };
             if self.needs_link(link.id, link.target, outward) && may_move() {
+                if link.is_user
+                    && let Some(by_entry) = self.rank_by_entry(link.target)
+                {
+                    link.rank = (by_entry, 0);
+                }
                 push(&mut self.links, link, 0);
             }
         }
@@ -138,15 +199,14 @@ impl Loading<'_> {
 
     /// Call it when the units are loaded or, for people, before that. `outward` is as for [`Self::add_links`].
     pub(super) fn add_loaded_links(&mut self, source: &Source, outward: bool) -> Result<()> {
-        self.read_loaded_pairs(source, |loading, pair| {
-            loading.add_direct_pair(pair, LOADED_RANK, outward);
-        })?;
-        if self.order.subject.is_external {
-            self.read_sign_ins(source, |loading, pair| {
-                loading.add_direct_pair(pair, SIGN_IN_RANK, outward);
-            })?;
+        if outward && !self.population.is_of_people {
+            self.read_entries_of_other_parts(source)?;
         }
+        self.read_direct_pairs(source, |loading, pair, rank| {
+            loading.add_direct_pair(pair, rank, outward);
+        })?;
 
+        self.entries_ms = IdMap::default();
         self.settle();
         Ok(())
     }

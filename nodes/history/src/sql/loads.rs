@@ -149,6 +149,15 @@ impl Writer<'_> {
         )
     }
 
+    /// The priority of a user's link to the enrolled device `n`. The device that entered first decides.
+    fn entry_priority(&self) -> String {
+        if self.plan.subject.is_external {
+            format!("{PRIORITY_STEP} - n.start_ms")
+        } else {
+            "-n.start_ms".to_owned()
+        }
+    }
+
     /// Selects the links in loaded rows, as `population::loaded_links` does.
     pub(super) fn loaded_links(&self) -> Vec<String> {
         let subject = &self.plan.subject;
@@ -156,10 +165,11 @@ impl Writer<'_> {
         let select = |event: &String| {
             [["user_hash", "anonymous_hash"], ["anonymous_hash", "user_hash"]].map(|[id, target]| {
                 let is_user = u8::from(id == "user_hash");
+                let priority = if is_user == 1 { self.entry_priority() } else { format!("-{time}") };
                 format!(
-                    "select e.{id} as id, e.{target} as linked, -{time} as priority, {is_user} as is_user from {} as e\n  \
-                     where e.environment = {}\n  \
-                     and e.{target} in (select unit from enrolled) and e.{id} not in (select unit from enrolled) and {}",
+                    "select e.{id} as id, e.{target} as linked, {priority} as priority, {is_user} as is_user from {} as e\n  \
+                     join enrolled as n on n.unit = e.{target} where e.environment = {}\n  \
+                     and e.{id} not in (select unit from enrolled) and {}",
                     self.dialect.files(&self.location.root, "events"),
                     self.dialect.literal(&subject.environment),
                     self.is_linking(event)
@@ -169,15 +179,16 @@ impl Writer<'_> {
         subject.linking_events.iter().flat_map(select).collect()
     }
 
-    /// Selects the links in sign-ins, for an experiment that another system assigned. They yield to those in loaded rows.
+    /// Selects the links in sign-ins, for an experiment that another system assigned. A device's yields to one in a loaded row.
     pub(super) fn sign_in_links(&self) -> [String; 2] {
         let dialect = self.dialect;
         let time = dialect.milliseconds("e.event_time");
         [("user_hash", "unit_hash", 1), ("unit_hash", "user_hash", 0)].map(|(id, target, is_user)| {
+            let priority = if is_user == 1 { self.entry_priority() } else { format!("-{time} - {PRIORITY_STEP}") };
             format!(
-                "select e.{id} as id, e.{target} as linked, -{time} - {PRIORITY_STEP} as priority, {is_user} as is_user from {} as e\n  \
-                 where e.environment = {} and e.kind = '{SIGN_IN}'\n  \
-                 and e.{target} in (select unit from enrolled) and e.{id} not in (select unit from enrolled)",
+                "select e.{id} as id, e.{target} as linked, {priority} as priority, {is_user} as is_user from {} as e\n  \
+                 join enrolled as n on n.unit = e.{target} where e.environment = {} and e.kind = '{SIGN_IN}'\n  \
+                 and e.{id} not in (select unit from enrolled)",
                 dialect.files(&self.location.root, "links"),
                 dialect.literal(&self.plan.subject.environment),
             )

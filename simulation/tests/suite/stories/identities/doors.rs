@@ -330,3 +330,39 @@ fn an_event_from_the_future_can_be_corrected_under_its_id() {
         assert_eq!(counts(story), [(1, 0), (1, 1)]);
     });
 }
+
+#[test]
+fn a_user_counts_for_the_loaded_device_that_entered_first() {
+    play(|story| {
+        let rows = [("laptop", "", "off", 0), ("phone", "", "on", 10)];
+        load_exposures(story, story.now_ms() - 30_000, &rows);
+        sign_in(story, "ada", "phone");
+        story.wait(2 * SECOND);
+        sign_in(story, "ada", "laptop");
+        order(story, "ada");
+        assert_eq!(counts(story), [(1, 1), (1, 0)]);
+    });
+}
+
+#[test]
+fn loaded_rows_link_a_user_to_the_device_that_entered_first() {
+    play(|story| {
+        let start = timestamp(story.now_ms() / 1_000 * 1_000);
+        start_test(story);
+        for row in ["laptop,off", "phone,on"] {
+            send_exposures(story, format!("unit,variant\n{row}\n"));
+            story.wait(5 * SECOND);
+        }
+
+        let mut table = String::from("id,user_id,anonymous_id,time\n");
+        for (id, device) in ["phone", "laptop", ""].into_iter().enumerate() {
+            table += &format!("{id},ada,{device},{}\n", timestamp(story.now_ms()));
+            story.wait(2 * SECOND);
+        }
+        let file = story.file("orders.csv", table);
+        story.operator().run(&format!(
+            "event load {file} --event order --replace --from {start} --until now"
+        ));
+        assert_eq!(counts(story), [(1, 2), (1, 1)]);
+    });
+}
