@@ -158,12 +158,14 @@ pub fn rollout_exposure<'s>(
 }
 
 /// Whether the flag's experiment would take this user if the flag were on and the enrollment open.
+/// Prerequisites that were turned off after `read_ms` count as on too.
 #[must_use]
 pub fn is_eligible(
     snapshot: &Snapshot,
     flag: &CompiledFlag,
     context: &Context<'_>,
     now_ms: i64,
+    read_ms: i64,
 ) -> bool {
     let Some(allocation) = &flag.allocation else {
         return false;
@@ -173,7 +175,8 @@ pub fn is_eligible(
     let is_forced = context
         .unit()
         .is_some_and(|unit| prerequisite::forced_for(flag, unit).is_some());
-    if !is_usable || is_forced || hold(flag, context, now, &mut Untraced) != Some(true) {
+    let held = prerequisite::held_at(flag, context, now, read_ms, &mut Untraced);
+    if !is_usable || is_forced || held != Some(true) {
         return false;
     }
 

@@ -14,7 +14,7 @@ use crate::compile::{check_name, index_of};
 use crate::context::Context;
 use crate::evaluate::{Now, after_prerequisites, before_prerequisites, serve_unmet};
 use crate::explain::{Trace, Untraced, step};
-use crate::flag::{CompiledFlag, Forced, Prerequisite, Variant};
+use crate::flag::{CompiledFlag, Forced, Prerequisite, State, Variant};
 use crate::limits;
 use crate::refusal::{Outcome, refused, within};
 
@@ -135,10 +135,23 @@ pub(crate) fn hold(
     now: Now<'_>,
     trace: &mut impl Trace,
 ) -> Option<bool> {
+    held_at(flag, context, now, i64::MAX, trace)
+}
+
+/// As [`hold`], but a flag that is off or tripped counts as serving if it has changed since `read_ms`.
+#[inline]
+pub(crate) fn held_at(
+    flag: &CompiledFlag,
+    context: &Context<'_>,
+    now: Now<'_>,
+    read_ms: i64,
+    trace: &mut impl Trace,
+) -> Option<bool> {
     let found = [None; limits::MAX_PREREQUISITE_FLAGS];
     let mut asking = Asking {
         context,
         now,
+        read_ms,
         found,
         count: 0,
         is_blind: false,
@@ -151,6 +164,7 @@ pub(crate) fn hold(
 struct Asking<'s, 'c> {
     context: &'c Context<'c>,
     now: Now<'s>,
+    read_ms: i64,
     found: [Option<(&'s CompiledFlag, Option<&'s str>)>; limits::MAX_PREREQUISITE_FLAGS],
     count: usize,
     /// One of them came to a list that cannot be read.
@@ -227,9 +241,16 @@ impl<'s> Asking<'s, '_> {
         }
         let context = self.context;
         let now = self.now;
-        let evaluation = match before_prerequisites(flag, context, now, &mut Untraced) {
+        let was_serving = self.read_ms < flag.update_ms()
+            && matches!(flag.state, State::Off | State::Disabled | State::Tripped);
+        let early = if was_serving {
+            None
+        } else {
+            before_prerequisites(flag, context, now, &mut Untraced)
+        };
+        let evaluation = match early {
             // Like any disabled flag, it satisfies no prerequisite.
-            Some(evaluation) if flag.state == crate::flag::State::Off => crate::Evaluation {
+            Some(evaluation) if flag.state == State::Off => crate::Evaluation {
                 variant: None,
                 ..evaluation
             },

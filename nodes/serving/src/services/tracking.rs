@@ -120,9 +120,12 @@ async fn exposure(
                 || enrollment
                     .close_ms
                     .is_some_and(|close_ms| read_ms <= close_ms);
+
+            // A relay that is cut off does not hear of a switch.
+            let known_ms = if past.is_relayed { i64::MIN } else { read_ms };
             now.assignment.is_some()
                 || (may_be_outdated
-                    && is_eligible(&published.snapshot, flag, &context, view.now_ms()))
+                    && is_eligible(&published.snapshot, flag, &context, view.now_ms(), known_ms))
                 || ended.is_some_and(|stopped_experiment| {
                     has_no_rule
                         || stopped_experiment.is_flag_changed

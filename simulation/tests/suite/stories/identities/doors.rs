@@ -366,3 +366,27 @@ fn loaded_rows_link_a_user_to_the_device_that_entered_first() {
         assert_eq!(counts(story), [(1, 2), (1, 1)]);
     });
 }
+
+#[test]
+fn queued_reads_count_after_a_prerequisite_is_turned_off() {
+    play(|story| {
+        for command in [
+            "flag create parent",
+            "flag on parent",
+            "flag create cart",
+            "flag set cart --update --prerequisite parent=on",
+            "experiment run cart --name test --metric order",
+        ] {
+            story.operator().run(command);
+        }
+        story.wait(2 * SECOND);
+        let read_ms = story.now_ms();
+        story.wait(5 * SECOND);
+        story.operator().run("flag off parent");
+        story.wait(5 * SECOND);
+
+        report_reads(story, ["ada", "bob"], read_ms);
+        report_reads(story, ["cy", "dee"], story.now_ms());
+        assert_eq!(counts(story), [(1, 0), (1, 0)]);
+    });
+}
