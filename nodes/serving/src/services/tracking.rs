@@ -16,7 +16,7 @@ use featureops_core::{refusal, usage};
 use featureops_evaluation::internal::is_eligible;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{
-    ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
+    ANONYMOUS_ID_ATTRIBUTE, CompiledFlag, Context, Id, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
 };
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
@@ -53,9 +53,37 @@ struct Past {
     is_relayed: bool,
     /// By experiment number.
     enrollments: BTreeMap<u32, Enrollment>,
+    /// By flag, newest first: when each definition was set, and whether it was off.
+    switches: BTreeMap<String, Vec<(i64, bool)>>,
 }
 
 impl Past {
+    /// Whether a provider's read was made while its flag was off.
+    fn was_off(&mut self, host: &Host, flag: &CompiledFlag, read_ms: i64) -> bool {
+        if self.is_relayed || read_ms >= flag.update_ms() {
+            return false;
+        }
+        let switches = self
+            .switches
+            .entry(flag.key().to_owned())
+            .or_insert_with(|| {
+                let history = host
+                    .replica
+                    .read(|state| state.flag_history(flag.environment(), flag.key()));
+                history
+                    .iter()
+                    .flat_map(|history| history.newest_first())
+                    .filter_map(|version| {
+                        Some((unix_ms(&version.time?), version.definition?.disabled))
+                    })
+                    .collect()
+            });
+        switches
+            .iter()
+            .find(|(time_ms, _)| *time_ms <= read_ms)
+            .is_some_and(|(_, is_off)| *is_off)
+    }
+
     fn enrollment(&mut self, host: &Host, number: u32) -> Enrollment {
         *self.enrollments.entry(number).or_insert_with(|| {
             let experiment = host
@@ -106,7 +134,7 @@ async fn exposure(
             context.receipt()?.fields().experiment == number
         } else {
             let enrollment = past.enrollment(host, number);
-            if read_ms < enrollment.start_ms {
+            if read_ms < enrollment.start_ms || past.was_off(host, flag, read_ms) {
                 return None;
             }
             let now = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());

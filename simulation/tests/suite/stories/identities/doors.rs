@@ -390,3 +390,20 @@ fn queued_reads_count_after_a_prerequisite_is_turned_off() {
         assert_eq!(counts(story), [(1, 0), (1, 0)]);
     });
 }
+
+#[test]
+fn a_read_from_while_the_flag_was_off_enrolls_nobody() {
+    play(|story| {
+        start_test(story);
+        story.operator().run("flag off cart");
+        story.wait(2 * SECOND);
+        let read_ms = story.now_ms();
+        story.wait(5 * SECOND);
+        story.operator().run("flag on cart --restore");
+        story.wait(2 * SECOND);
+
+        report_reads(story, ["ada", "bob"], read_ms);
+        report_reads(story, ["cy", "dee"], story.now_ms());
+        assert_eq!(counts(story), [(1, 0), (1, 0)]);
+    });
+}
