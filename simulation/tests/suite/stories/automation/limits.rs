@@ -129,7 +129,13 @@ fn an_idea_is_tested_again_after_an_outage_has_ended_its_round() {
     play(|story, operator| {
         operator.run("campaign create f --metric buy --guardrail err --idea b --no-generation");
         let campaign = || operator.json("campaign status f");
-        story.wait_until(MINUTE, || campaign()["rounds"][0]["outcome"] == "RUNNING");
+        // JSON omits the outcome `RUNNING`, which is the enum's zero value.
+        let is_running = |place: usize| {
+            let status = campaign();
+            let round = &status["rounds"][place];
+            round["startTime"].is_string() && round["outcome"].is_null()
+        };
+        story.wait_until(MINUTE, || is_running(0));
 
         operator.run("trip f --reason Outage");
         story.wait_until(MINUTE, || campaign()["state"] == "PAUSED");
@@ -137,7 +143,7 @@ fn an_idea_is_tested_again_after_an_outage_has_ended_its_round() {
         operator.run("campaign resume f");
 
         story.jump(6 * MINUTE);
-        story.wait_until(MINUTE, || campaign()["rounds"][1]["outcome"] == "RUNNING");
+        story.wait_until(MINUTE, || is_running(1));
         assert_eq!(campaign()["rounds"][1]["variants"][0]["variant"], "b");
     });
 }
