@@ -175,7 +175,8 @@ impl State {
             protection: pick(given.protection, before.protection),
         };
 
-        if given.growth > self.granted_growth(&key) || after.protection < before.protection {
+        let raises_growth = given.growth > self.granted_growth(&key);
+        if raises_growth || after.protection < before.protection {
             ctx.require_human("raising growth or lowering protection")?;
         }
         if let Some(record) = self.flag_mut(&key) {
@@ -195,11 +196,9 @@ impl State {
         let is_sent_back = after.growth == before.growth && after.protection != before.protection;
         let names_growth = given.growth != 0 && !(is_by_effect && is_sent_back);
 
-        // A level below the experiment's can still be above the flag's own, and nobody has approved that.
-        let may_raise_alone = ctx.is_human() && !self.requires_approval(&key.0);
-        let outlasts_experiment = !is_by_effect
-            || after.growth > before.growth
-            || (after.growth < before.growth && may_raise_alone);
+        // A raise gets here only with the approval that it needs. Repeating the experiment's level lasts only then.
+        let is_approved = raises_growth && self.requires_approval(&key.0);
+        let outlasts_experiment = !is_by_effect || after.growth != before.growth || is_approved;
 
         if names_growth && let Some(record) = self.experiment_mut(number) {
             record.growth_before = if outlasts_experiment {

@@ -27,22 +27,46 @@ fn assert_growth(operator: &Person<'_>, level: &str) {
 
 #[test]
 fn no_change_of_levels_makes_an_experiments_autonomy_last_by_accident() {
-    for lines in [
-        &["autonomy set f --protection recommend"][..],
-        &["autonomy set f --growth autopilot"],
-        &["--principal agent:bot autonomy set f --growth bounded"],
-        &[
-            "change policy --require-approval",
-            "autonomy set f --growth bounded",
-        ],
+    for line in [
+        "autonomy set f --protection recommend",
+        "autonomy set f --growth autopilot",
     ] {
         play(|_, operator| {
             operator.run(AUTOPILOT);
-            for line in lines {
-                operator.run(line);
-            }
+            operator.run(line);
             operator.run("experiment stop e");
             assert_growth(operator, "A2_RECOMMEND");
+        });
+    }
+
+    // This level is below the experiment's, but above the flag's own.
+    play(|_, operator| {
+        operator.run(AUTOPILOT);
+        let by_agent = operator.attempt("--principal agent:bot autonomy set f --growth bounded");
+        assert_says(&by_agent.stderr, "requires a human caller");
+        assert_growth(operator, "A5_AUTOPILOT");
+
+        operator.run("change policy --require-approval");
+        let alone = operator.attempt("autonomy set f --growth bounded");
+        assert_says(&alone.stderr, "requires approval");
+        assert_growth(operator, "A5_AUTOPILOT");
+
+        operator.run("experiment stop e");
+        assert_growth(operator, "A2_RECOMMEND");
+    });
+}
+
+#[test]
+fn an_approved_level_outlasts_the_experiment() {
+    for (name, level) in [("bounded", "A4_BOUNDED"), ("autopilot", "A5_AUTOPILOT")] {
+        play(|_, operator| {
+            operator.run(AUTOPILOT);
+            operator.run("change policy --require-approval");
+            let set = format!("autonomy set f --growth {name}");
+            operator.run(&format!("change submit --id keep --reason Keep -- {set}"));
+            operator.run("--principal human:ana change approve keep");
+            operator.run("experiment stop e");
+            assert_growth(operator, level);
         });
     }
 }
