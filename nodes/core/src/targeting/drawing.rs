@@ -4,7 +4,7 @@
 
 use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag, Split, WeightedVariant};
+use featureops_proto::v1::{Condition, Flag, Rule, Split, WeightedVariant};
 
 use super::recall::{last_split, own_place, serving_rule, starts_split};
 use super::share::serves;
@@ -36,15 +36,28 @@ fn own_split<'a>(flag: &'a mut Flag, audience: &[Condition]) -> Option<&'a mut S
     }
 }
 
-/// The variant of the first bucket, if `last` divides its users between the two variants of `split`.
-fn first_of_pair<'a>(last: &'a Split, split: &Split) -> Option<&'a str> {
-    let is_shared = |old: &WeightedVariant| {
-        old.weight_basis_points > 0 && split.variants.iter().any(|new| new.variant == old.variant)
+/// Lists the variants of `split` so that they keep their ends of the buckets, if `last` divides its users between two variants.
+fn keep_order(split: &mut Split, last: &Split) {
+    let (first, second) = match last.variants.as_slice() {
+        [one, other] if last.runs.first().is_none_or(|run| run.arm == 0) => (one, other),
+        [one, other] => (other, one),
+        _ => return,
     };
-    let is_pair = last.variants.len() == 2 && last.variants.iter().all(is_shared);
-    let first = last.runs.first().map_or(0, |run| run.arm as usize);
-    let entry = last.variants.get(first)?;
-    is_pair.then_some(entry.variant.as_str())
+    let is_listed =
+        |old: &WeightedVariant| split.variants.iter().any(|new| new.variant == old.variant);
+    if first.weight_basis_points == 0 || second.weight_basis_points == 0 || !is_listed(second) {
+        return;
+    }
+
+    if is_listed(first) {
+        split
+            .variants
+            .sort_by_key(|entry| entry.variant != first.variant);
+    } else if split.variants.len() == 2 {
+        split
+            .variants
+            .sort_by_key(|entry| entry.variant == second.variant);
+    }
 }
 
 /// Draws the audience's new split as its last one, unless the edit asks for another attribute with `given`.
@@ -71,8 +84,32 @@ pub fn restore(edited: &mut Flag, held: &Flag, past: &[Flag], audience: &[Condit
     split.hashing.clone_from(&last.hashing);
 
     // The state machine does not see that `age >= 18` covers `age >= 21`. It then takes the listed order.
-    if let Some(first) = first_of_pair(last, split) {
-        split.variants.sort_by_key(|entry| entry.variant != first);
+    keep_order(split, last);
+}
+
+/// Starts the audience's new split from the buckets of its last one, if that had more than two variants.
+/// The state machine recalls those buckets only for the same weights.
+pub fn keep_users(edited: &mut Flag, held: &Flag, past: &[Flag], audience: &[Condition]) {
+    let last = last_split(held, past, audience).filter(|last| last.variants.len() > 2);
+    let (Some(last), Some(split)) = (last, own_split(edited, audience)) else {
+        return;
+    };
+    if !starts_split(held, audience) || !split.runs.is_empty() {
+        return;
+    }
+
+    let flag_of = |only: Split| Flag {
+        rules: vec![Rule {
+            serve: Some(Serve::Split(only)),
+            ..Rule::default()
+        }],
+        ..Flag::default()
+    };
+    let mut settled = flag_of(split.clone());
+    if featureops_state::settle_sticky_splits(&mut settled, Some(&flag_of(last.clone()))).is_ok()
+        && let Some(Serve::Split(mapped)) = settled.rules.pop().and_then(|rule| rule.serve)
+    {
+        split.runs = mapped.runs;
     }
 }
 

@@ -120,7 +120,7 @@ fn weights(serve: &Serve) -> BTreeMap<&str, u32> {
 }
 
 /// The audience's split when `variant` last had this share, if nothing but that variant's share has been changed since.
-/// Directly after 100%, a split of two variants returns at any share.
+/// Directly after 100%, a split of two variants returns at any share. After an exclusion, a split returns at its own share.
 fn split_at_share(
     held: &Flag,
     past: &[Flag],
@@ -129,11 +129,18 @@ fn split_at_share(
 ) -> Option<Serve> {
     let share_in = |serve: &Serve| weights(serve).get(variant).copied().unwrap_or(0);
     let mut newer = division(held, audience)?;
+    let mut follows_exclusion =
+        basis_points > 0 && serving_rule(held, audience).is_some_and(|rule| excludes(held, rule));
     for version in past {
         let older = division(version, audience)?;
         if weights(&older) == weights(&newer) {
             continue;
         }
+        if follows_exclusion && share_in(&older) == basis_points {
+            return Some(older);
+        }
+        follows_exclusion = false;
+
         let resized = |serve: &Serve, basis_points: u32| {
             let target = Target {
                 variant: variant.to_owned(),

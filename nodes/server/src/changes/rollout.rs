@@ -389,7 +389,8 @@ fn complete(
 
     flag.safe_variant
         .get_or_insert_with(|| rollout.control.clone());
-    let flag = keep_buckets(flag, &before);
+    let mut flag = keep_buckets(flag, &before);
+    drawing::keep_users(&mut flag, &before, &past, &given.conditions);
     featureops_evaluation::check(&flag, &state.environment(environment))
         .map_err(refusal::uncompiled("flag"))?;
     Ok(Command::StartRollout(log::StartRollout {

@@ -227,3 +227,50 @@ fn a_share_is_refused_only_where_imported_buckets_would_add_to_it() {
         });
     }
 }
+
+/// As [`with_rule`], with a rule for Spain only.
+fn with_spanish_rule(serve: &str, steps: impl FnOnce(&Person<'_>) + Send) {
+    with_rule("old", |operator| {
+        operator.run(&format!(
+            r#"flag set f --update --rule 'spain: country = "ES" -> {serve}'"#
+        ));
+        steps(operator);
+    });
+}
+
+#[test]
+fn a_share_after_an_exclusion_keeps_the_users_of_a_split_between_other_variants() {
+    for serve in ["sticky newer=60%,on=40%", "sticky old=30%,on=40%,newer=30%"] {
+        with_spanish_rule(serve, |operator| {
+            let before = crowd(operator);
+            operator.run(&format!("flag off f --for {SPAIN}"));
+            operator.run(&format!("flag on f --for {SPAIN} --variant on --share 40%"));
+            assert_eq!(crowd(operator), before, "{serve}");
+        });
+    }
+
+    // Another share undoes nothing, so the rest stays excluded.
+    with_spanish_rule("sticky newer=60%,on=40%", |operator| {
+        let before = spaniards(operator);
+        operator.run(&format!("flag off f --for {SPAIN}"));
+        operator.run(&format!("flag on f --for {SPAIN} --variant on --share 50%"));
+        for (old, new) in before.iter().zip(spaniards(operator)) {
+            assert_ne!(new.variant, "newer");
+            assert!(old.variant != "on" || new.variant == "on");
+        }
+    });
+}
+
+#[test]
+fn a_rollout_after_an_exclusion_starts_with_the_users_who_had_its_variant() {
+    with_spanish_rule("sticky old=30%,on=40%,newer=30%", |operator| {
+        let before = crowd(operator);
+        operator.run(&format!("flag off f --for {SPAIN}"));
+        operator.run(&format!(
+            "rollout start f --for {SPAIN} --variant on --by-time --stages 40,100"
+        ));
+        for (old, new) in before.iter().zip(crowd(operator)) {
+            assert_eq!(new.variant == "on", old.variant == "on");
+        }
+    });
+}
