@@ -251,8 +251,32 @@ impl State {
         self.recall_hashing(&crate::state::key(environment, id), definition);
     }
 
+    /// Forgets the splits of audiences that a wider split serves now. Their shares go on from that one.
+    fn forget_superseded_splits(&mut self, flag: &Key) {
+        let Some((present, earlier)) = self.split_memory(flag) else {
+            return;
+        };
+        let is_superseded = |known: &Rule| {
+            let mut rules = present.rules.iter();
+            let serving = rules.find(|rule| covers(&rule.conditions, &known.conditions));
+            serving.is_some_and(|rule| {
+                is_divided(rule) && !same_audience(&rule.conditions, &known.conditions)
+            })
+        };
+        if !earlier.iter().any(is_superseded) {
+            return;
+        }
+
+        let mut kept = earlier.to_vec();
+        kept.retain(|known| !is_superseded(known));
+        if let Some(record) = self.flag_mut(flag) {
+            record.earlier_splits = kept;
+        }
+    }
+
     /// Remembers the splits that a new definition changes or removes. Call it before the flag gets that definition.
     pub(crate) fn remember_splits(&mut self, flag: &Key, new: &Flag) {
+        self.forget_superseded_splits(flag);
         let Some((present, earlier)) = self.split_memory(flag) else {
             return;
         };

@@ -42,21 +42,24 @@ fn last_division<'a>(past: &'a [Flag], audience: &[Condition]) -> Option<(&'a [R
     })
 }
 
-/// The split that a share of the audience goes on from: the present one, or else its last own one, or else the last wider one.
+/// The split that a share of the audience goes on from: the last that served it, or else the last that was written for it.
 pub(super) fn last_split<'a>(
     flag: &'a Flag,
     past: &'a [Flag],
     audience: &[Condition],
 ) -> Option<&'a Split> {
     let rule = if starts_split(flag, audience) {
-        let wider = || {
-            std::iter::once(flag)
-                .chain(past)
+        let versions = || std::iter::once(flag).chain(past);
+        let divisions = || {
+            versions()
                 .flat_map(|version| &version.rules)
-                .find(|rule| is_partial(rule) && covers(&rule.conditions, audience))
+                .filter(|rule| is_partial(rule))
         };
-        let own_rule = last_division(past, audience).map(|(_, rule)| rule);
-        own_rule.or_else(wider)
+        versions()
+            .filter_map(|version| serving_rule(version, audience))
+            .find(|rule| is_partial(rule))
+            .or_else(|| last_division(past, audience).map(|(_, rule)| rule))
+            .or_else(|| divisions().find(|rule| covers(&rule.conditions, audience)))
     } else {
         serving_rule(flag, audience)
     };

@@ -274,3 +274,20 @@ fn a_rollout_after_an_exclusion_starts_with_the_users_who_had_its_variant() {
         }
     });
 }
+
+#[test]
+fn a_share_returns_as_the_split_that_served_its_audience_last() {
+    for (first, by) in [("split on=5%,off=95%", "--by account"), ("sticky off=60%,on=40%", ""), (IMPORTED, "")] {
+        with_flag(|_, operator| {
+            operator.run(&format!(
+                r#"flag set f --update --rule 'spain: country = "ES" -> {first}'"#
+            ));
+            operator.run("flag on f");
+            operator.run(&format!("flag on f --share 40% {by}"));
+            let before = crowd(operator);
+            operator.run(&format!("flag off f --for {SPAIN}"));
+            operator.run(&format!("flag on f --for {SPAIN} --share 40%"));
+            assert_eq!(crowd(operator), before, "{first}");
+        });
+    }
+}
