@@ -174,6 +174,11 @@ pub fn covers(wide: &[Condition], narrow: &[Condition]) -> bool {
     featureops_evaluation::lint::covers(wide, narrow)
 }
 
+/// Whether `wide` is `narrow` with looser conditions, such as one more country in its list.
+pub(crate) fn widens(wide: &[Condition], narrow: &[Condition]) -> bool {
+    wide.len() == narrow.len() && covers(wide, narrow)
+}
+
 /// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a
 /// narrower audience takes a variant from them.
 #[doc(hidden)]

@@ -13,6 +13,7 @@ use featureops_proto::v1::{Condition, Flag, Rule, Split};
 
 use super::exclusion::excludes;
 use super::share::{ALL, Target, is_partial, same_conditions, serves};
+use crate::definition::widens;
 
 pub(super) fn own_place(flag: &Flag, audience: &[Condition]) -> Option<usize> {
     flag.rules
@@ -42,7 +43,8 @@ fn last_division<'a>(past: &'a [Flag], audience: &[Condition]) -> Option<(&'a [R
     })
 }
 
-/// The split that a share of the audience goes on from: the last that served it, or else the last that was written for it.
+/// The split that a share of the audience goes on from: the last that served it, or else the last that was written for it,
+/// or else that of a narrower audience which has lost its rule.
 pub(super) fn last_split<'a>(
     flag: &'a Flag,
     past: &'a [Flag],
@@ -55,11 +57,16 @@ pub(super) fn last_split<'a>(
                 .flat_map(|version| &version.rules)
                 .filter(|rule| is_partial(rule))
         };
+        let is_absorbed = |rule: &&Rule| {
+            widens(audience, &rule.conditions)
+                && (flag.disabled || serving_rule(flag, &rule.conditions) == serving_rule(flag, audience))
+        };
         versions()
             .filter_map(|version| serving_rule(version, audience))
             .find(|rule| is_partial(rule))
             .or_else(|| last_division(past, audience).map(|(_, rule)| rule))
             .or_else(|| divisions().find(|rule| covers(&rule.conditions, audience)))
+            .or_else(|| divisions().find(is_absorbed))
     } else {
         serving_rule(flag, audience)
     };

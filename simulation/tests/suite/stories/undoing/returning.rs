@@ -291,3 +291,21 @@ fn a_share_returns_as_the_split_that_served_its_audience_last() {
         });
     }
 }
+
+#[test]
+fn a_longer_list_after_a_detour_keeps_the_users_of_the_shorter_one() {
+    for (serve, detour) in [
+        ("split on=40%,off=60% by account", "flag on f"),
+        (IMPORTED, "flag off f"),
+    ] {
+        with_flag(|_, operator| {
+            operator.run(&format!(
+                r#"flag set f --update --rule 'country = "ES" -> {serve}'"#
+            ));
+            let before = spaniards(operator);
+            operator.run(detour);
+            operator.run(r#"flag on f --for 'country in ["ES", "IT"]' --share 40%"#);
+            assert_eq!(spaniards(operator), before, "{serve}");
+        });
+    }
+}
