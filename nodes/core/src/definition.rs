@@ -1,6 +1,7 @@
 //! The part of each resource that its author writes, without the fields that the server fills in.
 
 use featureops_proto::internal::flag as fields;
+use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::{
     BackupRecord, ChangeRequest, Condition, Environment, Experiment, Flag, Guard, Holdout, Layer,
     Metric, Rule, ScheduledChange, Segment, Token, ask_step, rule,
@@ -179,6 +180,38 @@ pub(crate) fn widens(wide: &[Condition], narrow: &[Condition]) -> bool {
     wide.len() == narrow.len() && covers(wide, narrow)
 }
 
+/// Gives a new number to a split that would inherit the hashing of a rule for other users, while another split serves its own.
+fn renumber_strangers(flag: &mut Flag, held: &Flag) {
+    let mut taken = [flag.rules.as_slice(), held.rules.as_slice()].concat();
+    for rule in &mut flag.rules {
+        let namesake = held.rules.iter().find(|known| {
+            let both = [known.conditions.as_slice(), rule.conditions.as_slice()].concat();
+            known.id == rule.id && featureops_evaluation::lint::contradiction(&both).is_some()
+        });
+        let serving = held
+            .rules
+            .iter()
+            .find(|known| covers(&known.conditions, &rule.conditions));
+
+        let is_stranger = match (
+            &rule.serve,
+            namesake.and_then(|known| known.serve.as_ref()),
+            serving.and_then(|known| known.serve.as_ref()),
+        ) {
+            (
+                Some(rule::Serve::Split(new)),
+                Some(rule::Serve::Split(others)),
+                Some(rule::Serve::Split(own)),
+            ) => new.hashing.is_none() && new.attribute.is_empty() && others.hashing != own.hashing,
+            _ => false,
+        };
+        if is_stranger && rule.id.starts_with("rule-") {
+            rule.id = new_rule_id(&taken, 0);
+            taken.push(rule.clone());
+        }
+    }
+}
+
 /// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a
 /// narrower audience takes a variant from them.
 #[doc(hidden)]
@@ -253,6 +286,7 @@ pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
         }
     }
 
+    renumber_strangers(&mut flag, held);
     for rule in flag
         .rules
         .iter_mut()

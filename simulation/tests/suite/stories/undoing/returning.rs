@@ -309,3 +309,15 @@ fn a_longer_list_after_a_detour_keeps_the_users_of_the_shorter_one() {
         });
     }
 }
+
+#[test]
+fn a_new_rule_does_not_take_the_hash_of_other_users_with_their_rules_number() {
+    with_flag(|_, operator| {
+        operator.run(&format!(
+            r#"flag set f --update --rule 'country = "IT" -> {IMPORTED}' --rule 'always -> split on=40%,off=60%'"#
+        ));
+        let before = spaniards(operator);
+        operator.run(r#"flag set f --update --rule 'country = "ES" -> split on=40%,off=60%'"#);
+        assert_eq!(spaniards(operator), before);
+    });
+}
