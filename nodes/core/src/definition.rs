@@ -212,6 +212,18 @@ fn renumber_strangers(flag: &mut Flag, held: &Flag) {
     }
 }
 
+/// The splits with another product's hashing whose audiences have no rule in `flag`.
+fn dropped_imports<'a>(flag: &Flag, held: &'a Flag) -> Vec<&'a Rule> {
+    let is_dropped = |known: &&Rule| {
+        matches!(&known.serve, Some(rule::Serve::Split(split)) if split.hashing.is_some())
+            && flag
+                .rules
+                .iter()
+                .all(|rule| rule.conditions != known.conditions)
+    };
+    held.rules.iter().filter(is_dropped).collect()
+}
+
 /// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a
 /// narrower audience takes a variant from them.
 #[doc(hidden)]
@@ -287,13 +299,22 @@ pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
     }
 
     renumber_strangers(&mut flag, held);
+    let dropped = dropped_imports(&flag, held);
     for rule in flag
         .rules
         .iter_mut()
         .filter(|rule| splits().all(|known| known.id != rule.id))
     {
         let covers = |known: &&Rule| covers(&known.conditions, &rule.conditions);
-        let Some(donor) = held.rules.iter().find(covers) else {
+        let serving = held.rules.iter().find(covers);
+        let narrower = dropped
+            .iter()
+            .copied()
+            .find(|known| widens(&rule.conditions, &known.conditions));
+        let Some(donor) = serving
+            .filter(|known| matches!(known.serve, Some(rule::Serve::Split(_))))
+            .or(narrower)
+        else {
             continue;
         };
         let before = Flag {
@@ -309,9 +330,7 @@ pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
             ..Flag::default()
         };
 
-        if matches!(donor.serve, Some(rule::Serve::Split(_)))
-            && featureops_state::settle_sticky_splits(&mut after, Some(&before)).is_ok()
-        {
+        if featureops_state::settle_sticky_splits(&mut after, Some(&before)).is_ok() {
             // The state machine does not see that `age >= 18` covers `age >= 21`, so it cannot lend the donor's order.
             featureops_state::nest_shares(&mut after, &before, &[], 0);
             rule.serve = after.rules.pop().and_then(|settled| settled.serve);

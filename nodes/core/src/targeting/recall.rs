@@ -59,7 +59,8 @@ pub(super) fn last_split<'a>(
         };
         let is_absorbed = |rule: &&Rule| {
             widens(audience, &rule.conditions)
-                && (flag.disabled || serving_rule(flag, &rule.conditions) == serving_rule(flag, audience))
+                && (flag.disabled
+                    || serving_rule(flag, &rule.conditions) == serving_rule(flag, audience))
         };
         versions()
             .filter_map(|version| serving_rule(version, audience))

@@ -277,7 +277,11 @@ fn a_rollout_after_an_exclusion_starts_with_the_users_who_had_its_variant() {
 
 #[test]
 fn a_share_returns_as_the_split_that_served_its_audience_last() {
-    for (first, by) in [("split on=5%,off=95%", "--by account"), ("sticky off=60%,on=40%", ""), (IMPORTED, "")] {
+    for (first, by) in [
+        ("split on=5%,off=95%", "--by account"),
+        ("sticky off=60%,on=40%", ""),
+        (IMPORTED, ""),
+    ] {
         with_flag(|_, operator| {
             operator.run(&format!(
                 r#"flag set f --update --rule 'spain: country = "ES" -> {first}'"#
@@ -319,5 +323,19 @@ fn a_new_rule_does_not_take_the_hash_of_other_users_with_their_rules_number() {
         let before = spaniards(operator);
         operator.run(r#"flag set f --update --rule 'country = "ES" -> split on=40%,off=60%'"#);
         assert_eq!(spaniards(operator), before);
+    });
+}
+
+#[test]
+fn an_imported_rule_that_is_widened_and_moved_keeps_its_hash() {
+    with_flag(|_, operator| {
+        operator.run(&format!(
+            r#"flag set f --update --rule 'country = "ES" -> {IMPORTED}'"#
+        ));
+        let before = crowd(operator);
+        operator.run(
+            r#"flag set f --update --rule 'country = "IT" -> off' --rule 'country in ["ES", "DE"] -> split on=40%,off=60%'"#,
+        );
+        assert_eq!(crowd(operator), before);
     });
 }
