@@ -4,6 +4,7 @@ use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::training_run::State as RunState;
+use featureops_proto::v1::uplift::Objection;
 use featureops_proto::v1::{ExperimentResult, ExperimentSummary, Uplift, UpliftReport};
 use featureops_state::State;
 use featureops_text::internal::effects::difference_text;
@@ -11,12 +12,12 @@ use featureops_text::internal::effects::difference_text;
 const OUTDATED: &str = "This model learned from other users than the result counts now, because the excluded segments have \
                         changed. Train it again.";
 
-/// What to say instead of the model's advice, if the result disagrees with it, and whether its rules may stay.
+/// Why the result disagrees with the model's advice, if it does, and what to say instead.
 fn objection(
     report: &UpliftReport,
     result: &ExperimentResult,
     is_plain: bool,
-) -> Option<(String, bool)> {
+) -> Option<(Objection, String)> {
     let treatment = result
         .variants
         .iter()
@@ -39,21 +40,24 @@ fn objection(
         || (is_primary_worse && !sees_primary)
         || (treatment.reading() == Reading::Worse && !is_primary_worse);
     Some(match treatment.reading() {
-        Reading::Blocked => (format!("There is no advice. {text}"), false),
+        Reading::Blocked => (Objection::Blocked, format!("There is no advice. {text}")),
         _ if does_harm => (
+            Objection::Harm,
             format!("The model does not weigh harm, so it cannot advise serving '{name}'. {text}"),
-            false,
         ),
         Reading::Early if !report.rules.is_empty() => (
+            Objection::Early,
             format!("These rules for '{name}' are tentative. {text}"),
-            true,
         ),
         _ if !report.rules.is_empty() => return None,
         // Without rules, the advice is one variant for everyone.
         _ if (treatment.verdict == VerdictWord::Ship) == is_served || !(is_served || is_plain) => {
             return None;
         }
-        _ => (format!("Decide by the experiment's result: {text}"), false),
+        _ => (
+            Objection::OtherVerdict,
+            format!("Decide by the experiment's result: {text}"),
+        ),
     })
 }
 
@@ -116,6 +120,7 @@ pub fn stored(state: &State, environment: &str, experiment: &str) -> Option<Upli
         if let Some(report) = &mut uplift.report {
             OUTDATED.clone_into(&mut report.summary);
             report.rules.clear();
+            uplift.objection = Objection::Outdated.into();
         }
         let runs = uplift.run.iter_mut();
         for run in runs.filter(|run| run.state() == RunState::Promoted) {
@@ -131,7 +136,7 @@ pub fn stored(state: &State, environment: &str, experiment: &str) -> Option<Upli
         .is_none_or(|options| options.cost == 0.0 && options.metric.is_empty());
 
     if let Some((report, result)) = uplift.report.as_mut().zip(result)
-        && let Some((advice, keeps_rules)) = objection(report, &result, is_plain)
+        && let Some((cause, advice)) = objection(report, &result, is_plain)
     {
         let finding = if report.heterogeneity {
             "The effect differs between users."
@@ -148,7 +153,10 @@ pub fn stored(state: &State, environment: &str, experiment: &str) -> Option<Upli
         });
 
         report.summary = format!("{}{finding} {advice}", average.unwrap_or_default());
-        report.rules.retain(|_| keeps_rules);
+        if cause != Objection::Early {
+            report.rules.clear();
+        }
+        uplift.objection = cause.into();
         let finished = uplift
             .run
             .as_mut()

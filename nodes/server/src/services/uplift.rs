@@ -46,6 +46,7 @@ impl UpliftService for Uplifts {
             }),
             report: self.0.replica.read(read),
             flag: plan.experiment.flag,
+            ..Uplift::default()
         };
 
         let command = put_record(name.environment, name.id, &record, "");

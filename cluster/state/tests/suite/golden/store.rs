@@ -128,6 +128,7 @@ fn memory_records_read_and_write_their_golden_bytes() {
             ..Default::default()
         }),
         flag: text("checkout"),
+        ..Default::default()
     };
 
     let summary = ExperimentSummary {

@@ -1,5 +1,7 @@
 //! The uplift model of an experiment: which users a variant helps.
 
+use v1::uplift::Objection;
+
 use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
 
@@ -35,7 +37,7 @@ pub fn show(
 
     html! {
         @if let Some(found) = &uplift.report {
-            (report(cx, experiment, found, format))
+            (report(cx, experiment, found, uplift.objection(), format))
         }
         (card("Find out whom a variant helps", html! {
             @if let Some(run) = uplift.run.as_ref().filter(|run| run.state() != v1::training_run::State::Promoted) {
@@ -158,8 +160,13 @@ pub async fn target(cx: &Context) -> Result<Outcome> {
         .await
 }
 
-/// The average effect, and whom to serve the variant.
-fn summary(names: &names::Names, report: &v1::UpliftReport, format: Format<'_>) -> String {
+/// The average effect, and whom to serve the variant unless the result objects.
+fn summary(
+    names: &names::Names,
+    report: &v1::UpliftReport,
+    objection: Objection,
+    format: Format<'_>,
+) -> String {
     let treatment = names.quoted_variant(&report.treatment);
     let [lower, effect, upper] = bounds(report.average_effect).map(format);
     let average = format!(
@@ -167,20 +174,43 @@ fn summary(names: &names::Names, report: &v1::UpliftReport, format: Format<'_>) 
         names.metric(&report.outcome)
     );
 
+    let next_step = match objection {
+        Objection::Unspecified => advice(names, report),
+        Objection::Early => format!(
+            "{} That is tentative, because the result is early.",
+            advice(names, report)
+        ),
+        Objection::Outdated => {
+            "The excluded segments have changed since this model was trained. Train it again."
+                .to_owned()
+        }
+        Objection::Blocked => "There is no advice, because the data cannot be trusted.".to_owned(),
+        Objection::Harm => format!(
+            "The model cannot advise serving {treatment}, because the result shows harm that it does not weigh."
+        ),
+        Objection::OtherVerdict => "Decide by the experiment's result.".to_owned(),
+    };
+
+    format!("{average} {next_step}")
+}
+
+/// Whom the model by itself would serve the variant.
+fn advice(names: &names::Names, report: &v1::UpliftReport) -> String {
+    let treatment = names.quoted_variant(&report.treatment);
     let fifths = || report.quintiles.iter();
     let users: f64 = fifths().map(|fifth| f64::from(fifth.users)).sum();
     let targeted: f64 = fifths()
         .map(|fifth| f64::from(fifth.users) * fifth.targeted)
         .sum();
     match targeted / users {
-        share if share.is_nan() => average,
+        share if share.is_nan() => String::new(),
         ..=0.0 => format!(
-            "{average} Keep {}: no group is shown to gain enough from {treatment}.",
+            "Keep {}: no group is shown to gain enough from {treatment}.",
             names.quoted_variant(&report.control)
         ),
-        1.0.. => format!("{average} Serve {treatment} to everyone."),
+        1.0.. => format!("Serve {treatment} to everyone."),
         share => format!(
-            "{average} Serve {treatment} to the {:.0}% who are shown to gain from it.",
+            "Serve {treatment} to the {:.0}% who are shown to gain from it.",
             100.0 * share
         ),
     }
@@ -190,6 +220,7 @@ fn report(
     cx: &Context,
     experiment: &v1::Experiment,
     report: &v1::UpliftReport,
+    objection: Objection,
     format: Format<'_>,
 ) -> Markup {
     let title = if report.heterogeneity {
@@ -208,7 +239,7 @@ fn report(
 
     html! {
         (ui::banner(Tone::Info, title, html! {
-            p { (summary(&cx.names, report, format)) }
+            p { (summary(&cx.names, report, objection, format)) }
             (ui::method_notes("About this model", &report.notes))
         }))
         (card(&format!("How {} changes {}", cx.names.quoted_variant(&report.treatment), cx.metric_name(&report.outcome)), html! {
@@ -312,8 +343,20 @@ mod tests {
                 ..Default::default()
             };
 
+            let under =
+                |objection| summary(&names::Names::default(), &report, objection, &text::number);
+
+            for objection in [
+                Objection::Outdated,
+                Objection::Blocked,
+                Objection::Harm,
+                Objection::OtherVerdict,
+            ] {
+                assert!(!under(objection).contains(advice), "{objection:?}");
+            }
+            assert!(under(Objection::Early).contains("tentative"));
             assert_eq!(
-                summary(&names::Names::default(), &report, &text::number),
+                under(Objection::Unspecified),
                 format!("On average, “on” changes orders by 2 (95% interval 1 to 3). {advice}")
             );
         }

@@ -105,7 +105,9 @@ fn a_model_of_another_metric_gives_no_rule_for_a_variant_that_loses() {
         });
         load_exposures(story, "--metric paid --secondary click");
 
-        let report = &operator.json("experiment uplift test --metric click")["report"];
+        let model = operator.json("experiment uplift test --metric click");
+        let report = &model["report"];
+        assert_eq!(model["objection"], "HARM", "{model}");
         assert_eq!(report["heterogeneity"], true, "{report}");
         assert!(items(&report["rules"]).is_empty(), "{report}");
         assert_says(&report["summary"].to_string(), "cannot advise");
