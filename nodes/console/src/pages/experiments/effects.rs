@@ -169,18 +169,21 @@ pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
     }
 }
 
-/// How a difference in the primary metric reads: in percentage points for a rate, and otherwise in the metric's unit.
+/// How a difference in a metric reads: in percentage points for a rate, and otherwise in the metric's unit.
+///
+/// Without a key, the metric is the primary one.
 pub fn difference_format(
     names: &Names,
     result: &v1::ExperimentResult,
+    key: Option<&str>,
 ) -> impl Fn(f64) -> String + use<> {
-    let primary = result
+    let found = result
         .metrics
-        .first()
-        .and_then(|metric| metric.metric.as_ref());
-    let is_rate =
-        primary.is_some_and(|metric| metric.form() == v1::result_metric::Form::Proportion);
-    let unit = primary
+        .iter()
+        .filter_map(|row| row.metric.as_ref())
+        .find(|metric| key.is_none_or(|key| metric.metric == key));
+    let is_rate = found.is_some_and(|metric| metric.form() == v1::result_metric::Form::Proportion);
+    let unit = found
         .map(|metric| names.unit(&metric.metric))
         .unwrap_or_default();
 
@@ -377,5 +380,29 @@ mod tests {
             page.contains("<h2>Mixed result") && page.contains(action),
             "{page}"
         );
+    }
+
+    #[test]
+    fn a_difference_has_the_unit_of_its_own_metric() {
+        use v1::result_metric::Form;
+
+        let row = |(key, form): (&str, Form)| v1::MetricResult {
+            metric: Some(v1::ResultMetric {
+                metric: key.to_owned(),
+                form: form.into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let result = v1::ExperimentResult {
+            metrics: [("click", Form::Proportion), ("spend", Form::Mean)]
+                .map(row)
+                .into(),
+            ..Default::default()
+        };
+        let shown = |key| difference_format(&Names::default(), &result, key)(0.5);
+
+        assert_eq!(shown(None), "+50.00 pp");
+        assert_eq!(shown(Some("spend")), text::number(0.5));
     }
 }

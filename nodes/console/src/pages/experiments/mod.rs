@@ -54,13 +54,15 @@ pub async fn show(cx: &Context) -> Result<Page> {
             )
             .await?;
 
-            let difference =
-                effects::difference_format(&cx.names, &fallback::of_analysis(&analysis));
+            let result = fallback::of_analysis(&analysis);
+            let outcome = model.report.as_ref().map(|report| report.outcome.as_str());
+            let difference = effects::difference_format(&cx.names, &result, None);
+            let outcome_difference = effects::difference_format(&cx.names, &result, outcome);
             is_live = uplift::is_training(&model);
             html! {
                 (breakdown)
                 (segments::show(cx, &experiment, &analysis, &difference))
-                (uplift::show(cx, &experiment, &model, &difference))
+                (uplift::show(cx, &experiment, &model, &outcome_difference))
             }
         }
         _ => {

@@ -5,7 +5,7 @@ use v1::uplift::Objection;
 use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
 
-/// Formats a difference in the primary metric.
+/// Formats a difference in the model's metric.
 type Format<'a> = &'a (dyn Fn(f64) -> String + Sync);
 
 pub async fn read(cx: &Context) -> Result<v1::Uplift> {
