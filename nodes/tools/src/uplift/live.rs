@@ -159,6 +159,9 @@ pub async fn run(session: &Session, args: LiveArgs) -> Result<(), Failure> {
         Box::pin(apply(session, &uplift, report)).await?;
     }
     if csv {
+        if uplift.objection() != v1::uplift::Objection::Unspecified {
+            progress(&format!("warning: {}", report.summary));
+        }
         return show::print_csv(report);
     }
 

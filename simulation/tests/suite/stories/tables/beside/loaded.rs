@@ -128,5 +128,8 @@ fn a_blocked_result_has_no_segments() {
         let search = &operator.json("experiment analyze test --segments")["segments"];
         assert!(items(&search["findings"]).is_empty(), "{search}");
         assert_says(&search["unavailable"].to_string(), "blocked");
+
+        let sheet = operator.attempt("experiment uplift test --csv");
+        assert_says(&sheet.stderr, "There is no advice");
     });
 }
