@@ -68,10 +68,10 @@ pub fn estimate(
     let whole_at = at;
     let at = is_used.iter().take(at).filter(|is_used| **is_used).count();
 
+    let times: Vec<f64> = (0..whole.len()).map(|index| index as f64).collect();
     let mut weights = None;
     let mut placebo_p_value = None;
     let (counterfactual, mut effects) = if method == Method::StructuralTimeSeries {
-        let times: Vec<f64> = (0..whole.len()).map(|index| index as f64).collect();
         let terms = season(&whole, whole_at);
         let components = Components {
             controls,
@@ -103,8 +103,10 @@ pub fn estimate(
                 .for_each(|control| add_scaled(&mut gap, control, -1.0 / controls.len() as f64));
         }
 
-        // Errors in fitted weights make the gap drift.
+        // Errors in fitted weights make the gap drift. A gap that grew before the change, as between growing markets of
+        // unequal size, would have gone on growing, so the interval allows for that.
         let components = Components {
+            trend: vec![used(&times)],
             drifting_level: weights.is_some(),
             ..Components::default()
         };

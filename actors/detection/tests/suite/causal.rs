@@ -55,6 +55,24 @@ fn intervals_cover_the_effect_and_exclude_zero() {
 }
 
 #[test]
+fn a_gap_that_grew_before_the_change_is_no_effect() {
+    let mut random = Random::new(1);
+    let mut market = |size: f64| -> Vec<f64> {
+        (0..120)
+            .map(|day| size * (1_000.0 + 5.0 * f64::from(day)) + 10.0 * random.normal())
+            .collect()
+    };
+    let target = market(3.0);
+    let controls = [market(1.0)];
+
+    for method in [DifferenceInDifferences, SyntheticControl] {
+        let impact = estimate(&target, &controls, AT, method, 0.999, 0).unwrap();
+        assert!(impact.lower < 0.0, "{method:?}: {}", impact.lower);
+        assert!(impact.lower > -100.0, "{method:?}: {}", impact.lower);
+    }
+}
+
+#[test]
 fn difference_in_differences_equals_the_four_means() {
     let target = [10.0, 12.0, f64::NAN, 14.0, 11.0, 12.0, 20.0, 22.0];
     let control = vec![5.0, 6.0, 7.0, 7.0, 6.0, 5.0, 8.0, 10.0];
