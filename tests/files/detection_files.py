@@ -178,6 +178,10 @@ class DetectionFiles(unittest.TestCase):
         self.write("a.csv", "platform,region,orders,forecast", outage)
         self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"platform": "ios"}])
 
+        launch = [(platform, region, 1000, "" if platform == "ios" else 1000) for platform, region, *_ in rows]
+        self.write("a.csv", "platform,region,orders,forecast", launch)
+        self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"platform": "ios"}])
+
 
 if __name__ == "__main__":
     unittest.main()

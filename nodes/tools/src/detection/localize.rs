@@ -71,13 +71,16 @@ fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
     let mut totals = BTreeMap::<Vec<String>, (f64, f64)>::new();
     let mut incomplete = 0;
     let mut vanished = 0;
-    let mut has_actual = false;
+    let mut unforeseen = 0;
+    let mut has_both = false;
     read_rows(&mut table, |row| {
         let actual = row.number(actual)?;
-        if let Some(expected) = row.number(expected)? {
-            // A join leaves the cell empty where nothing happened, as in an outage.
+        let expected = row.number(expected)?;
+        if actual.is_some() || expected.is_some() {
+            // A join leaves a cell empty where nothing happened, as in an outage, or nothing was expected, as in a new version.
             vanished += usize::from(actual.is_none());
-            has_actual |= actual.is_some();
+            unforeseen += usize::from(expected.is_none());
+            has_both |= actual.is_some() && expected.is_some();
             let total = totals
                 .entry(
                     dimensions
@@ -87,7 +90,8 @@ fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
                 )
                 .or_default();
 
-            *total = (total.0 + actual.unwrap_or(0.0), total.1 + expected);
+            total.0 += actual.unwrap_or(0.0);
+            total.1 += expected.unwrap_or(0.0);
         } else {
             incomplete += 1;
         }
@@ -98,10 +102,14 @@ fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
     let leaves = totals.len();
     totals.retain(|values, _| !values.iter().any(|value| is_total(value)));
     note_count("rows skipped as totals", leaves - totals.len());
-    if totals.is_empty() || !has_actual {
+    if totals.is_empty() || !has_both {
         return Err("has no row with both an actual and an expected value".to_owned());
     }
     note_count("rows without an actual value, which count as 0", vanished);
+    note_count(
+        "rows without an expected value, which count as 0",
+        unforeseen,
+    );
     note_count("rows skipped for a missing value", incomplete);
     Ok(totals
         .into_iter()
