@@ -98,13 +98,8 @@ pub(crate) fn of_experiment(summary: &ExperimentSummary, experiment: &Experiment
         .collect();
 
     // While it runs, its result is that of the current phase, however early.
-    if effects.is_empty() && experiment.end_time.is_some() {
-        effects.extend(
-            summary
-                .analysis
-                .iter()
-                .flat_map(|analysis| of_earlier_phase(summary, analysis)),
-        );
+    if let (Some(analysis), Some(_)) = (&summary.analysis, experiment.end_time) {
+        add_earlier_phases(&mut effects, summary, analysis);
     }
 
     let mut texts = vec![
@@ -187,12 +182,35 @@ fn as_judged(effect: MemoryEffect, result: Option<&ExperimentResult>) -> Option<
     })
 }
 
-/// The primary metric in the last phase that compared variants. The final phase does not if it gave one variant all traffic.
-fn of_earlier_phase(
+/// Adds what the final phase did not compare, each from the latest phase that did: a variant that had no users, or
+/// every variant if there are no `effects`, as when one had all traffic.
+fn add_earlier_phases(
+    effects: &mut Vec<MemoryEffect>,
     summary: &ExperimentSummary,
     analysis: &ExperimentAnalysis,
+) {
+    for phase in analysis.earlier_phases.iter().rev() {
+        let is_missing = |variant: &str| {
+            let mut arms = analysis.arms.iter();
+            let had_no_users = arms.any(|arm| arm.variant == variant && arm.units == 0);
+            effects.is_empty()
+                || (had_no_users && effects.iter().all(|known| known.variant != variant))
+        };
+
+        let mut earlier = of_phase(summary, analysis, phase);
+        earlier.retain(|effect| is_missing(&effect.variant));
+        if earlier.iter().any(|effect| !effect.secondary) {
+            effects.extend(earlier);
+        }
+    }
+}
+
+fn of_phase(
+    summary: &ExperimentSummary,
+    analysis: &ExperimentAnalysis,
+    phase: &PhaseResult,
 ) -> Vec<MemoryEffect> {
-    let effect = |phase: &PhaseResult, contrast: &ContrastStatus| {
+    let effect = |contrast: &ContrastStatus| {
         let decision = phase.decisions.iter().find(|decision| {
             decision.variant == contrast.variant && decision.verdict != VerdictWord::Blocked
         })?;
@@ -225,17 +243,7 @@ fn of_earlier_phase(
             .and_then(|effect| as_judged(effect, phase.result.as_ref()))
     };
 
-    let mut phases = analysis.earlier_phases.iter().rev().map(|phase| {
-        phase
-            .contrasts
-            .iter()
-            .filter_map(|contrast| effect(phase, contrast))
-            .collect::<Vec<_>>()
-    });
-
-    phases
-        .find(|effects| !effects.is_empty())
-        .unwrap_or_default()
+    phase.contrasts.iter().filter_map(effect).collect()
 }
 
 /// What an analysis without a result message says of a metric that does not decide the verdict. Only guardrails count on an early reading.

@@ -42,6 +42,24 @@ pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::Exp
     Ok(phase.map_or(last, |phase| fallback::of_phase(phase).into_owned()))
 }
 
+/// The query leaves out a campaign's holdout, and reads a variant that lost its traffic from an earlier phase.
+fn as_queried(
+    mut result: v1::ExperimentResult,
+    outcome: &v1::ExperimentOutcome,
+) -> v1::ExperimentResult {
+    result.variants.retain_mut(|one| {
+        let mut all = outcome.variants.iter();
+        let Some(queried) = all.find(|queried| queried.variant == one.variant) else {
+            return false;
+        };
+        if one.reading() == Reading::Early {
+            one.reading = queried.reading;
+        }
+        true
+    });
+    result
+}
+
 /// The leading variant's result, and every other reading by which a filter can select the experiment.
 fn readings(result: &v1::ExperimentResult) -> Markup {
     let mut changes = headline::changes(result);
@@ -103,10 +121,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         let experiment = &cx.read(v1::GetExperimentRequest { name }).await?;
         cx.read_flag_names(vec![&experiment.flag]).await?;
 
-        // The query leaves out a campaign's holdout.
-        let mut measured = result(cx, experiment).await?;
-        let is_tested = |variant: &str| outcome.variants.iter().any(|one| one.variant == variant);
-        measured.variants.retain(|one| is_tested(&one.variant));
+        let measured = as_queried(result(cx, experiment).await?, outcome);
         let result = cx.names.in_result(&measured);
         let finding = match outcome.effect.as_ref().filter(|effect| effect.secondary) {
             Some(effect) => ui::titled(

@@ -280,6 +280,30 @@ fn a_row_shows_the_loser_that_a_filter_found() {
 }
 
 #[test]
+fn a_loser_that_lost_its_traffic_stays_a_loser() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner --variant plain=a --variant bold=b --variant video=c");
+        admin.run("experiment run banner --metric purchase");
+        let tenths = |_: &str, variant: &str| if variant == "bold" { 1 } else { 6 };
+        company::visit(story, &admin, "banner", tenths);
+        story.skip(9 * DAY);
+        admin.run("experiment set-allocation banner-test plain=50% bold=0% video=50%");
+        story.wait(10 * SECOND);
+        company::visit(story, &admin, "banner", tenths);
+        story.skip(9 * DAY);
+        admin.run("experiment stop banner-test");
+        story.wait(10 * SECOND);
+
+        assert_says(&admin.run("experiment find --outcome lost"), "bold: worse");
+        let lost = Browser::sign_in(story, &admin).read("experiments?outcome=2");
+        assert_says(&lost, "banner-test");
+        assert!(!lost.contains("Early result bold"), "{lost}");
+    });
+}
+
+#[test]
 fn a_token_for_one_flag_counts_only_its_experiments() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
