@@ -219,7 +219,14 @@ fn of_phase(
             .iter()
             .find(|metric_result| metric_result.metric == contrast.metric)?;
 
-        let estimate = contrast.relative.filter(|_| contrast.role == "primary")?;
+        // Only the result message judges a side metric.
+        let secondary = contrast.role != "primary";
+        if secondary && phase.result.is_none() {
+            return None;
+        }
+
+        let estimate = contrast.relative?;
+        let value = summary.variant_values.get(&contrast.variant);
         let standard_error = contrast.standard_error * (estimate / contrast.difference).abs();
         let measured = MemoryEstimate {
             estimate,
@@ -234,7 +241,8 @@ fn of_phase(
                 lift: estimate,
                 standard_error,
                 lower_is_better: result.lower_is_better,
-                value: summary.variant_values.get(&contrast.variant).cloned(),
+                secondary,
+                value: if secondary { None } else { value.cloned() },
                 verdict: decision.verdict.clone(),
                 measured: Some(measured),
                 early: decision.early,

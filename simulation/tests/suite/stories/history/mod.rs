@@ -304,6 +304,31 @@ fn a_loser_that_lost_its_traffic_stays_a_loser() {
 }
 
 #[test]
+fn a_winner_that_got_all_traffic_keeps_its_side_metrics() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("metric set refund --kind proportion --direction lower");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase --secondary refund");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "on") | ("refund", "off") => 8,
+                _ => 2,
+            }
+        });
+        story.skip(9 * DAY);
+        admin.run("experiment set-allocation banner-test off=0% on=100%");
+        story.wait(10 * SECOND);
+        admin.run("experiment stop banner-test --ship on");
+        story.wait(10 * SECOND);
+
+        let found = admin.run("experiment find --metric refund --outcome won");
+        assert_says(&found, "better on refund");
+    });
+}
+
+#[test]
 fn a_token_for_one_flag_counts_only_its_experiments() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
