@@ -9,7 +9,7 @@ use featureops_proto::v1::{
 };
 use featureops_state::{DueSummary, State};
 use featureops_text::format::key_of;
-use featureops_text::internal::outcome::{deciding_phase, phase_users};
+use featureops_text::internal::outcome::{all_users, deciding_phase, phase_users};
 use featureops_text::results::fallback;
 use prost::Message as _;
 
@@ -169,6 +169,7 @@ pub(super) fn describe(
     let result = summary.analysis.as_ref().map(fallback::of_analysis);
     let result = result.unwrap_or_default();
     let mut described = outcome::of_summary(&summary, &result);
+    described.users = all_users(&result, described.users);
 
     if let (Some(experiment), Some(analysis)) = (&summary.experiment, &summary.analysis)
         && let Some(phase) = deciding_phase(experiment, &result, &analysis.earlier_phases)

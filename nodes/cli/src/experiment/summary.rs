@@ -6,7 +6,7 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;
 use featureops_text::format::{count_text, key_of, word_of};
-use featureops_text::internal::outcome::{deciding_phase, phase_users};
+use featureops_text::internal::outcome::{all_users, deciding_phase, phase_users};
 use featureops_text::results::fallback;
 use featureops_text::span::moment_text;
 
@@ -115,8 +115,8 @@ fn row(summary: &v1::ExperimentSummary, outcome: Option<&v1::ExperimentOutcome>)
     let experiment = summary.experiment.clone().unwrap_or_default();
     let analysis = summary.analysis.clone().unwrap_or_default();
     let mut readings = outcome.map(find::readings_text).unwrap_or_default();
-    let mut users: u64 = analysis.arms.iter().map(|arm| arm.units).sum();
     let last = fallback::of_analysis(&analysis);
+    let mut users = all_users(&last, analysis.arms.iter().map(|arm| arm.units).sum());
     if let Some(phase) = deciding_phase(&experiment, &last, &analysis.earlier_phases) {
         readings += &format!(" (phase {})", phase.number);
         users = phase_users(phase);

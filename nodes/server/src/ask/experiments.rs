@@ -11,7 +11,7 @@ use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits};
 use featureops_text::internal::cut::Cut;
 use featureops_text::internal::hints::note as hinted_note;
-use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
+use featureops_text::internal::outcome::{all_users, deciding_phase, deciding_phase_text};
 use featureops_text::internal::result;
 use featureops_text::results::fallback;
 use featureops_text::words;
@@ -130,11 +130,15 @@ fn findings(
     let found = fallback::of_analysis(analysis);
     hints.extend(result_hints(&found, &analysis.hygiene));
 
-    let users: Vec<_> = analysis
-        .arms
-        .iter()
-        .map(|arm| format!("{} {}", arm.variant, count_text(arm.units)))
-        .collect();
+    let in_ledger: u64 = analysis.arms.iter().map(|arm| arm.units).sum();
+    let users: Vec<String> = match all_users(&found, in_ledger) {
+        all if all > in_ledger => vec![count_text(all)],
+        _ => analysis
+            .arms
+            .iter()
+            .map(|arm| format!("{} {}", arm.variant, count_text(arm.units)))
+            .collect(),
+    };
 
     let phase = deciding_phase(experiment, &found, &analysis.earlier_phases);
     let mut lines = Vec::from_iter(phase.map(deciding_phase_text));

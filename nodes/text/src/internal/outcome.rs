@@ -67,6 +67,12 @@ fn earlier_comparison<'p>(
     })
 }
 
+/// An experiment's users. A ledger that was thinned holds fewer than a result from the event history counts.
+#[must_use]
+pub fn all_users(result: &ExperimentResult, in_ledger: u64) -> u64 {
+    in_ledger.max(result.enrolled_users)
+}
+
 #[must_use]
 pub fn phase_users(phase: &PhaseResult) -> u64 {
     phase.arms.iter().map(|arm| arm.units).sum()

@@ -22,6 +22,7 @@ mod uplift;
 
 use featureops_proto::internal::words::ChecklistPoint;
 use featureops_text::check::ship_point;
+use featureops_text::internal::outcome::all_users;
 use featureops_text::results::fallback;
 use v1::experiment::State;
 
@@ -244,7 +245,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 fn counted_users(experiment: &v1::Experiment, current: &v1::ExperimentStatus) -> u64 {
     match &current.result {
         Some(result) if !experiment.excluded_segments.is_empty() => result.enrolled_users,
-        _ => current.exposed_units,
+        Some(result) => all_users(result, current.exposed_units),
+        None => current.exposed_units,
     }
 }
 

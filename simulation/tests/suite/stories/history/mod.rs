@@ -329,6 +329,25 @@ fn a_winner_that_got_all_traffic_keeps_its_side_metrics() {
 }
 
 #[test]
+fn a_thinned_experiment_has_one_number_of_users() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |_, _| 3);
+        story.skip(DAY);
+        admin.run("budget set --experiment-units 256 --thin");
+        story.wait(10 * SECOND);
+
+        let status = admin.run("experiment status banner-test");
+        assert_says(&status, "dropped at the budget limit");
+        assert_says(&status, "600 exposed users");
+        assert_says(&admin.run("ask 'How is banner-test doing?'"), "Users: 600");
+        assert_says(&admin.run("ask 'Which tests had the most users?'"), "600 users");
+    });
+}
+
+#[test]
 fn a_token_for_one_flag_counts_only_its_experiments() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
