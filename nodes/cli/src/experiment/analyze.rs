@@ -12,6 +12,7 @@ use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, print, progress};
 use featureops_text::format::{key_of, parse_fraction, word_of};
 use featureops_text::internal::hints;
+use featureops_text::internal::outcome::{deciding_phase_text, earlier_comparison};
 use featureops_text::results::{ADJUSTED_MEANS, fallback, narrative};
 use featureops_text::span::moment_text;
 pub use featureops_tools::analyze::segments;
@@ -197,6 +198,13 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis, is_de
             Tone::Warn,
             "the cluster has no leader: this node may be out of date",
         );
+    }
+
+    if analysis.state() == v1::experiment::State::Stopped
+        && let Some(last) = &analysis.result
+        && let Some(phase) = earlier_comparison(last, &analysis.earlier_phases)
+    {
+        page.line(Tone::Plain, deciding_phase_text(phase));
     }
 
     match analysis.result.clone().filter(|_| is_default_test) {

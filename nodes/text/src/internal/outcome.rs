@@ -54,7 +54,8 @@ pub fn shipping_result(last: &ExperimentResult, earlier: &[PhaseResult]) -> Expe
 }
 
 /// The latest of the `earlier` phases that compared its variants, if the `last` one did not.
-fn earlier_comparison<'p>(
+#[must_use]
+pub fn earlier_comparison<'p>(
     last: &ExperimentResult,
     earlier: &'p [PhaseResult],
 ) -> Option<&'p PhaseResult> {

@@ -248,6 +248,7 @@ fn a_winner_that_got_all_traffic_before_its_ship_has_one_result() {
         assert!(!browser.read("").contains("did not show"));
         for said in [
             admin.run("experiment status banner-test"),
+            admin.run("experiment analyze banner-test"),
             admin.run("ask 'How is banner-test doing?'"),
             browser.read("experiments/banner-test"),
         ] {
