@@ -259,7 +259,13 @@ fn line(caller: &Caller, outcome: &ExperimentOutcome) -> String {
         };
         let primary = outcome.metrics.first().map_or("", String::as_str);
         parts.push(format!("{state}{flag}, decided by {primary}"));
-        parts.extend(shipped.map(|variant| format!("it shipped {variant}")));
+
+        // As in the filters, choosing control is no ship.
+        let mut tested = outcome.variants.iter().map(|one| &one.variant);
+        let is_ship =
+            outcome.variants.is_empty() || tested.any(|key| *key == entry.shipped_variant);
+        let verb = if is_ship { "shipped" } else { "kept" };
+        parts.extend(shipped.map(|variant| format!("it {verb} {variant}")));
 
         parts.extend(outcome.variants.iter().map(|variant| {
             format!(

@@ -344,7 +344,10 @@ fn a_thinned_experiment_has_one_number_of_users() {
         assert_says(&status, "dropped at the budget limit");
         assert_says(&status, "600 exposed users");
         assert_says(&admin.run("ask 'How is banner-test doing?'"), "Users: 600");
-        assert_says(&admin.run("ask 'Which tests had the most users?'"), "600 users");
+        assert_says(
+            &admin.run("ask 'Which tests had the most users?'"),
+            "600 users",
+        );
     });
 }
 
