@@ -16,6 +16,8 @@ use crate::store::{CLUSTER, Resource, WhenFull};
 
 /// After this long without a report, a node's or relay's uses count as missing.
 pub const LATE_MS: i64 = 60_000;
+/// How long guardrails wait for the events of a silent relay that nothing has replaced.
+const AWAITED_MS: i64 = 3_600_000;
 /// Past gaps that keep their node or relay. An older one moves the start of the record instead.
 const MAX_GAPS: usize = 100;
 /// Relays that have left, and whose count of starts is kept for their return.
@@ -144,14 +146,38 @@ impl State {
             .collect()
     }
 
-    /// Whether one of an environment's relays has missed its reports, and has neither stopped nor been removed.
+    /// Whether one of an environment's relays has missed its reports, and may still come back with events.
+    ///
+    /// A relay that was killed looks like one that is cut off. It counts as gone once a new relay has taken its
+    /// place, or after [`AWAITED_MS`].
     pub(crate) fn has_silent_relay(&self, environment: &str, now_ms: i64) -> bool {
-        self.raw_records::<UseReporter>()
+        let last_reports_ms: Vec<i64> = self
+            .raw_records::<UseReporter>()
             .take_while(|record| now_ms - record.update_ms > LATE_MS)
             .filter(|record| record.environment == environment)
+            .filter(|record| now_ms - record.update_ms <= AWAITED_MS)
             .filter(|record| self.lists_relay(&key(environment, &record.id)))
             .filter_map(|record| self.stored::<UseReporter>(environment, &record.id))
-            .any(|stored| stored.value.boot != 0 && !stored.value.stopped)
+            .filter(|stored| stored.value.boot != 0 && !stored.value.stopped)
+            .map(|stored| stored.update_ms)
+            .collect();
+        if last_reports_ms.is_empty() {
+            return false;
+        }
+
+        let mut first_reports_ms: Vec<i64> = self
+            .raw_records::<UseReporter>()
+            .filter(|record| record.environment == environment)
+            .map(|record| record.create_ms)
+            .collect();
+        first_reports_ms.sort_unstable();
+
+        // Each new relay replaces one that fell silent before it began.
+        let mut pairs = last_reports_ms
+            .iter()
+            .rev()
+            .zip(first_reports_ms.iter().rev());
+        pairs.any(|(last_ms, first_ms)| first_ms <= last_ms)
     }
 
     fn lists_relay(&self, id: &Key) -> bool {

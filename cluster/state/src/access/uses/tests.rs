@@ -122,6 +122,37 @@ fn a_relay_that_misses_its_reports_blinds_guardrails_on_events_until_it_stops() 
 }
 
 #[test]
+fn a_silent_relay_is_awaited_until_a_new_one_replaces_it_or_an_hour_has_passed() {
+    let hear = |state: &mut State, relay: &str, seconds: i64| {
+        let mut received = report(0, 1, false);
+        received.environment = "production".into();
+        received.report.as_mut().unwrap().relay_id = relay.into();
+        let status = RelayStatus {
+            reports_uses: true,
+            ..RelayStatus::default()
+        };
+        state.write_derived("production", relay, &status, at(seconds));
+        state.merge_report(received, at(seconds + 1));
+    };
+    let is_awaited =
+        |state: &State, seconds: i64| state.has_silent_relay("production", at(seconds).now_ms);
+
+    let mut state = recording_state();
+    for (relay, seconds) in [("old", 0), ("a", 2), ("b", 4), ("a", 30), ("b", 32)] {
+        hear(&mut state, relay, seconds);
+    }
+    hear(&mut state, "old", 100);
+    assert!(is_awaited(&state, 110), "an older relay replaces none");
+    hear(&mut state, "c", 112);
+    assert!(is_awaited(&state, 120), "one relay does not replace two");
+    hear(&mut state, "d", 122);
+    assert!(!is_awaited(&state, 130));
+
+    assert!(is_awaited(&state, 3_700));
+    assert!(!is_awaited(&state, 3_730));
+}
+
+#[test]
 fn only_an_end_without_a_last_report_leaves_a_gap() {
     let mut state = recording_state();
     assert_eq!(gaps(&state, &[1]), [(Cause::NotRecorded, 0, None)]);
