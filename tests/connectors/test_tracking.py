@@ -139,11 +139,17 @@ class Tracking(unittest.TestCase):
         self.start_rollout(node)
         self.assert_held(node, "events wait in Kafka")
 
-    def test_an_experiment_waits_while_kafka_cannot_be_read(self) -> None:
+    def test_an_experiment_waits_while_kafka_cannot_be_read_and_is_configured(self) -> None:
         node = self.start({"kafka.brokers": f"127.0.0.1:{free_port()}", "kafka.topics": "events"})
         start_experiment(node)
         eventually(lambda: "kafka_backlog" in [finding["id"] for finding in status(node).get("hygiene", [])])
         self.assertIn("the result does not yet include all events from Kafka", status(node)["blocked"])
+
+        node.stop()
+        del node.settings["kafka.brokers"], node.settings["kafka.topics"]
+        node.start()
+        eventually(lambda: "kafka_backlog" not in [finding["id"] for finding in status(node).get("hygiene", [])])
+        self.assertNotIn("the result does not yet include all events from Kafka", status(node).get("blocked", []))
 
     def test_a_rollout_is_held_while_its_audience_cannot_be_looked_up(self) -> None:
         node = start_node(self.sandbox, {"redis.url": f"redis://127.0.0.1:{free_port()}", "redis.attributes": "plan"})

@@ -33,7 +33,7 @@ use tokio::time::sleep;
 use tonic::Request;
 
 /// Connectors and certificates need real sockets and files, so the simulator has none.
-const KINDS: [&str; 33] = [
+const KINDS: [&str; 34] = [
     "bandit learner",
     "campaign",
     "campaign placement",
@@ -49,6 +49,7 @@ const KINDS: [&str; 33] = [
     "history writer",
     "impact learner",
     "incidents",
+    "kafka watch",
     "members",
     "optimizer",
     "optimizer placement",

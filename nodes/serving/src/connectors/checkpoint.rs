@@ -8,6 +8,7 @@ use std::time::Duration;
 use featureops_actors::supervisor;
 use featureops_connectors::Result;
 use featureops_core::access::caller;
+use featureops_core::store;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{
     Batch, ConnectorCheckpoint, IngestStream, Ingested, OutboxEntry, PutRecord, reply,
@@ -15,7 +16,7 @@ use featureops_proto::log::{
 use featureops_proto::timestamp;
 use featureops_proto::v1::Connector;
 use featureops_state::State;
-use featureops_state::store::{ABSENT, CLUSTER, Resource as _, etag_at, record_name};
+use featureops_state::store::{ABSENT, CLUSTER, Resource as _, etag_at, put_record, record_name};
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -26,6 +27,7 @@ use crate::host::Host;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_ERROR_CHARS: usize = 500;
 
 /// A connector's checkpoint as last committed.
@@ -183,6 +185,31 @@ pub(super) async fn run(host: Arc<Host>, job: Job) {
             }
         }
         supervisor::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Ends the experiments' wait for Kafka once a node that does not read it leads. The offsets stay.
+///
+/// The checkpoint's age cannot show this, because it is also old after the whole cluster was down.
+pub(super) async fn release_from_kafka(host: Arc<Host>) {
+    let id = Job::KafkaIn.id();
+    loop {
+        supervisor::sleep(RELEASE_INTERVAL).await;
+        let awaited = host
+            .replica
+            .read(|state| state.stored::<ConnectorCheckpoint>(CLUSTER, id))
+            .filter(|stored| !stored.value.environment.is_empty() && may_run(&host));
+        let Some(mut stored) = awaited else { continue };
+
+        stored.value.environment.clear();
+        let status = stored.value.status.get_or_insert_default();
+        status.healthy = false;
+        note_error(&host, status, &super::not_running(id));
+
+        let command = put_record(CLUSTER, id, &stored.value, &stored.etag);
+        if let Err(error) = Box::pin(store::propose(&host.replica, id, command)).await {
+            tracing::debug!(connector = id, %error, "connector not marked as off; retrying");
+        }
     }
 }
 

@@ -130,7 +130,7 @@ impl Connectors {
     }
 }
 
-/// One task for each configured connector.
+/// One task for each configured connector, and one that says whether events wait in Kafka.
 #[must_use]
 pub fn tasks(host: &Arc<Host>) -> Vec<Task> {
     let configured = Job::ALL
@@ -144,9 +144,12 @@ pub fn tasks(host: &Arc<Host>) -> Vec<Task> {
         .features
         .iter()
         .map(|store| Task::with(REDIS, store, features::keep_connected));
-    let reads_kafka = !host.connectors.settings.kafka.topics.is_empty();
-    let kafka = reads_kafka.then(|| Task::with("kafka watch", host, kafka_in::watch));
-    jobs.chain(redis).chain(kafka).collect()
+    let kafka = if host.connectors.settings.kafka.topics.is_empty() {
+        Task::with("kafka watch", host, checkpoint::release_from_kafka)
+    } else {
+        Task::with("kafka watch", host, kafka_in::watch)
+    };
+    jobs.chain(redis).chain([kafka]).collect()
 }
 
 /// The connectors that are configured here or have run in this cluster.
@@ -169,6 +172,12 @@ pub(crate) fn export_works(state: &State) -> bool {
     job_status(state, Job::Warehouse, &Settings::default()).is_some_and(|status| status.healthy)
 }
 
+fn not_running(id: &str) -> String {
+    format!(
+        "not running; configure it on the leader, or remove it with 'featureops connector reset {id}'"
+    )
+}
+
 fn job_status(state: &State, job: Job, settings: &Settings) -> Option<Connector> {
     let id = job.id();
     let Some(stored) = state.stored::<ConnectorCheckpoint>(CLUSTER, id) else {
@@ -185,9 +194,7 @@ fn job_status(state: &State, job: Job, settings: &Settings) -> Option<Connector>
     let mut status = stored.value.status?;
     if age_ms(stored.update_ms) > ABANDONED_MS {
         status.healthy = false;
-        status.last_error = format!(
-            "not running; configure it on the leader, or remove it with 'featureops connector reset {id}'"
-        );
+        status.last_error = not_running(id);
         status.last_error_time = Some(timestamp(stored.update_ms));
     }
 
