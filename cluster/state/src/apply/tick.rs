@@ -176,7 +176,10 @@ impl State {
             .definition
             .as_ref()
             .map(|definition| key(&record.environment, &definition.flag));
-        let has_backlog = || self.kafka_backlog_since_ms(&record.environment).is_some();
+        let has_backlog = || {
+            self.kafka_backlog_since_ms(&record.environment).is_some()
+                || self.lacks_relayed_events(record)
+        };
         paced || has_backlog() || flag.is_some_and(|flag| self.growth_held(&flag).is_some())
     }
 }

@@ -1,4 +1,4 @@
-//! Whether an experiment lacks events that wait in Kafka.
+//! Whether an experiment lacks events that wait in Kafka or in a relay.
 //!
 //! The metrics of waiting events are unknown, so a backlog concerns every experiment of the connector's environment.
 
@@ -80,6 +80,20 @@ impl State {
 
         !is_external(record)
             && (has_backlog(&checkpoint, written_ms, self.log_time_ms()) || has_older_sums())
+    }
+
+    /// Whether some of the experiment's events may wait in a relay that is cut off.
+    pub(crate) fn lacks_relayed_events(&self, record: &ExperimentRecord) -> bool {
+        !is_external(record) && self.has_silent_relay(&record.environment, self.log_time_ms())
+    }
+
+    /// Whether an experiment's automatic decisions wait for a relay.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_relay(&self, number: u32) -> bool {
+        self.experiments
+            .get(&number)
+            .is_some_and(|record| self.lacks_relayed_events(record))
     }
 
     /// Whether an experiment's automatic decisions wait for events from Kafka.

@@ -323,6 +323,8 @@ impl State {
             Some("a guardrail holds the flag".to_owned())
         } else if experiment.is_some_and(|record| self.lacks_kafka_events(record)) {
             Some("its round waits for events from Kafka".to_owned())
+        } else if experiment.is_some_and(|record| self.lacks_relayed_events(record)) {
+            Some("its round waits for a relay that has stopped reporting".to_owned())
         } else if self.awaits_protection(&id) {
             Some("a proposal to reduce the flag's traffic needs an answer".to_owned())
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded

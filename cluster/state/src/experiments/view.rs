@@ -122,7 +122,9 @@ impl State {
             flag: definition.flag.clone(),
             inputs: self.inputs(record, frozen),
             seed: definition.seed,
-            reallocate: if self.is_climb_held(&flag, definition) || self.lacks_kafka_events(record)
+            reallocate: if self.is_climb_held(&flag, definition)
+                || self.lacks_kafka_events(record)
+                || self.lacks_relayed_events(record)
             {
                 AutonomyLevel::A0Off
             } else {

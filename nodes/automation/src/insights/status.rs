@@ -17,7 +17,7 @@ use featureops_proto::v1::{
     ArmStatus, AutonomyLevel, DecisionInputs, ExperimentStatus, MetricInput, MetricTotals,
     RampStatus, experiment,
 };
-use featureops_state::{ArmTotals, ExperimentView};
+use featureops_state::{ArmTotals, ExperimentView, State};
 use featureops_text::format::share_text;
 
 use super::outcome::Outcome;
@@ -26,7 +26,7 @@ use super::{Material, hygiene, phases};
 /// The status; nothing when there is no such experiment.
 #[must_use]
 pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentStatus> {
-    let (material, safe_variant, policy_state, awaits_kafka) = replica.read(|state| {
+    let (material, safe_variant, policy_state, awaited) = replica.read(|state| {
         let material = Material::of(state, environment, id)?;
         let tripped = material.view.experiment.state() == experiment::State::Tripped;
         let safe_variant = tripped
@@ -38,8 +38,8 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
             .flatten();
 
         let policy_state = state.served_policy_state(material.view.experiment.number);
-        let awaits_kafka = state.awaits_kafka(material.view.experiment.number);
-        Some((material, safe_variant, policy_state, awaits_kafka))
+        let awaited = awaited_events(state, material.view.experiment.number);
+        Some((material, safe_variant, policy_state, awaited))
     })?;
 
     let outcome = material.outcome().ok();
@@ -85,7 +85,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         follow_up: judged.and_then(Judgement::follow_up),
         earlier_phases,
         exposed_units: view.rows,
-        blocked: blocked(&view, running, awaits_kafka),
+        blocked: blocked(&view, running, awaited),
         decisions: outcome.as_ref().map(Outcome::verdicts).unwrap_or_default(),
         promotion: running
             .map(|found| promotion(&view.inputs, found))
@@ -217,8 +217,20 @@ fn ramp_of(inputs: &DecisionInputs) -> Option<RampStatus> {
     })
 }
 
+/// The sources whose events an experiment waits for, each as a reason.
+fn awaited_events(state: &State, number: u32) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if state.awaits_kafka(number) {
+        reasons.push("the result does not yet include all events from Kafka".to_owned());
+    }
+    if state.awaits_relay(number) {
+        reasons.push("a relay has stopped reporting, so the result may lack its events".to_owned());
+    }
+    reasons
+}
+
 /// Why no autonomous growth happens now; the state machine has the last word on each.
-fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaits_kafka: bool) -> Vec<String> {
+fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaited: Vec<String>) -> Vec<String> {
     let mut reasons = Vec::new();
     if view.experiment.state() != experiment::State::Running {
         reasons.push(format!(
@@ -250,9 +262,7 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaits_kafka: bool
         reasons.push("cool-down after a manual change".to_owned());
     }
 
-    if awaits_kafka {
-        reasons.push("the result does not yet include all events from Kafka".to_owned());
-    }
+    reasons.extend(awaited);
     if view.frozen_until_ms > 0 {
         reasons.push("freeze window".to_owned());
     }

@@ -338,6 +338,42 @@ fn an_experiment_does_not_grow_while_its_events_wait_in_kafka() {
 }
 
 #[test]
+fn an_experiment_does_not_grow_while_a_relay_is_cut_off() {
+    let setup = Setup {
+        level: 10,
+        ..autopilot(2)
+    };
+    let mut shop = Shop::new(setup, &[(100, 0); 2]);
+    shop.run_until(1, |_| ());
+    let number = shop.trial.experiment().number;
+
+    let status = v1::RelayStatus {
+        id: "a".into(),
+        reports_uses: true,
+        ..Default::default()
+    };
+    let received = log::ReceivedUses {
+        environment: "production".into(),
+        report: Some(v1::UsesReport {
+            relay_id: "a".into(),
+            boot: 1,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let driver = &mut shop.trial.driver;
+    done(driver.command_as(system(), put_record("production", "a", &status, "")));
+    done(driver.command_as(system(), featureops_state::uses::merge_command(&received)));
+
+    for (forward_ms, may_grow) in [(30_000, true), (60_000, false), (3_600_000, true)] {
+        driver.tick(forward_ms);
+        let view = driver.state.owner_view(number).unwrap();
+        assert_eq!(view.reallocate != AutonomyLevel::A0Off, may_grow);
+        assert_ne!(view.trip, AutonomyLevel::A0Off);
+    }
+}
+
+#[test]
 fn the_last_look_waits_for_the_events_in_kafka() {
     let setup = Setup {
         level: 10,
