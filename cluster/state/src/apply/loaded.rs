@@ -268,7 +268,6 @@ impl State {
 
         // Only a ledger follows sign-ins. For a user whom it has, this exposure may still be the earliest.
         let ledger = self.ledgers.get(&record.number);
-        let mut enrollment = None;
         if counts && self.unifies_ids() && ledger.is_some_and(|ledger| !ledger.released) {
             let verdict = self.expose(
                 record.number,
@@ -279,14 +278,11 @@ impl State {
                 Some(event),
             );
             self.link_exposure(&record.environment, units, event, verdict);
-            enrollment = Some(verdict);
+            return verdict;
         }
 
         if is_enrolled {
             return Verdict::NotRunning;
-        }
-        if let Some(verdict) = enrollment {
-            return verdict;
         }
         if !counts {
             return Verdict::AfterStop;
