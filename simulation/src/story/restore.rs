@@ -8,17 +8,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use featureops_cluster::Environment;
+use featureops_cluster::raft::snapshots::{self, Snapshots};
 use featureops_cluster::storage::folder::Folder;
 use featureops_cluster::storage::memory::MemoryDisk;
-use featureops_cluster::storage::{Change, Storage as _};
+use featureops_cluster::storage::{Storage as _, ValueLane};
 use featureops_server::backup::restore::{Options, Order, restore_as};
 
 use super::{Person, Story, network};
 
 const NODE: u16 = 1;
-const VALUES_PER_READ: usize = 1_000;
 
-/// The mark and the values of a restored folder. Its log is empty.
+/// The mark and the snapshot of a restored folder. Its log is empty.
 async fn copy_into_memory(folder: &Path) -> io::Result<MemoryDisk> {
     // Only a new disk takes the given incarnation.
     let source = Folder::new(folder)
@@ -31,22 +31,15 @@ async fn copy_into_memory(folder: &Path) -> io::Result<MemoryDisk> {
         .open(NODE.into(), mark.incarnation)
         .expect("an empty disk should open");
 
-    let mut first = Vec::new();
-    loop {
-        let values = source.values.range(first..vec![u8::MAX], VALUES_PER_READ)?;
-        let Some((last, _)) = values.last() else {
-            break;
-        };
-        first = last.clone();
-        first.push(0);
+    // A folder keeps the snapshot's chunks outside its value store, where no range of names finds them.
+    let snapshot = snapshots::load(source.values.as_ref())?;
+    let snapshot = snapshot.expect("a restore writes a snapshot");
+    let (lane, commits) = ValueLane::open(Arc::clone(&target.values));
+    disk.spawn("value-commit", commits)?;
+    Snapshots::new(Arc::clone(&target.values), lane)
+        .save(&snapshot.meta, snapshot.snapshot)
+        .await?;
 
-        let changes = values
-            .into_iter()
-            .map(|(name, value)| Change::Put(name, value));
-        target.values.write(changes.collect())?;
-    }
-
-    target.values.sync().await?;
     target.marks.write(mark, true).await?;
     Ok(disk)
 }
