@@ -7,6 +7,7 @@ use featureops_core::access::grant::{Grant, granted};
 use featureops_core::access::{grant, rules};
 use featureops_core::{access, refusal};
 use featureops_proto::internal::names;
+use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{Flag, Principal, Schedule};
 use featureops_proto::{environment_of, unix_ms};
 use featureops_serving::host::Host;
@@ -49,6 +50,13 @@ impl Caller {
 
     pub(crate) fn grant(&self) -> Option<&Arc<Grant>> {
         granted(&self.extensions)
+    }
+
+    /// Whether the request says that it comes from an agent, as those of the MCP server do, but has a person's token.
+    pub(crate) fn is_agent_with_persons_token(&self) -> bool {
+        self.principal.kind() == Kind::Human
+            && access::caller::principal(&self.metadata)
+                .is_ok_and(|named| named.kind() == Kind::Agent)
     }
 
     /// Applies the access rule of a method that is about to be called without the middleware.

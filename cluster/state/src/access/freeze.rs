@@ -7,6 +7,7 @@ use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::timestamp;
+use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Environment, Flag, Principal, Ramp, Rule};
@@ -84,6 +85,28 @@ impl State {
         self.frozen_until(&id.0).is_some()
             && self.can_raise_exposure(command, &id.0, &id.1)
             && !self.raises_nothing_now(command, &id)
+    }
+
+    /// Whether the command may raise exposure that a freeze or a guardrail's pause holds, whoever gives it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn raises_held_exposure(&self, command: &C) -> bool {
+        let resource = described(command).1;
+        let id = key(part(&resource, 1), part(&resource, 3));
+        let is_paused = |flag: &String| self.is_paused_by_guardrail(&key(&id.0, flag));
+        let reaches_paused =
+            |flag: &String| is_paused(flag) || self.resting_on(&id.0, flag).iter().any(is_paused);
+        let is_held = self.frozen_until(&id.0).is_some()
+            || self.concerns(command).flags.iter().any(reaches_paused);
+
+        // A resume sets aside what the rollout's guardrails have seen.
+        let resumes =
+            matches!(command, C::ChangeRollout(change) if change.action() == RolloutAction::Resume);
+        let raises = || {
+            self.can_raise_exposure(command, &id.0, &id.1) && !self.raises_nothing_now(command, &id)
+        };
+
+        self.feature_level() >= levels::APPROVAL_BY_EFFECT && is_held && (resumes || raises())
     }
 
     /// Whether a command of a kind that can raise exposure is known not to do so during a freeze.

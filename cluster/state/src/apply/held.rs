@@ -31,7 +31,7 @@ impl State {
     }
 
     /// Whether a guardrail has paused a flag's traffic increases, or has taken its rollout back.
-    pub(super) fn is_paused_by_guardrail(&self, flag: &Key) -> bool {
+    pub(crate) fn is_paused_by_guardrail(&self, flag: &Key) -> bool {
         let Some(record) = self.flags.get(flag) else {
             return false;
         };

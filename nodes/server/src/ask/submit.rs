@@ -5,6 +5,8 @@ use std::sync::Arc;
 use featureops_api::rpc::change_service_server::ChangeService as _;
 use featureops_core::access::grant;
 use featureops_core::{refusal, request};
+use featureops_proto::ErrorCode;
+use featureops_proto::log::Entry;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{
     self, ApplyPlanResponse, AskPlan, AskStep, ChangeRequest, change_request,
@@ -91,6 +93,35 @@ fn authorize_trips(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
         grant::check(caller.grant(), &caller.environment, key_of(&trip.name))?;
     }
     Ok(())
+}
+
+/// Binds an agent that has a person's token by freezes and guardrails' pauses. The state machine takes it for that person.
+pub async fn check_agent_may_apply(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
+    if !caller.is_agent_with_persons_token() {
+        return Ok(());
+    }
+    let Some(change) = change_of(caller, plan, "") else {
+        return Ok(());
+    };
+
+    let record = changes::prepare(caller, change).await?;
+    let is_held = caller.host.replica.read(|state| {
+        record
+            .steps
+            .iter()
+            .filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command)
+            .any(|command| state.raises_held_exposure(&command))
+    });
+    if !is_held {
+        return Ok(());
+    }
+
+    let message = format!(
+        "a freeze or a guardrail holds traffic increases in {}, so an agent needs a person's approval for this change; \
+         submit it as a change request",
+        caller.environment
+    );
+    Err(refusal::coded(ErrorCode::NotPermitted, message))
 }
 
 /// The predictions that a review of the plan would have. A kill does not wait for them.

@@ -52,6 +52,9 @@ impl AskService for Asks {
             named => caller.moved_to(named, "AskService/ApplyPlan")?,
         };
 
+        if !request.request_approval {
+            Box::pin(ask::submit::check_agent_may_apply(&caller, &plan)).await?;
+        }
         if plan.flag.is_empty()
             || request.request_approval
             || ask::submit::needs_review(&caller, &plan)

@@ -1,8 +1,10 @@
 //! Approval, teams and freezes also bind a write's later effects.
 
 use featureops_simulation::story::{HOUR, MINUTE, Story};
+use serde_json::json;
 
 use super::assert_says;
+use super::matrix::doors::mcp;
 
 #[test]
 fn one_person_cannot_keep_an_experiments_autopilot() {
@@ -96,5 +98,34 @@ fn a_duration_that_ends_in_a_freeze_turns_on_no_flag() {
         story.skip(HOUR);
         story.wait(MINUTE);
         assert!(is_closed("launched"));
+    });
+}
+
+#[test]
+fn an_agent_with_a_persons_token_raises_nothing_that_is_held() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let developer = admin.invite("developer", "--role edit");
+        for flag in ["wallet", "banner", "search"] {
+            admin.run(&format!("flag create {flag}"));
+        }
+        admin.run("rollout start search --by-time --stages 30:1h,100 --on-harm undo");
+        admin.run("alarm search --source pager --reason errors");
+
+        let address = mcp::start_server(story, &developer);
+        let apply = |text: &str| {
+            let arguments = json!({"text": text, "reason": "Test"});
+            mcp::call_tool(story, &developer, &address, "apply_change", &arguments).to_string()
+        };
+        let refusal = "an agent needs a person's approval";
+        assert_says(&apply("turn on search"), refusal);
+        apply("turn on banner");
+        assert_says(&admin.run("flag get banner"), "100% on");
+
+        admin.run("freeze add --for 3h --reason Holidays");
+        assert_says(&apply("turn on wallet"), refusal);
+        assert_says(&admin.run("flag get wallet"), "100% off");
+        apply("turn off banner");
+        assert_says(&admin.run("flag get banner"), "100% off");
     });
 }
