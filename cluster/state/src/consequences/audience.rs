@@ -13,13 +13,13 @@ use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Allocation, Condition, Flag, Prerequisite, Rule, SegmentClause};
 
-use super::Mover;
 use super::flags::live;
+use super::{Kind, Mover};
 use crate::State;
 use crate::experiments::allocation::{BUCKETS, runs_of};
 use crate::experiments::layers::share_of;
 use crate::flags::segments::Units;
-use crate::guards::shares;
+use crate::guards::{rollouts, shares};
 use crate::state::key;
 
 /// A time at which every ramp has its final share.
@@ -112,6 +112,22 @@ impl Band<'_> {
     }
 }
 
+/// A required flag whose ramp or rollout takes users from a wanted variant.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Fading {
+    flag: String,
+    by_rollout: bool,
+}
+
+impl Fading {
+    pub fn into_kind(self) -> Kind {
+        Kind::RampAhead {
+            flag: self.flag,
+            by_rollout: self.by_rollout,
+        }
+    }
+}
+
 /// How the members of a segment may have changed.
 #[derive(Debug, Clone, Copy, Default)]
 struct Shift {
@@ -201,13 +217,27 @@ impl Audience {
         distinct
     }
 
-    /// The required flags whose ramps can take users from the experiment by this time.
-    pub fn ramping_out(&self, until_ms: i64) -> BTreeSet<&str> {
-        let loses = |wanted: &&Prerequisite| {
-            self.required.get(&wanted.flag).is_some_and(|required| {
-                let [now, then] = [self.now_ms, until_ms]
-                    .map(|time_ms| required.bands(&wanted.variants, time_ms));
-                !losing_bands(&now, &then).is_empty()
+    /// The required flags whose rollouts, or whose ramps by this time, can take users from the experiment.
+    pub fn ramping_out(&self, until_ms: i64) -> BTreeSet<Fading> {
+        self.fading(until_ms, |now, then| !losing_bands(now, then).is_empty())
+    }
+
+    /// `loses` compares the present bands of a required flag with those that its rollout and its ramps lead to.
+    fn fading(
+        &self,
+        until_ms: i64,
+        loses: impl Fn(&[Band<'_>], &[Band<'_>]) -> bool,
+    ) -> BTreeSet<Fading> {
+        let fades = |wanted: &Prerequisite| {
+            let required = self.required.get(&wanted.flag)?;
+            let rolled_out = required.rolled_out();
+            let last = rolled_out.as_ref().unwrap_or(required);
+            let now = required.bands(&wanted.variants, self.now_ms);
+            let then = last.bands(&wanted.variants, until_ms);
+
+            loses(&now, &then).then(|| Fading {
+                flag: wanted.flag.clone(),
+                by_rollout: rolled_out.is_some(),
             })
         };
 
@@ -215,8 +245,7 @@ impl Audience {
         others
             .chain([&self.flag])
             .flat_map(|record| prerequisites(record))
-            .filter(loses)
-            .map(|wanted| wanted.flag.as_str())
+            .filter_map(fades)
             .collect()
     }
 
@@ -328,6 +357,19 @@ impl Audience {
 }
 
 impl Required {
+    /// The flag at the last stage of its rollout, if it has one that was not undone.
+    fn rolled_out(&self) -> Option<Self> {
+        let rollout = rollouts::active(&self.record).filter(|rollout| rollout.undone.is_none())?;
+        let share = rollout.stages.last()?.basis_points;
+        let mut record = FlagRecord::clone(&self.record);
+        record.definition = Some(rollouts::at_share(live(&self.record)?, rollout, share).ok()?);
+
+        Some(Self {
+            record: Arc::new(record),
+            allocation: self.allocation.clone(),
+        })
+    }
+
     /// A user passes by getting one of the wanted variants.
     fn bands(&self, wanted: &[String], now_ms: i64) -> Vec<Band<'_>> {
         let is_wanted = |variant: &str| wanted.iter().any(|name| name == variant);

@@ -76,7 +76,7 @@ pub(super) fn compare(old: &FlagPicture, new: &FlagPicture, named: Named) -> Vec
         .collect()
 }
 
-/// The ramps of required flags that will take users from an experiment which the write has started.
+/// The ramps and rollouts of required flags that will take users from an experiment which the write has started.
 pub(super) fn ramps_ahead(state: &State, old: &FlagPicture, now: &FlagPicture) -> Vec<Finding> {
     let Some(experiment) = &now.experiment else {
         return Vec::new();
@@ -88,14 +88,7 @@ pub(super) fn ramps_ahead(state: &State, old: &FlagPicture, now: &FlagPicture) -
     let end_ms = state.enrollment_end_ms(&experiment.record);
     let flags = experiment.audience.ramping_out(end_ms).into_iter();
     flags
-        .map(|flag| {
-            finding(
-                &experiment.record,
-                Kind::RampAhead {
-                    flag: flag.to_owned(),
-                },
-            )
-        })
+        .map(|fading| finding(&experiment.record, fading.into_kind()))
         .collect()
 }
 

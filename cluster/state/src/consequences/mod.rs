@@ -167,9 +167,10 @@ pub enum Kind {
         time_ms: i64,
         changes_value: bool,
     },
-    /// A ramp of the required `flag` will take users from an experiment that starts.
+    /// A ramp or a rollout of the required `flag` will take users from a release.
     RampAhead {
         flag: String,
+        by_rollout: bool,
     },
     /// Something rests on the reverted decision. `variant` is the one that it shipped, if any.
     BuiltOnDecision {

@@ -129,7 +129,7 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             "schedule_ahead".clone_into(&mut message.cause);
             message.names = vec![schedule.clone(), flag.clone()];
         }
-        Kind::RampAhead { flag } => {
+        Kind::RampAhead { flag, .. } => {
             "ramp_ahead".clone_into(&mut message.cause);
             message.names = vec![flag.clone()];
         }

@@ -157,7 +157,7 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
             time_ms,
             changes_value,
         } => schedule_ahead(finding, schedule, flag, *time_ms, *changes_value),
-        Kind::RampAhead { flag } => ramp_ahead(flag, id),
+        Kind::RampAhead { flag, by_rollout } => ramp_ahead(finding, flag, *by_rollout),
         Kind::BuiltOnDecision { variant, dependent } => built_on(finding, variant, dependent),
         Kind::ExclusionKept { variant, decision } => kept_exclusion(variant, decision),
         Kind::ExcludedVariantTested {
@@ -198,10 +198,19 @@ fn released_schedule(flag: &str, schedule: &str, time_ms: i64) -> String {
     )
 }
 
-fn ramp_ahead(required_flag: &str, experiment: &str) -> String {
-    format!(
-        "The ramp of the prerequisite {required_flag} can take users out of experiment {experiment}."
-    )
+fn release_of(finding: &Finding) -> String {
+    match finding.subject.split('/').nth(2) {
+        Some("experiments") => format!("experiment {}", key_of(&finding.subject)),
+        Some("campaigns") => format!("the campaign on {}", finding.flag),
+        Some("flags") => format!("the ramp of {}", finding.flag),
+        _ => format!("the rollout of {}", finding.flag),
+    }
+}
+
+fn ramp_ahead(finding: &Finding, required_flag: &str, by_rollout: bool) -> String {
+    let cause = if by_rollout { "rollout" } else { "ramp" };
+    let release = release_of(finding);
+    format!("The {cause} of the prerequisite {required_flag} can take users out of {release}.")
 }
 
 fn schedule_ahead(
@@ -211,12 +220,7 @@ fn schedule_ahead(
     time_ms: i64,
     changes_value: bool,
 ) -> String {
-    let release = match finding.subject.split('/').nth(2) {
-        Some("experiments") => format!("experiment {}", key_of(&finding.subject)),
-        Some("campaigns") => format!("the campaign on {}", finding.flag),
-        Some("flags") => format!("the ramp of {}", finding.flag),
-        _ => format!("the rollout of {}", finding.flag),
-    };
+    let release = release_of(finding);
     let effect = if changes_value {
         "will give a variant another value during"
     } else {

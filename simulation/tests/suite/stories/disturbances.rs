@@ -342,3 +342,17 @@ fn an_experiment_that_starts_names_a_prerequisite_that_ramps_out() {
         assert_warns(operator, START, AHEAD);
     });
 }
+
+#[test]
+fn an_experiment_that_starts_names_a_prerequisite_that_is_rolled_out() {
+    const AHEAD: &str = "rollout of the prerequisite wallet can take users out of experiment";
+    const START: &str = "experiment run cart --metric purchase";
+    play(|_, operator| {
+        create_behind_wallet(operator, "cart");
+        operator.run("rollout start wallet --by-time");
+        assert_omits(operator, START, AHEAD);
+
+        operator.run("flag set cart --update --prerequisite wallet=off");
+        assert_warns(operator, START, AHEAD);
+    });
+}
