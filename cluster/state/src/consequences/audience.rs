@@ -222,6 +222,13 @@ impl Audience {
         self.fading(until_ms, |now, then| !losing_bands(now, then).is_empty())
     }
 
+    /// Those of them that leave nobody a wanted variant.
+    pub fn phasing_out(&self, until_ms: i64) -> BTreeSet<Fading> {
+        self.fading(until_ms, |now, then| {
+            now.iter().any(|band| band.passing > 0) && then.iter().all(|band| band.passing == 0)
+        })
+    }
+
     /// `loses` compares the present bands of a required flag with those that its rollout and its ramps lead to.
     fn fading(
         &self,

@@ -13,7 +13,7 @@ use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{Campaign, Rule, campaign};
 use featureops_proto::{Collection, Name, timestamp};
 
-use super::audience::prerequisites;
+use super::audience::{Audience, prerequisites};
 use super::flags::live;
 use super::picture::{FlagPicture, Picture};
 use super::reach::Named;
@@ -90,6 +90,42 @@ pub(super) fn ahead(
             subject: release.name.clone(),
             flag: flag.flag.clone(),
             kind,
+        }));
+    }
+    findings
+}
+
+/// The required flags that will newly leave no users to a rollout or a ramp, or take some from a campaign that starts.
+pub(super) fn fading(
+    state: &State,
+    before: &Picture,
+    old: Option<&FlagPicture>,
+    now: &FlagPicture,
+) -> Vec<Finding> {
+    let flag = &now.record;
+    if prerequisites(flag).next().is_none() {
+        return Vec::new();
+    }
+
+    let mut findings = Vec::new();
+    for release in state.flag_standings(&flag.environment, &flag.flag) {
+        let id = (release.subject, release.name.clone());
+        let is_new = !before.standings.contains_key(&id);
+        let causes = match (release.subject, old) {
+            (Subject::Campaign, _) if is_new => {
+                Audience::of(state, flag, None).ramping_out(i64::MAX)
+            }
+            (Subject::Rollout | Subject::Ramp, Some(old)) if !is_new => {
+                &now.phased_out - &old.phased_out
+            }
+            (Subject::Rollout | Subject::Ramp, _) => now.phased_out.clone(),
+            _ => continue,
+        };
+
+        findings.extend(causes.into_iter().map(|cause| Finding {
+            subject: release.name.clone(),
+            flag: flag.flag.clone(),
+            kind: cause.into_kind(),
         }));
     }
     findings

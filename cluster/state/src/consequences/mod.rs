@@ -358,6 +358,7 @@ impl State {
             }
             items.extend(later::compare(self, before, &after, new));
             items.extend(later::ahead(self, before, old, new));
+            items.extend(later::fading(self, before, old, new));
         }
         items.extend(experiments::lost_history(self, before, &after));
         items.extend(standings::compare(reach, before, &after));

@@ -1,14 +1,15 @@
 //! The records within a write's reach, at one moment. Records are shared with the state, so a picture is cheap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_proto::log::{ExperimentRecord, FlagRecord, MetricRecord};
 use featureops_proto::v1::campaign_round::Outcome;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{AutonomyLevel, Campaign, Guard, GuardRule, HoldoutShare};
-use featureops_proto::{Collection, Name};
+use featureops_proto::{Collection, Name, unix_ms};
 
-use super::audience::Audience;
+use super::audience::{Audience, Fading, prerequisites};
 use super::reach::Reach;
 use crate::State;
 use crate::access::changes::part;
@@ -36,6 +37,8 @@ pub(super) struct FlagPicture {
     /// The numbers of the decisions that wait for approval to take traffic from a harmful variant.
     pub proposed_rollbacks: Vec<u64>,
     pub experiment: Option<ExperimentPicture>,
+    /// The required flags that will leave no users to its rollout or its ramps.
+    pub phased_out: BTreeSet<Fading>,
 }
 
 #[derive(Debug)]
@@ -156,6 +159,28 @@ impl State {
             is_held: record.guard.is_some() && self.guard_hold_ms(id) != 0,
             proposed_rollbacks: self.proposed_rollbacks(id),
             experiment: experiment.map(experiment_picture),
+            phased_out: self.phased_out(record),
+        }
+    }
+
+    fn phased_out(&self, record: &Arc<FlagRecord>) -> BTreeSet<Fading> {
+        if prerequisites(record).next().is_none() {
+            return BTreeSet::new();
+        }
+
+        let rules = record.definition.iter().flat_map(|flag| &flag.rules);
+        let of_ramps = rules.filter_map(|rule| match &rule.serve {
+            Some(Serve::Ramp(ramp)) if shares::is_growing(rule, self.log_time_ms()) => {
+                ramp.end_time.as_ref().map(unix_ms)
+            }
+            _ => None,
+        });
+        let of_rollout =
+            rollouts::active(record).map(|rollout| self.rollout_end_ms(record, rollout));
+
+        match of_ramps.chain(of_rollout).max() {
+            Some(end_ms) => Audience::of(self, record, None).phasing_out(end_ms),
+            None => BTreeSet::new(),
         }
     }
 

@@ -356,3 +356,29 @@ fn an_experiment_that_starts_names_a_prerequisite_that_is_rolled_out() {
         assert_warns(operator, START, AHEAD);
     });
 }
+
+#[test]
+fn a_prerequisite_that_is_phased_out_under_a_release_is_named() {
+    const AHEAD: &str = "prerequisite wallet can take users out of the rollout of cart";
+    const CART: &str = "rollout start cart --by-time";
+    const WALLET: &str = "rollout start wallet --by-time";
+    play(|_, operator| {
+        create_behind_wallet(operator, "cart");
+        operator.run(CART);
+        assert_omits(operator, WALLET, AHEAD);
+        operator.run("flag set cart --update --prerequisite wallet=off");
+        assert_warns(operator, WALLET, AHEAD);
+
+        operator.run(WALLET);
+        assert_omits(operator, "flag set cart --update --description Cart", AHEAD);
+        operator.run("rollout cancel cart");
+        assert_warns(operator, CART, AHEAD);
+
+        operator.run("flag create label --variant old --variant new");
+        operator.run("flag set label --update --prerequisite wallet=off");
+        operator.run("metric set errors --kind proportion --direction lower");
+        let campaign =
+            "campaign create label --metric purchase --guardrail errors --idea new --no-generation";
+        assert_warns(operator, campaign, "users out of the campaign on label");
+    });
+}
