@@ -4,6 +4,7 @@ use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::log::{FlagRecord, MetricRecord};
+use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::rollout::State as Phase;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{AutonomyLevel, Flag, GuardRule};
@@ -178,7 +179,7 @@ fn loses_rule(before: &Guardrails, after: &Guardrails, metric: &str) -> bool {
     })
 }
 
-/// Whether the new guardrail still acts on the query, the statuses, the routes and the senders of the old one.
+/// Whether the new guardrail still acts on the query, the statuses, the routes, the senders and the missing data of the old one.
 fn keeps_options(old: &GuardRule, new: &GuardRule) -> bool {
     let [old_statuses, new_statuses] = [old, new].map(|rule| {
         if rule.error_statuses.is_empty() {
@@ -200,6 +201,7 @@ fn keeps_options(old: &GuardRule, new: &GuardRule) -> bool {
         && old_statuses.into_iter().all(is_counted)
         && (new.by_route || !old.by_route)
         && (new.trust_browsers || !old.trust_browsers)
+        && (new.on_missing() == OnMissing::RollBack || old.on_missing() != OnMissing::RollBack)
 }
 
 /// Choosing a direction that was only assumed completes a definition.

@@ -274,7 +274,7 @@ fn a_guardrail_that_loses_an_option_is_named() {
         format!("guardrail set wallet --replace --metric {metrics}")
     };
     play(|_, operator| {
-        let trusting = "purchase:trust-browsers";
+        let trusting = "purchase:trust-browsers,missing=roll-back";
         let errors = "server_spans.error:errors=429+5xx";
         let routes = "server_spans.duration:by-route";
         operator.run(&guard([trusting, errors, routes]));
@@ -283,7 +283,8 @@ fn a_guardrail_that_loses_an_option_is_named() {
         let wider = guard([trusting, "server_spans.error:errors=4xx+5xx", routes]);
         assert_omits(operator, &wider, CHANGED);
         for narrower in [
-            ["purchase", errors, routes],
+            ["purchase:missing=roll-back", errors, routes],
+            ["purchase:trust-browsers", errors, routes],
             [trusting, "server_spans.error", routes],
             [trusting, errors, "server_spans.duration"],
         ] {
