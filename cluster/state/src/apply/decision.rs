@@ -167,7 +167,7 @@ impl State {
 
         check_reserved_shares(record, &definition, decision, class, &runs)?;
 
-        let level = self.effective_level(&flag, class);
+        let level = self.deciding_level(&flag, class);
         let approval = self.check_ramp(record, decision)? || decision.needs_approval;
         let is_automatic = match decision.action() {
             Action::Promote => self.is_confirmed(record, &decision.variant),

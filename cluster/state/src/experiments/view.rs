@@ -128,7 +128,7 @@ impl State {
             {
                 AutonomyLevel::A0Off
             } else {
-                self.effective_level(&flag, ActionClass::Reallocate)
+                self.deciding_level(&flag, ActionClass::Reallocate)
             },
             trip: self.effective_level(&flag, ActionClass::Trip),
             cool_down_until_ms: self
@@ -138,6 +138,16 @@ impl State {
             epoch: owner.epoch,
             last_sequence: owner.last_sequence,
         })
+    }
+
+    /// The level at which an experiment's owner decides now. While a rollback waits for a person, so does more traffic.
+    pub(crate) fn deciding_level(&self, flag: &Key, class: ActionClass) -> AutonomyLevel {
+        let level = self.effective_level(flag, class);
+        if class == ActionClass::Reallocate && self.awaits_protection(flag) {
+            level.min(AutonomyLevel::A3Guarded)
+        } else {
+            level
+        }
     }
 
     /// Whether a ramp must stay at its step. It climbs by the clock, which also runs while its flag is off or a rollback

@@ -260,3 +260,31 @@ fn a_scheduled_launch_waits_for_the_answer_to_an_alarm() {
         assert_says(&operator.run("flag get s"), "50% on");
     });
 }
+
+#[test]
+fn a_bandit_only_proposes_more_traffic_while_a_rollback_waits() {
+    play(|story, operator| {
+        operator.run(&format!(
+            "{DRAFT} --new-arm-cap 90% --cool-down 1s --min-duration 0s"
+        ));
+        operator.run("experiment start e --autonomy A4");
+        propose_rollback(operator);
+
+        let mut exposures = "unit,variant\n".to_owned();
+        let mut outcomes = "unit,metric\n".to_owned();
+        for user in 0..250 {
+            exposures.push_str(&format!("a{user},a\nb{user},b\n"));
+            let buyer = if user % 10 == 0 { "a" } else { "b" };
+            outcomes.push_str(&format!("{buyer}{user},buy\n"));
+        }
+        let file = story.file("exposures.csv", &exposures);
+        operator.run(&format!("exposure send --file {file} --experiment e"));
+        let file = story.file("outcomes.csv", &outcomes);
+        operator.run(&format!("outcome send --file {file}"));
+
+        story.wait_until(5 * MINUTE, || {
+            operator.run("decision list").contains("reallocate")
+        });
+        assert_says(&operator.run("experiment list"), "a 50%, b 50%");
+    });
+}
