@@ -297,6 +297,7 @@ impl State {
             about.flags.insert(flag.1);
         }
         self.tell_dependents(ctx, &credit.description, effects);
+        self.restart_stages_behind_prerequisites(ctx);
         self.tell_settings(ctx, command, &about.reason, effects);
 
         let (_, own_resource) = described(command);

@@ -431,7 +431,7 @@ impl State {
     }
 
     /// A promotion gives a variant all traffic, so an environment's budget for new variants leaves it to a person.
-    /// So does a sign of harm: a rollback that waits for approval, or a flag that someone has turned off.
+    /// So does a sign of harm: a rollback that waits for approval, or a flag or prerequisite that is off.
     pub(crate) fn auto_promotes(&self, record: &ExperimentRecord) -> bool {
         let Some(definition) = &record.definition else {
             return false;
@@ -453,6 +453,7 @@ impl State {
             && self.effective_level(&flag, ActionClass::Promote) == AutonomyLevel::A5Autopilot
             && (established || budget.is_none_or(|budget| budget >= BUCKETS))
             && !is_off
+            && !self.lacks_prerequisite(&flag, None)
             && !self.awaits_protection(&flag)
     }
 

@@ -150,8 +150,8 @@ impl State {
         }
     }
 
-    /// Whether a ramp must stay at its step. It climbs by the clock, which also runs while its flag is off or a rollback
-    /// waits for approval.
+    /// Whether a ramp must stay at its step. It climbs by the clock, which also runs while its flag or a prerequisite
+    /// is off, or a rollback waits for approval.
     fn is_climb_held(&self, flag: &Key, definition: &Experiment) -> bool {
         let is_off = self
             .flags
@@ -159,7 +159,8 @@ impl State {
             .and_then(|record| record.definition.as_ref())
             .is_some_and(|served| served.disabled);
 
-        definition.policy() == Policy::Ramp && (is_off || self.awaits_protection(flag))
+        definition.policy() == Policy::Ramp
+            && (is_off || self.lacks_prerequisite(flag, None) || self.awaits_protection(flag))
     }
 
     fn holding(&self, until_ms: i64) -> i64 {

@@ -327,7 +327,9 @@ impl State {
             basis_points: rollout.basis_points,
             next_basis_points: next_stage(rollout).map_or(0, |stage| stage.basis_points),
             due_ms: rollout.stage_time.as_ref().map_or(0, unix_ms) + i64::from(seconds) * 1_000,
-            waits: is_stopped || self.guard_hold_ms(&key(environment, flag)) != 0,
+            waits: is_stopped
+                || self.guard_hold_ms(&key(environment, flag)) != 0
+                || self.lacks_prerequisite(&key(environment, flag), None),
             course: course.cloned(),
             next_needs_approval: next_stage(rollout).is_some_and(|stage| stage.needs_approval),
             long_watch_ms: course

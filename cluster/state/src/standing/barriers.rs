@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -12,7 +13,7 @@ use super::Barrier;
 use crate::State;
 use crate::flags::dependency_graph::MAX_LEVELS;
 use crate::flags::earlier_splits::implies;
-use crate::state::key;
+use crate::state::{Key, key};
 
 impl State {
     /// What keeps all users from a rule, or without one, from the experiment that comes after the rules.
@@ -61,6 +62,19 @@ impl State {
                 Some(_) => None,
                 None => self.takes_segment(environment, &flag.rules),
             })
+    }
+
+    /// Whether a prerequisite keeps all users from the flag, so that time shows nothing about its variants.
+    /// `instead` takes the place of a required flag's stored record.
+    pub(crate) fn lacks_prerequisite(&self, flag: &Key, instead: Option<&FlagRecord>) -> bool {
+        let record = self.flags.get(flag);
+        let definition = record.and_then(|record| record.definition.as_ref());
+
+        self.feature_level() >= levels::LASTING_GUARDS
+            && definition
+                .into_iter()
+                .flat_map(|definition| &definition.prerequisites)
+                .any(|wanted| self.never_serves(&flag.0, wanted, instead, &mut BTreeSet::new()))
     }
 
     /// The barrier where one rule leaves only a segment to the experiment, and other rules take all of that segment.

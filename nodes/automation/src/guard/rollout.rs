@@ -12,7 +12,7 @@ use featureops_proto::v1::{
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::rollouts::next_stage;
-use featureops_state::standing::{Reason, Subject};
+use featureops_state::standing::{Barrier, Reason, Subject};
 use featureops_text::format::{key_of, share_text};
 
 use super::inputs::{Assessed, proposed_alarm};
@@ -189,17 +189,18 @@ fn for_person(state: &State, rollout: &Rollout, plan: &GuardPlan) -> Option<Wait
 }
 
 /// The wait of a rollout whose variant no user gets, so that its guardrails get no evidence.
+/// One without guardrails waits only for a prerequisite.
 fn for_barrier(state: &State, plan: &GuardPlan) -> Option<Waiting> {
-    if plan.rules.is_empty() {
-        return None;
-    }
-
     let standings = state.flag_standings(&plan.environment, &plan.flag);
     let standing = standings
         .iter()
         .find(|standing| standing.subject == Subject::Rollout)?;
     let mut reasons = standing.reasons.iter();
-    let barrier = reasons.find(|reason| matches!(reason, Reason::NoUsers(_)))?;
+    let barrier = reasons.find(|reason| match reason {
+        Reason::NoUsers(Barrier::Prerequisite { .. }) => true,
+        Reason::NoUsers(_) => !plan.rules.is_empty(),
+        _ => false,
+    })?;
 
     let reason = format!(
         "It cannot go on by itself: {}",

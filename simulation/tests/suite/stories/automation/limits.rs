@@ -288,3 +288,25 @@ fn a_bandit_only_proposes_more_traffic_while_a_rollback_waits() {
         assert_says(&operator.run("experiment list"), "a 50%, b 50%");
     });
 }
+
+#[test]
+fn a_rollout_keeps_its_stage_while_its_prerequisite_is_rolled_back() {
+    play(|story, operator| {
+        operator.run("flag create p");
+        operator.run("flag on p");
+        operator.run("flag create r");
+        operator.run("flag set r --update --prerequisite p=on");
+        operator.run("rollout start r --by-time --stages 10:2m,50:1h,100");
+        operator.run("trip p --reason Outage");
+        story.wait(3 * MINUTE);
+        let status = operator.run("rollout status r");
+        assert_says(&status, "for 10% of users");
+        assert_says(&status, "prerequisite p");
+
+        operator.run("resume p --reason Over");
+        story.wait(MINUTE);
+        assert_says(&operator.run("rollout status r"), "for 10% of users");
+        story.wait(2 * MINUTE);
+        assert_says(&operator.run("rollout status r"), "for 50% of users");
+    });
+}
