@@ -509,6 +509,24 @@ impl State {
         }
     }
 
+    /// Marks this flag's waiting proposals as outdated, except the rollbacks of alarms and experiments, which only a
+    /// person may turn down. The guard keeps its evidence, and proposes again for the new shares.
+    pub(super) fn supersede_for_agent(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        effects: &mut Vec<Effect>,
+    ) {
+        for number in self.decisions.proposed(flag) {
+            let stays = self.decisions.get(number).is_some_and(|(_, proposal)| {
+                proposal.guard.is_none() && proposal.action() == Action::Trip
+            });
+            if !stays {
+                self.resolve(ctx, number, Status::Superseded, "", effects);
+            }
+        }
+    }
+
     pub(super) fn supersede_except(
         &mut self,
         ctx: &Context,

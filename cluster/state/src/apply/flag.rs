@@ -357,6 +357,9 @@ impl State {
             self.reset_guard(ctx, key);
         }
         self.cool_down(ctx, key);
+        if is_agent && is_on && self.feature_level() >= levels::LASTING_GUARDS {
+            return self.supersede_for_agent(ctx, key, effects);
+        }
         self.supersede(ctx, key, effects);
     }
 }

@@ -310,3 +310,13 @@ fn a_rollout_keeps_its_stage_while_its_prerequisite_is_rolled_back() {
         assert_says(&operator.run("rollout status r"), "for 50% of users");
     });
 }
+
+#[test]
+fn a_proposed_rollback_outlasts_an_agents_edit() {
+    play(|_, operator| {
+        operator.run("flag on f --variant b --share 40%");
+        propose_rollback(operator);
+        operator.run("--principal agent:bot flag on f --variant b --share 90%");
+        assert_colleague_can_roll_back(operator);
+    });
+}
