@@ -215,7 +215,11 @@ impl State {
         } else {
             reasons.extend(self.barrier(record, Some(rule)).map(Reason::NoUsers));
             if is_first {
-                reasons.extend(self.guard_reasons(record, false));
+                // Clients compute the share from their clock, so a proposal alone does not hold it.
+                let guarding = self.guard_reasons(record, false).into_iter();
+                reasons.extend(
+                    guarding.filter(|reason| is_paused || !matches!(reason, Reason::Proposal { .. })),
+                );
             } else if is_paused {
                 reasons.push(Reason::GuardrailPause);
             }

@@ -320,3 +320,15 @@ fn a_proposed_rollback_outlasts_an_agents_edit() {
         assert_colleague_can_roll_back(operator);
     });
 }
+
+#[test]
+fn a_timed_ramp_that_grows_is_not_said_to_wait() {
+    const RAMP: &str = r#"always -> ramp b from 0% at "2020-01-01T00:00:00Z" to 100% at "2070-01-01T00:00:00Z" else a"#;
+    play(|_, operator| {
+        operator.run(&format!("flag set f --update --rule '{RAMP}'"));
+        propose_rollback(operator);
+        let status = operator.run("status");
+        assert_says(&status, "Proposal to roll back f");
+        assert!(!status.contains("waits: decision"), "{status}");
+    });
+}
