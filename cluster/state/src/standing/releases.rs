@@ -218,7 +218,8 @@ impl State {
                 // Clients compute the share from their clock, so a proposal alone does not hold it.
                 let guarding = self.guard_reasons(record, false).into_iter();
                 reasons.extend(
-                    guarding.filter(|reason| is_paused || !matches!(reason, Reason::Proposal { .. })),
+                    guarding
+                        .filter(|reason| is_paused || !matches!(reason, Reason::Proposal { .. })),
                 );
             } else if is_paused {
                 reasons.push(Reason::GuardrailPause);
