@@ -6,12 +6,13 @@ use featureops_core::targeting::intent::uncopied_end;
 use featureops_core::targeting::share::serves;
 use featureops_core::usage::read;
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::off_variant;
+use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{
     AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, OnHarm, Rule,
 };
@@ -148,6 +149,7 @@ pub fn of(
         review.warnings.extend(warnings);
         let lost = lost_audiences(environment, before, &old, &new);
         add_hinted(&mut review, lost);
+        add_hinted(&mut review, unreached_outsiders(&new, change));
         review
             .warnings
             .extend(inverse_prerequisites(environment, after, &new));
@@ -542,6 +544,42 @@ fn side_effects(
     }
 
     warnings
+}
+
+/// A ship to an audience leaves a rule for the other users. It holds like an exclusion, although nobody wrote it.
+fn unreached_outsiders(flag: &Flag, change: &ChangeRequest) -> Option<(String, String)> {
+    let rule = change.operations.iter().find_map(|step| {
+        let Some(Operation::EditFlag(request)) = &step.request else {
+            return None;
+        };
+        let share = match &request.edit {
+            Some(Edit::TurnOn(share)) if request.name == flag.name => share,
+            _ => return None,
+        };
+        let variant = Some(&share.variant)
+            .filter(|variant| !variant.is_empty())
+            .or(on_variant(flag));
+
+        let withholds = |rule: &&Rule| {
+            let both = [rule.conditions.as_slice(), share.conditions.as_slice()].concat();
+            rule.id.starts_with("outside-")
+                && variant.is_none_or(|variant| !serves(rule, variant))
+                && lint::contradiction(&both).is_none()
+        };
+        flag.rules
+            .iter()
+            .take_while(|rule| !lint::covers(&rule.conditions, &share.conditions))
+            .find(withholds)
+    })?;
+
+    let warning = format!(
+        "{}: this does not reach the users of the rule {}, which an experiment's ship has left: {}. To reach them, remove that rule.",
+        key_of(&flag.name),
+        rule.id,
+        words::rule(rule)
+    );
+    let hint = "Remove the rule with 'featureops flag set'.".to_owned();
+    Some((warning, hint))
 }
 
 /// The first rule that matches decides, so a new exclusion spares the users of the rules ahead of it.

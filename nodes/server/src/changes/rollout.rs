@@ -5,7 +5,7 @@ use featureops_core::definition::{self, covers, keep_buckets};
 use featureops_core::refusal::Hinted as _;
 use featureops_core::targeting::drawing;
 use featureops_core::targeting::edit::{self, refuse};
-use featureops_core::targeting::share::{ALL, same_conditions};
+use featureops_core::targeting::share::{ALL, same_conditions, serves};
 use featureops_core::{Core, refusal};
 use featureops_guard::suggest::{refusals, with_defaults};
 use featureops_guard::wording::is_business_metric_per_event;
@@ -327,7 +327,7 @@ fn complete(
         .first()
         .map(|first| first.basis_points.clamp(1, ALL - 1))
     else {
-        return refuse(why_no_stage(key, &variant, present, before.trip.is_some()));
+        return refuse(why_no_stage(key, &variant, present, &before, given));
     };
 
     let mut flag = definition::flag(at(first)?);
@@ -401,11 +401,28 @@ fn complete(
 }
 
 /// Why a rollout has nothing to do. `present` is the variant's share today, in basis points.
-fn why_no_stage(key: &str, variant: &str, present: u32, is_tripped: bool) -> String {
+fn why_no_stage(key: &str, variant: &str, present: u32, flag: &Flag, given: &Rollout) -> String {
     let share = share_text(present);
-    if is_tripped {
+
+    // `present` leaves out the rules that serve only a part of the audience.
+    let withholds = |rule: &&Rule| {
+        let both = [rule.conditions.as_slice(), given.conditions.as_slice()].concat();
+        !serves(rule, variant) && featureops_evaluation::lint::contradiction(&both).is_none()
+    };
+    let earlier = flag
+        .rules
+        .iter()
+        .take_while(|rule| !covers(&rule.conditions, &given.conditions))
+        .find(withholds);
+
+    if flag.trip.is_some() {
         format!(
             "{key} is stopped by the kill switch or a rollback, and its rules give {variant} to {share} of these users; to release it gradually, turn it off and resume it first"
+        )
+    } else if let Some(rule) = earlier {
+        format!(
+            "the rule {} of {key} keeps its users from {variant}, and {share} of the others already get it, so no stage is left; remove or narrow that rule",
+            rule.id
         )
     } else {
         format!("{share} of these users already get {variant} of {key}, so no stage is left")

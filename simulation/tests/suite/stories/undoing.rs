@@ -493,6 +493,22 @@ fn a_revert_brings_back_no_audience_of_an_ended_experiment() {
 }
 
 #[test]
+fn a_release_names_the_rule_that_a_ship_to_an_audience_left() {
+    with_flag(|_, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        operator.run("experiment stop f-test --ship on");
+
+        for release in ["flag on f".to_owned(), format!("flag on f --for {TEAM}")] {
+            let said = operator.attempt(&release).stderr;
+            assert_says(&said, "does not reach the users of the rule outside-");
+        }
+        let refusal = operator.attempt("rollout start f --by-time").stderr;
+        assert_says(&refusal, "the rule outside-");
+        assert_eq!(count_on(&crowd(operator), |_| true), 60);
+    });
+}
+
+#[test]
 fn a_file_with_another_safe_variant_leaves_a_flag_off() {
     with_flag(|story, operator| {
         operator.run("flag on f --share 30%");
