@@ -17,6 +17,7 @@ use featureops_tests::{binary, runtime};
 const TIMEOUT: Duration = Duration::from_secs(300);
 const README: &str = "README.md";
 const CONCEPTS: &str = "docs/start/concepts.md";
+const AUTONOMY: &str = "docs/start/autonomy.md";
 const CHOOSING: &str = "docs/start/choosing.md";
 const FLAGS: &str = "docs/guides/flags.md";
 const AB_TEST: &str = "docs/guides/ab-test.md";
@@ -46,6 +47,7 @@ fn what_is_not_run_starts_a_node_or_builds() {
     let pages = [
         README,
         CONCEPTS,
+        AUTONOMY,
         CHOOSING,
         FLAGS,
         AB_TEST,
@@ -181,6 +183,7 @@ fn the_first_page() {
 #[test]
 fn the_start_pages() {
     assert!(run(CONCEPTS, 5) >= 10);
+    assert!(run(AUTONOMY, 4) >= 3);
     assert!(run(CHOOSING, 5) >= 4);
 }
 
