@@ -7,7 +7,7 @@ use crate::evaluations::Evaluation;
 use crate::repository::{Note, Source, extension, is_test};
 use crate::scan::excerpt;
 use crate::sdk::FLAG_WORDS;
-use crate::syntax::{Node, STRINGS, contains_any, listed, words};
+use crate::syntax::{Grammar, Node, STRINGS, contains_any, listed, words};
 use crate::wrappers::{function_name, parameter_of};
 
 const MAX_LINE_BYTES: usize = 500;
@@ -18,6 +18,8 @@ const MARKUP_EXTENSIONS: &str = "js jsx tsx vue html htm erb haml slim heex twig
 /// Parts of the names of the SDKs' methods, without underscores.
 const READS: &str = "enabled variation checkgate gettreatment booleanvalue stringvalue numbervalue integervalue \
     floatvalue doublevalue objectvalue booleandetails stringdetails";
+/// Functions that call their first argument with each element of a list.
+const MAPPERS: &str = "map flatMap filter find some every forEach anyMatch allMatch noneMatch any all Select Where Any All";
 
 /// A string with `*` in place of its substitutions: `${a}`, `#{a}`, `{a}`, `$a` and `%s`.
 pub fn glob(template: &str) -> String {
@@ -159,6 +161,37 @@ fn built_key<'l>(above: &str, line: &'l str, at: usize, quote: &str) -> Option<(
     (is_key && takes_key(&format!("{} {before}", above.trim()))).then_some((key, pattern))
 }
 
+/// The text before and after each opening parenthesis of a line.
+fn openings(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split('(').zip(line.split('(').skip(1))
+}
+
+/// The name of the function that a call such as `keys.filter(isOn)` applies to a list.
+fn mapped_function<'l>(head: &str, rest: &'l str) -> Option<&'l str> {
+    let (argument, _) = rest.split_once([',', ')'])?;
+    if argument.contains(' ') || !listed(MAPPERS, words(head).next_back()?) {
+        return None;
+    }
+    words(argument).next_back()
+}
+
+/// Whether an SDK's method gets a variable and a fallback, as in `getBooleanValue(key, false)`.
+fn reads_variable(head: &str, rest: &str) -> bool {
+    let callee = words(head).next_back().unwrap_or_default().replace('_', "");
+    let Some((argument, _)) = rest.split_once(',') else {
+        return false;
+    };
+    let value = argument.rsplit(": ").next().unwrap_or_default();
+
+    contains_any(&callee, READS)
+        && !contains_any(&callee, "enabled")
+        && value
+            .trim_start_matches(['$', '@'])
+            .starts_with(char::is_lowercase)
+        && !value.contains([' ', ')', '"', '\''])
+        && !words(head).any(|word| listed("def fun func function fn", word))
+}
+
 pub struct DynamicKey {
     pub note: Note,
     pub pattern: String,
@@ -179,6 +212,8 @@ impl DynamicKey {
 pub struct DynamicKeys {
     sites: Vec<DynamicKey>,
     called: BTreeSet<String>,
+    /// Functions that are applied to a list, and so get keys that no call shows.
+    mapped: BTreeSet<String>,
     /// Files in which a call that is not recognized may take a variable as its key.
     suspects: BTreeSet<String>,
 }
@@ -242,8 +277,7 @@ impl DynamicKeys {
     /// Looks for a call such as `flags.isEnabled(name)` outside the lines of a file's evaluations.
     pub fn add_unrecognized(&mut self, source: &Source, evaluations: &[Evaluation<'_>]) {
         let asks = |line: &str| {
-            line.split('(')
-                .zip(line.split('(').skip(1))
+            openings(line)
                 .any(|(head, rest)| {
                     let callee = head.rsplit([' ', '!']).next().unwrap_or_default();
                     let argument = rest.split([',', ')']).next().unwrap_or_default();
@@ -258,22 +292,26 @@ impl DynamicKeys {
                 })
         };
 
-        let mut lines = source
+        if !source.is_code() || is_test(&source.path) {
+            return;
+        }
+
+        let has_grammar = Grammar::of(&source.path).is_some();
+        let lines = source
             .text
             .lines()
             .zip(1..)
             .filter(|(line, _)| line.len() < MAX_LINE_BYTES);
 
-        if source.is_code()
-            && !is_test(&source.path)
-            && lines.any(|(line, number)| {
-                asks(line)
-                    && evaluations
-                        .iter()
-                        .all(|evaluation| evaluation.key_node.line() != number)
-            })
-        {
-            self.suspects.insert(source.path.clone());
+        for (line, number) in lines {
+            let mapped = openings(line).filter_map(|(head, rest)| mapped_function(head, rest));
+            self.mapped.extend(mapped.map(str::to_owned));
+
+            let is_here = |evaluation: &Evaluation<'_>| evaluation.key_node.line() == number;
+            let reads = !has_grammar && openings(line).any(|(head, rest)| reads_variable(head, rest));
+            if reads || asks(line) && !evaluations.iter().any(is_here) {
+                self.suspects.insert(source.path.clone());
+            }
         }
     }
 
@@ -282,7 +320,7 @@ impl DynamicKeys {
         let unresolved = |site: &DynamicKey| {
             site.wrapper
                 .as_ref()
-                .is_none_or(|name| !self.called.contains(name))
+                .is_none_or(|name| !self.called.contains(name) || self.mapped.contains(name))
         };
         let sites: Vec<_> = self.sites.into_iter().filter(unresolved).collect();
         let unknown = sites

@@ -693,3 +693,18 @@ fn code_that_starts_like_a_comment_is_a_use() {
         assert_eq!(found.uses.len(), uses, "{file:?}");
     }
 }
+
+#[test]
+fn a_built_key_casts_doubt_through_a_variable_or_a_passed_wrapper() {
+    let script = "function on(key) { return of.getBooleanValue(key, false) }\non('other');\nshow(ways.map(way => 'pay-' + way).filter(on));\n";
+    for file in [
+        ("A.kt", "val key = \"pay-$way\"\nif (of.getBooleanValue(key, false)) a()"),
+        ("a.rb", "key = \"pay-#{way}\"\nof.fetch_boolean_value(flag_key: key, default_value: false)"),
+        ("a.php", "<?php $key = 'pay-' . $way;\n$of->getBooleanValue($key, false);"),
+        ("a.js", script),
+    ] {
+        let survey = scanned(&[file], &["pay-card", "tips-jar"]);
+        assert_eq!(survey.uncertain, ["pay-card"], "{file:?}");
+        assert_eq!(survey.scan.unreferenced, ["tips-jar"], "{file:?}");
+    }
+}
