@@ -364,10 +364,32 @@ fn is_injected(name: Node<'_>) -> bool {
         })
     };
 
+    let copies_options = |class: Node<'_>| class.text().contains("Object.assign(this");
+
     field.is("field_declaration field_definition public_field_definition")
         && !field.has_modifier("final const")
         && (field.decorators().next().is_some()
-            || !field.has_modifier("static") && field.enclosing(CLASSES).is_some_and(has_setters))
+            || !field.has_modifier("static")
+                && field
+                    .enclosing(CLASSES)
+                    .is_some_and(|class| has_setters(class) || copies_options(class)))
+}
+
+/// Whether a name declares a member without a fixed value: a getter, or a constructor's parameter that is a field too.
+fn is_computed_member(name: Node<'_>) -> bool {
+    name.parent()
+        .is_some_and(|holder| match (holder.kind(), name.slot()) {
+            ("method_definition", "name") => {
+                holder.token("get").is_some() && holder.parent_in("class_body").is_some()
+            }
+            ("function_definition", "name") => holder
+                .decorators()
+                .any(|mark| mark.text().ends_with("property")),
+            ("required_parameter" | "optional_parameter", "pattern") => {
+                holder.token("accessibility_modifier readonly").is_some()
+            }
+            _ => false,
+        })
 }
 
 struct Constant {
@@ -416,6 +438,16 @@ impl Constants {
                     .entry(name.to_owned())
                     .or_default()
                     .push(constant);
+            } else if is_computed_member(node) {
+                // It may override a constant of a base class.
+                let member = Constant {
+                    origin: Origin::of(node),
+                    value: None,
+                    assignable: false,
+                    accessor: None,
+                };
+
+                self.by_name.entry(name.to_owned()).or_default().push(member);
             }
         }
 
@@ -427,10 +459,10 @@ impl Constants {
                 continue;
             };
 
-            // A bare name may be a variable of the Go package, or an inherited field.
+            // A bare name may be a variable of the Go package, an inherited field, or a field in C#'s `new Gate { Key = key }`.
             let reaches_other_files = tree.language == Language::Go
                 || tree.language == Language::Java
-                    && assignment.parent_in("expression_statement").is_some();
+                    && assignment.parent_in("expression_statement initializer_expression").is_some();
 
             for target in left.descendants().filter(|node| {
                 *node == left || node.parent_in("expression_list pattern_list").is_some()
@@ -587,10 +619,12 @@ impl Constants {
                         .filter(|_| node.declaration().is_none_or(Node::never_changes));
                 };
 
+                let field = name.declarator().or_parent("field_declaration");
                 let changes = !name.never_changes()
                     || is_injected(name)
                     || !name.is_local()
                         && name.language() != Language::Script
+                        && !field.has_modifier("final const")
                         && self.is_assigned(name);
 
                 name.initializer().filter(|_| !changes)?

@@ -708,3 +708,21 @@ fn a_built_key_casts_doubt_through_a_variable_or_a_passed_wrapper() {
         assert_eq!(survey.scan.unreferenced, ["tips-jar"], "{file:?}");
     }
 }
+
+#[test]
+fn a_field_that_can_be_overridden_is_no_constant() {
+    let gate = |more: &str| {
+        format!("class Gate {{\n  key = 'fast-pay';\n  f() {{ if (unleash.isEnabled(this.key)) a(); }}\n{more}\n}}\n")
+    };
+    let python = "class Gate:\n    KEY = 'fast-pay'\n    def f(self):\n        if unleash.is_enabled(self.KEY):\n            a()\nclass Tips(Gate):\n    @property\n    def KEY(self):\n        return pick()\n";
+    let csharp = "class Gate { public string Key = \"fast-pay\"; void F() { if (ld.BoolVariation(Key, u, false)) A(); } }\nclass B { Gate g = new Gate { Key = \"tips\" }; }\n";
+    for (path, text) in [
+        ("a.ts", gate("constructor(options) { Object.assign(this, options); }")),
+        ("a.ts", gate("}\nclass Tips extends Gate { get key() { return pick(); }")),
+        ("a.ts", gate("}\nclass Tips extends Gate { constructor(public key: string) { super(); }")),
+        ("a.py", python.to_owned()),
+        ("A.cs", csharp.to_owned()),
+    ] {
+        assert!(!check("true", None, &[(path, &text, SAME)]).is_empty(), "{text}");
+    }
+}
