@@ -7,8 +7,8 @@ use crate::effects::is_pure;
 use crate::names::Role;
 use crate::repository::{Source, is_test};
 use crate::sdk;
-use crate::spelling::{is_one_of, subwords};
-use crate::syntax::{CLASSES, Language, Node, Tree, contains_any, listed, words};
+use crate::spelling::{is_one_of, normalized, subwords};
+use crate::syntax::{CLASSES, Language, Node, Tree, contains_any, has_word, listed, words};
 
 const MAX_ALIASES: usize = 8;
 /// Members and methods that turn an enum value or a string into its string.
@@ -401,6 +401,20 @@ struct Constant {
     accessor: Option<(String, sdk::Method)>,
 }
 
+impl Constant {
+    /// Whether a script's import may mean this constant. A package outside the scan can use its name for another key.
+    fn may_come_from(&self, module: &str, name: &str) -> bool {
+        let is_package = module
+            .trim_start_matches('@')
+            .starts_with(char::is_alphanumeric);
+        let spells = |key: &String| normalized(name).contains(&normalized(key));
+
+        !is_package
+            || words(module).any(|word| has_word(&self.origin.path, word))
+            || self.value.as_ref().is_some_and(spells)
+    }
+}
+
 #[derive(Default)]
 pub struct Constants {
     by_name: BTreeMap<String, Vec<Constant>>,
@@ -555,14 +569,17 @@ impl Constants {
 
         if found.is_empty()
             && name.language() == Language::Script
-            && root
-                .declaration()
-                .is_some_and(|declaration| declaration.import().is_some())
+            && let Some((module, _)) = root.declaration().and_then(Node::import)
         {
             let owner = qualifier.map(original_name);
-            return best(all, |Constant { origin, .. }| {
+            let namesakes = best(all, |Constant { origin, .. }| {
                 usize::from(origin.language == Language::Script && origin.owner.as_deref() == owner)
             });
+
+            let written = name.string().unwrap_or_else(|| original_name(name));
+            if namesakes.iter().any(|constant| constant.may_come_from(module, written)) {
+                return namesakes;
+            }
         }
 
         found

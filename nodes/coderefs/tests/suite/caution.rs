@@ -726,3 +726,11 @@ fn a_field_that_can_be_overridden_is_no_constant() {
         assert!(!check("true", None, &[(path, &text, SAME)]).is_empty(), "{text}");
     }
 }
+
+#[test]
+fn a_constant_of_an_outside_package_is_not_its_namesake() {
+    let code = "import { TILL } from '@acme/names';\nif (unleash.isEnabled(TILL)) a();\n";
+    let keys = "export const TILL = 'fast-pay';\n";
+    let left = check("true", None, &[("admin/a.ts", code, SAME), ("web/flags.ts", keys, SAME)]);
+    assert!(!left.is_empty());
+}
