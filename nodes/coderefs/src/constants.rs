@@ -461,7 +461,10 @@ impl Constants {
                     accessor: None,
                 };
 
-                self.by_name.entry(name.to_owned()).or_default().push(member);
+                self.by_name
+                    .entry(name.to_owned())
+                    .or_default()
+                    .push(member);
             }
         }
 
@@ -476,7 +479,9 @@ impl Constants {
             // A bare name may be a variable of the Go package, an inherited field, or a field in C#'s `new Gate { Key = key }`.
             let reaches_other_files = tree.language == Language::Go
                 || tree.language == Language::Java
-                    && assignment.parent_in("expression_statement initializer_expression").is_some();
+                    && assignment
+                        .parent_in("expression_statement initializer_expression")
+                        .is_some();
 
             for target in left.descendants().filter(|node| {
                 *node == left || node.parent_in("expression_list pattern_list").is_some()
@@ -577,7 +582,10 @@ impl Constants {
             });
 
             let written = name.string().unwrap_or_else(|| original_name(name));
-            if namesakes.iter().any(|constant| constant.may_come_from(module, written)) {
+            if namesakes
+                .iter()
+                .any(|constant| constant.may_come_from(module, written))
+            {
                 return namesakes;
             }
         }

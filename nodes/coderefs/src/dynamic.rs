@@ -277,19 +277,18 @@ impl DynamicKeys {
     /// Looks for a call such as `flags.isEnabled(name)` outside the lines of a file's evaluations.
     pub fn add_unrecognized(&mut self, source: &Source, evaluations: &[Evaluation<'_>]) {
         let asks = |line: &str| {
-            openings(line)
-                .any(|(head, rest)| {
-                    let callee = head.rsplit([' ', '!']).next().unwrap_or_default();
-                    let argument = rest.split([',', ')']).next().unwrap_or_default();
-                    argument.starts_with(char::is_lowercase)
-                        && argument.chars().all(|character| {
-                            character.is_alphanumeric() || "_.".contains(character)
-                        })
-                        && !listed("true false", argument)
-                        && contains_any(callee, "enabled variation")
-                        && contains_any(callee, FLAG_WORDS)
-                        && !words(head).any(|word| listed("def fun func function fn", word))
-                })
+            openings(line).any(|(head, rest)| {
+                let callee = head.rsplit([' ', '!']).next().unwrap_or_default();
+                let argument = rest.split([',', ')']).next().unwrap_or_default();
+                argument.starts_with(char::is_lowercase)
+                    && argument
+                        .chars()
+                        .all(|character| character.is_alphanumeric() || "_.".contains(character))
+                    && !listed("true false", argument)
+                    && contains_any(callee, "enabled variation")
+                    && contains_any(callee, FLAG_WORDS)
+                    && !words(head).any(|word| listed("def fun func function fn", word))
+            })
         };
 
         if !source.is_code() || is_test(&source.path) {
@@ -308,7 +307,8 @@ impl DynamicKeys {
             self.mapped.extend(mapped.map(str::to_owned));
 
             let is_here = |evaluation: &Evaluation<'_>| evaluation.key_node.line() == number;
-            let reads = !has_grammar && openings(line).any(|(head, rest)| reads_variable(head, rest));
+            let reads =
+                !has_grammar && openings(line).any(|(head, rest)| reads_variable(head, rest));
             if reads || asks(line) && !evaluations.iter().any(is_here) {
                 self.suspects.insert(source.path.clone());
             }

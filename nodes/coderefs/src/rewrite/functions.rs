@@ -24,8 +24,17 @@ fn definition(name: Node<'_>) -> Option<Node<'_>> {
         .then_some(holder)
 }
 
-/// Whether a base class may call a Python method, as libraries do with `_run` or `_save`.
+/// Whether a base class may call a method, as libraries do with `_run` or `_flush`.
 fn may_be_hook(name: Node<'_>) -> bool {
+    if name.language() == Language::Script {
+        return name.text().starts_with('_')
+            && name
+                .enclosing("class_body")
+                .and_then(Node::parent)
+                .and_then(|class| class.token("class_heritage"))
+                .is_some_and(|heritage| has_word(heritage.text(), "extends"));
+    }
+
     !name.text().starts_with("__")
         && name
             .enclosing("class_definition")
@@ -50,7 +59,7 @@ fn is_private(name: Node<'_>, definition: Node<'_>) -> bool {
             name.text().starts_with('#')
                 || definition
                     .token("accessibility_modifier")
-                    .is_some_and(|modifier| modifier.text() == "private")
+                    .is_some_and(|modifier| modifier.text() == "private" && !may_be_hook(name))
         }
         Language::Script => {
             // The top-level names of a classic script are global.

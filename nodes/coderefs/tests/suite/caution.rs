@@ -698,9 +698,18 @@ fn code_that_starts_like_a_comment_is_a_use() {
 fn a_built_key_casts_doubt_through_a_variable_or_a_passed_wrapper() {
     let script = "function on(key) { return of.getBooleanValue(key, false) }\non('other');\nshow(ways.map(way => 'pay-' + way).filter(on));\n";
     for file in [
-        ("A.kt", "val key = \"pay-$way\"\nif (of.getBooleanValue(key, false)) a()"),
-        ("a.rb", "key = \"pay-#{way}\"\nof.fetch_boolean_value(flag_key: key, default_value: false)"),
-        ("a.php", "<?php $key = 'pay-' . $way;\n$of->getBooleanValue($key, false);"),
+        (
+            "A.kt",
+            "val key = \"pay-$way\"\nif (of.getBooleanValue(key, false)) a()",
+        ),
+        (
+            "a.rb",
+            "key = \"pay-#{way}\"\nof.fetch_boolean_value(flag_key: key, default_value: false)",
+        ),
+        (
+            "a.php",
+            "<?php $key = 'pay-' . $way;\n$of->getBooleanValue($key, false);",
+        ),
         ("a.js", script),
     ] {
         let survey = scanned(&[file], &["pay-card", "tips-jar"]);
@@ -712,18 +721,32 @@ fn a_built_key_casts_doubt_through_a_variable_or_a_passed_wrapper() {
 #[test]
 fn a_field_that_can_be_overridden_is_no_constant() {
     let gate = |more: &str| {
-        format!("class Gate {{\n  key = 'fast-pay';\n  f() {{ if (unleash.isEnabled(this.key)) a(); }}\n{more}\n}}\n")
+        format!(
+            "class Gate {{\n  key = 'fast-pay';\n  f() {{ if (unleash.isEnabled(this.key)) a(); }}\n{more}\n}}\n"
+        )
     };
     let python = "class Gate:\n    KEY = 'fast-pay'\n    def f(self):\n        if unleash.is_enabled(self.KEY):\n            a()\nclass Tips(Gate):\n    @property\n    def KEY(self):\n        return pick()\n";
     let csharp = "class Gate { public string Key = \"fast-pay\"; void F() { if (ld.BoolVariation(Key, u, false)) A(); } }\nclass B { Gate g = new Gate { Key = \"tips\" }; }\n";
     for (path, text) in [
-        ("a.ts", gate("constructor(options) { Object.assign(this, options); }")),
-        ("a.ts", gate("}\nclass Tips extends Gate { get key() { return pick(); }")),
-        ("a.ts", gate("}\nclass Tips extends Gate { constructor(public key: string) { super(); }")),
+        (
+            "a.ts",
+            gate("constructor(options) { Object.assign(this, options); }"),
+        ),
+        (
+            "a.ts",
+            gate("}\nclass Tips extends Gate { get key() { return pick(); }"),
+        ),
+        (
+            "a.ts",
+            gate("}\nclass Tips extends Gate { constructor(public key: string) { super(); }"),
+        ),
         ("a.py", python.to_owned()),
         ("A.cs", csharp.to_owned()),
     ] {
-        assert!(!check("true", None, &[(path, &text, SAME)]).is_empty(), "{text}");
+        assert!(
+            !check("true", None, &[(path, &text, SAME)]).is_empty(),
+            "{text}"
+        );
     }
 }
 
@@ -731,6 +754,21 @@ fn a_field_that_can_be_overridden_is_no_constant() {
 fn a_constant_of_an_outside_package_is_not_its_namesake() {
     let code = "import { TILL } from '@acme/names';\nif (unleash.isEnabled(TILL)) a();\n";
     let keys = "export const TILL = 'fast-pay';\n";
-    let left = check("true", None, &[("admin/a.ts", code, SAME), ("web/flags.ts", keys, SAME)]);
+    let left = check(
+        "true",
+        None,
+        &[("admin/a.ts", code, SAME), ("web/flags.ts", keys, SAME)],
+    );
     assert!(!left.is_empty());
+}
+
+#[test]
+fn keeps_a_private_hook_of_a_typescript_base_class() {
+    let head = "class Till extends Transform {\n  private _flush() { send(); }\n  pay() {\n";
+    let before = format!(
+        "{head}    if (!unleash.isEnabled('fast-pay')) this._flush();\n    a();\n  }}\n}}\n"
+    );
+    let after = format!("{head}    a();\n  }}\n}}\n");
+    let left = check("true", None, &[("a.ts", &before, &after)]);
+    assert!(left[0].contains("a base class calls it"), "{left:?}");
 }
