@@ -436,10 +436,7 @@ impl State {
             Hold::Begins(ramps) => {
                 progress.held_ms = ctx.now_ms;
                 progress.hold_until_ms = ctx.now_ms.saturating_add(UNTIL_RELEASED_MS);
-                progress
-                    .paused_ramps
-                    .retain(|old| ramps.iter().all(|new| new.id != old.id));
-                progress.paused_ramps.extend(ramps);
+                super::guard_hold::keep_paused(progress, ramps);
             }
             Hold::Ends => super::guard_hold::end(progress),
         }

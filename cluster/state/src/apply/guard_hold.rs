@@ -1,14 +1,18 @@
-//! Holds that no decision begins or ends: after an outage, a person's edit, or the removal of the guardrails.
+//! Holds that no decision begins or ends: after an outage, a person's edit, or the removal of the guardrails,
+//! and while a proposed rollback waits.
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::levels;
+use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Guard, GuardAction, GuardProgress, Rule};
+use featureops_proto::{Collection, Name};
 
 use super::{Context, flag_changed, flag_name};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::Change;
-use crate::guards::{EVIDENCE_LEVEL, ramps};
+use crate::guards::{EVIDENCE_LEVEL, ramps, shares};
 use crate::state::{Key, key};
 use crate::store::parse_record_name;
 
@@ -22,6 +26,33 @@ pub(super) fn end(progress: &mut GuardProgress) {
     progress.hold_until_ms = 0;
     progress.held_ms = 0;
     progress.paused_ramps.clear();
+    progress.ramps_await_answer = false;
+}
+
+/// Stores what is left of newly paused ramps, in place of what their rules had stored.
+pub(super) fn keep_paused(progress: &mut GuardProgress, paused: Vec<Rule>) {
+    progress
+        .paused_ramps
+        .retain(|old| paused.iter().all(|new| new.id != old.id));
+    progress.paused_ramps.extend(paused);
+}
+
+/// Whether a timed ramp of the flag is paused or has not reached its end.
+fn has_unfinished_ramp(record: &FlagRecord, now_ms: i64) -> bool {
+    let mut rules = record.definition.iter().flat_map(|flag| &flag.rules);
+    let mut progress = record.guard.iter();
+
+    rules.any(|rule| shares::is_growing(rule, now_ms))
+        || progress.any(|progress| !progress.paused_ramps.is_empty())
+}
+
+/// Whether a timed ramp of the flag will move users anywhere but to control.
+fn exposes_more(flag: &Flag, control: &str, now_ms: i64) -> bool {
+    flag.rules.iter().any(|rule| {
+        let [now, last] =
+            [now_ms, i64::MAX].map(|time_ms| shares::weights(flag, rule, control, time_ms));
+        now != last && shares::share(&last, control) <= shares::share(&now, control)
+    })
 }
 
 /// Whether an edit sets anew who gets which variant. A rule for another audience, an override or a new value does not.
@@ -85,6 +116,107 @@ impl State {
         }
 
         effects.push(flag_changed(flag));
+    }
+
+    /// Pauses the timed ramps of every flag whose proposed rollback waits for a person, and lets them go on afterwards.
+    pub(super) fn hold_ramps_for_rollbacks(&mut self, ctx: &Context, effects: &mut Vec<Effect>) {
+        if self.feature_level() < levels::LASTING_GUARDS {
+            return;
+        }
+        let ramping: Vec<Key> = self
+            .flags
+            .iter()
+            .filter(|(_, record)| !record.archived && record.trip.is_none())
+            .filter(|(_, record)| has_unfinished_ramp(record, ctx.now_ms))
+            .map(|(flag, _)| flag.clone())
+            .collect();
+
+        for flag in ramping {
+            let detail = match self.proposed_rollbacks(&flag).first() {
+                Some(number) => self
+                    .pause_ramps_for(ctx, &flag, *number, effects)
+                    .then(|| format!("its ramp waits for the answer to decision {number}")),
+                None => self
+                    .resume_answered_ramps(ctx, &flag, effects)
+                    .then(|| "its ramp goes on, because no rollback waits".to_owned()),
+            };
+            if let Some(detail) = detail {
+                let name = flag_name(&flag);
+                self.record(
+                    ctx,
+                    AuditAction::FlagSet,
+                    name,
+                    detail,
+                    String::new(),
+                    effects,
+                );
+            }
+        }
+    }
+
+    /// Pauses a flag's ramps as a guardrail's hold does, because of a proposal. Returns whether it paused any.
+    fn pause_ramps_for(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        proposal: u64,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let definition = self
+            .flags
+            .get(flag)
+            .and_then(|record| record.definition.clone());
+        let (Some(plan), Some(mut stopped)) = (self.guard_plan(&flag.0, &flag.1), definition)
+        else {
+            return false;
+        };
+        if !exposes_more(&stopped, plan.control(), ctx.now_ms) {
+            return false;
+        }
+
+        let paused = ramps::pause(&mut stopped, plan.control(), ctx.now_ms);
+        if paused.is_empty() {
+            return false;
+        }
+        if let Some(record) = self.flag_mut(flag) {
+            let progress = record.guard.get_or_insert_default();
+            progress.ramps_await_answer = true;
+            keep_paused(progress, paused);
+        }
+
+        let decision = Name::format(&flag.0, Collection::Decisions, proposal);
+        self.define(flag, Some(stopped));
+        self.change_flag(ctx, flag, Change::Set, &decision);
+        effects.push(flag_changed(flag));
+        true
+    }
+
+    /// Lets paused ramps go on, unless the flag's guardrails hold them too. Returns whether any went on.
+    fn resume_answered_ramps(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let version = |state: &Self| state.flags.get(flag).map(|record| record.flag_version);
+        let before = version(self);
+        let progress = self
+            .flags
+            .get(flag)
+            .and_then(|record| record.guard.as_ref());
+        let Some(progress) = progress.filter(|progress| !progress.paused_ramps.is_empty()) else {
+            return false;
+        };
+
+        // The resume of a kill switch leaves paused ramps to the flag's owner, which a flag without guardrails lacks.
+        let is_released = progress.ramps_await_answer
+            || self
+                .guard_plan(&flag.0, &flag.1)
+                .is_some_and(|plan| plan.rules.is_empty());
+        if is_released && self.guard_hold_ms(flag) == 0 {
+            self.end_guard_hold(ctx, flag, "", effects);
+        }
+        version(self) != before
     }
 
     /// Releases the hold of a flag whose last guardrail was removed, since no owner will.

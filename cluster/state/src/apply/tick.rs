@@ -76,6 +76,7 @@ impl State {
         self.producers.sweep(now_ms);
         self.expire_stored(before);
         self.hold_after_outage(&guard, before, effects);
+        self.hold_ramps_for_rollbacks(&guard, effects);
         self.freeze_ramps(&ctx, effects);
         if before / 60_000 != now_ms / 60_000 {
             self.trim_stores(&stores, effects);

@@ -215,7 +215,7 @@ impl State {
         } else {
             reasons.extend(self.barrier(record, Some(rule)).map(Reason::NoUsers));
             if is_first {
-                // Clients compute the share from their clock, so a proposal alone does not hold it.
+                // Only a proposed rollback pauses a ramp, and not one that moves users to control.
                 let guarding = self.guard_reasons(record, false).into_iter();
                 reasons.extend(
                     guarding

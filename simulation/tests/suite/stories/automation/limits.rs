@@ -321,12 +321,51 @@ fn a_proposed_rollback_outlasts_an_agents_edit() {
     });
 }
 
+/// Gives `f` a ramp that moves all users to a variant within ten minutes, and proposes a rollback a minute later.
+fn propose_rollback_in_ramp(story: &Story, operator: &Person<'_>, to: &str, from: &str) {
+    let now_ms = story.now_ms() / 1_000 * 1_000;
+    let [start, end] = [now_ms, now_ms + 600_000].map(featureops_proto::timestamp);
+    let rule =
+        format!(r#"always -> ramp {to} from 0% at "{start}" to 100% at "{end}" else {from}"#);
+    operator.run(&format!("flag set f --update --rule '{rule}'"));
+    story.wait(MINUTE);
+    propose_rollback(operator);
+    story.wait(5 * SECOND);
+}
+
 #[test]
-fn a_timed_ramp_that_grows_is_not_said_to_wait() {
-    const RAMP: &str = r#"always -> ramp b from 0% at "2020-01-01T00:00:00Z" to 100% at "2070-01-01T00:00:00Z" else a"#;
-    play(|_, operator| {
-        operator.run(&format!("flag set f --update --rule '{RAMP}'"));
-        propose_rollback(operator);
+fn a_timed_ramp_keeps_its_share_while_a_rollback_waits() {
+    for answer in ["reject", "approve"] {
+        play(|story, operator| {
+            let rule = || operator.json("flag get f")["rules"][0].clone();
+            propose_rollback_in_ramp(story, operator, "b", "a");
+            let held = rule();
+            let share = &held["split"]["variants"][0]["weightBasisPoints"];
+            let is_near_tenth = |points: u64| (900..1_200).contains(&points);
+            assert!(share.as_u64().is_some_and(is_near_tenth), "{held}");
+            assert_says(&operator.run("status"), "decision 1 needs approval");
+
+            story.wait(11 * MINUTE);
+            assert_eq!(rule(), held);
+
+            operator.run(&format!("--principal human:ana decision {answer} 1"));
+            if answer == "approve" {
+                story.wait(MINUTE);
+                assert_eq!(rule(), held);
+                operator.run("resume f --reason Fixed");
+            }
+            story.wait(5 * SECOND);
+            assert_eq!(&rule()["ramp"]["startBasisPoints"], share, "{answer}");
+            assert_says(&operator.run("status"), "Rolling out by the ramp");
+        });
+    }
+}
+
+#[test]
+fn a_timed_ramp_to_the_safe_variant_goes_on_while_a_rollback_waits() {
+    play(|story, operator| {
+        propose_rollback_in_ramp(story, operator, "a", "b");
+        assert!(operator.json("flag get f")["rules"][0]["ramp"].is_object());
         let status = operator.run("status");
         assert_says(&status, "Proposal to roll back f");
         assert!(!status.contains("waits: decision"), "{status}");
