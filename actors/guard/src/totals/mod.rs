@@ -90,6 +90,12 @@ pub trait Source {
     fn reads_flag(&self, _service: &str) -> bool {
         false
     }
+
+    /// The flag's services that send the rule's metric, if others send it too. `None` if all traffic stands for them.
+    #[doc(hidden)]
+    fn own_senders(&self, _rule: &GuardRule) -> Option<Vec<String>> {
+        None
+    }
 }
 
 pub struct Comparison<'a> {
@@ -707,6 +713,19 @@ impl<'a> Comparison<'a> {
             .iter()
             .filter(|rule| rule.bound.is_none() && rule.error_statuses != [REFUSALS])
         {
+            if self.frame.policy.judges_all_routes
+                && let Some(senders) = source.own_senders(rule)
+            {
+                for service in senders.into_iter().take(MAX_SERVICES) {
+                    let of_service = GuardRule {
+                        service,
+                        ..rule.clone()
+                    };
+                    self.add_all_traffic(of_service, source);
+                }
+                continue;
+            }
+
             let services = if is_kept_by_service(rule) {
                 self.record.services.clone()
             } else {

@@ -11,6 +11,7 @@ pub mod incidents;
 mod inputs;
 mod interruptions;
 mod like_for_like;
+mod metric_senders;
 #[doc(hidden)]
 pub mod names;
 pub mod outcomes;

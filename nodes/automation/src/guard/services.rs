@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_guard::suggest::is_kept_by_service;
 use featureops_guard::{ALL_TRAFFIC, Bin, Cell, Traffic, quantile_of, totals};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::GuardRule;
@@ -13,8 +14,8 @@ use featureops_state::store::AggregateKind;
 use featureops_state::telemetry::HOURLY;
 
 use super::read::Window;
-use super::readers;
 use super::reserved::{Senders, of_sums};
+use super::{metric_senders, readers};
 
 /// A version is new if it began within the last of these periods, and was absent from the others.
 const VERSION_PERIODS: (i64, i64) = (30, 180);
@@ -104,6 +105,13 @@ impl totals::Source for Surroundings<'_> {
         }
 
         let mut traffic = Traffic::new(rule);
+        if !is_kept_by_service(rule) {
+            for (period, sums) in metric_senders::sums(&window, rule) {
+                *slot(&mut traffic.measured.values, period) = of_sums(&sums);
+            }
+            return traffic;
+        }
+
         window.core.replica.read(|state| {
             for point in state.aggregates(
                 &SERVICES,
@@ -130,6 +138,11 @@ impl totals::Source for Surroundings<'_> {
             now_ms,
             ..
         } = self.window;
+
+        // A metric's sums by service are kept only for hours.
+        if !rule.service.is_empty() && !is_kept_by_service(rule) {
+            return None;
+        }
 
         let mut traffic = Traffic::new(rule);
         core.replica.read(|state| {
@@ -216,6 +229,10 @@ impl totals::Source for Surroundings<'_> {
         } = self.window;
         core.replica
             .read(|state| readers::reads(state, environment, self.flag, service))
+    }
+
+    fn own_senders(&self, rule: &GuardRule) -> Option<Vec<String>> {
+        metric_senders::of_flag(&self.window, self.flag, rule)
     }
 }
 

@@ -18,6 +18,7 @@ mod past;
 mod per_user;
 mod pipelines;
 mod releases;
+mod request_metrics;
 mod routes;
 mod shop;
 mod stages;
