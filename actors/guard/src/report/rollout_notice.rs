@@ -1,6 +1,7 @@
 //! The reasons for a rollout's stages and turns, and the notice of what its completion rests on.
 
 use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{
     GateCheck, GuardDecision, GuardInputs, GuardRule, GuardScope, GuardStage, GuardTurn,
@@ -10,6 +11,7 @@ use featureops_proto::v1::{
 use crate::actions::course;
 use crate::data::periods::{HORIZON, LASTING_DOUBT_PERIODS};
 use crate::gate::GATHERING_BASIS_POINTS;
+use crate::report::suggest::SERVER_SPANS;
 use crate::report::{plain_readings, reasons};
 use crate::versions::Policy;
 
@@ -41,6 +43,15 @@ pub fn routes_over_limit(scope: &GuardScope) -> Option<String> {
             listed(scope.services_over_limit.clone())
         )
     })
+}
+
+/// Whether requests were judged only by metrics, which are not kept by route.
+fn lacks_traces(scope: &GuardScope) -> bool {
+    let mut rules = scope.judged.iter().chain(&scope.unjudged);
+    let reads_errors =
+        |rule: &GuardRule| rule.source() == Source::Telemetry && rule.metric.ends_with(".error");
+    scope.judged.iter().any(reads_errors)
+        && !rules.any(|rule| rule.metric.starts_with(SERVER_SPANS))
 }
 
 fn completion(scope: &GuardScope, stage: &GuardStage, policy: &Policy) -> String {
@@ -97,6 +108,9 @@ fn completion(scope: &GuardScope, stage: &GuardStage, policy: &Policy) -> String
         }
     }
     text.extend(routes_over_limit(scope).map(|sentence| format!(". {sentence}")));
+    if policy.judges_all_routes && lacks_traces(scope) {
+        text += ". Single routes were not judged, because that needs guardrails on traces";
+    }
     if scope.lacks_earlier_days {
         let subject = if policy.knows_usual_traffic {
             "The usual tail and a slow drift of all traffic were"

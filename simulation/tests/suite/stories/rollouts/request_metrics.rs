@@ -5,6 +5,7 @@ use featureops_simulation::story::SECOND;
 use serde_json::{Value, json};
 
 use super::shop::Shop;
+use crate::stories::assert_says;
 
 const REQUESTS_PER_SECOND: f64 = 10_000.0;
 const USUAL: f64 = 0.01;
@@ -80,5 +81,18 @@ fn only_an_outage_of_its_own_service_holds_a_rollout() {
         serve(shop, 15, OUTAGE, USUAL);
         let rule = breach().unwrap().reading.unwrap().rule.unwrap();
         assert_eq!(rule.service, "cart");
+    });
+}
+
+#[test]
+fn a_completion_says_that_routes_were_not_judged() {
+    Shop::play(1, |shop| {
+        serve(shop, 15, USUAL, USUAL);
+        shop.run("rollout start f --stages 50:8s,100:15s");
+        serve(shop, 45, USUAL, USUAL);
+        assert_says(
+            &shop.run("rollout status f"),
+            "Single routes were not judged",
+        );
     });
 }
