@@ -294,7 +294,7 @@ pub(super) fn commands(state: &State, plan: &GuardPlan, coverage: &GuardCoverage
     }
     let mut lines = vec![format!(
         "To count more events: {}",
-        command(&format!("guardrail set {flag} --window DURATION"))
+        command(&format!("guardrail set {flag} --window PERIODS"))
     )];
     if rule.source() != Source::Outcomes {
         lines.push(format!(
