@@ -175,7 +175,10 @@ fn authorize(
     };
 
     if name.split('/').nth(1) != Some(&caller.environment) {
-        return Err(invalid(&format!("must all be in {}", caller.environment)));
+        return Err(invalid(&format!(
+            "must all be in {}; submit the change in the environment that it edits",
+            caller.environment
+        )));
     }
     let flag = caller.host.replica.read(|state| {
         let is_scoped = caller
