@@ -12,7 +12,7 @@ use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::everywhere::{
-    uncopied_kill_switch, uncopied_rollout, uncopied_shared_rule,
+    uncopied_kill_switch, uncopied_prerequisite, uncopied_rollout, uncopied_shared_rule,
 };
 use featureops_text::internal::pages;
 
@@ -75,6 +75,8 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     let mut warnings = left_behind(session, key_of(&request.from), &done).await?;
     let shared_rules = done.differing_shared_rules.iter();
     warnings.extend(shared_rules.map(|name| uncopied_shared_rule(name, key_of(&to))));
+    let prerequisites = done.differing_prerequisites.iter();
+    warnings.extend(prerequisites.map(|key| uncopied_prerequisite(key, key_of(&to))));
     for warning in &warnings {
         session::progress(&format!("warning: {warning}"));
     }

@@ -7,6 +7,7 @@
 //!
 //! Everything is read from one copy of State, so that dependent flags are consistent with each other.
 
+mod prerequisites;
 mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +23,9 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
+use featureops_text::format::key_of;
 use featureops_text::internal::everywhere::{
-    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_rollout,
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite, uncopied_rollout,
     uncopied_shared_rule,
 };
 use prost::Message as _;
@@ -45,6 +47,8 @@ struct Promotion {
     differing_segments: Vec<String>,
     /// Those that are different in the target, and stay as they are.
     shared_rules: BTreeSet<String>,
+    /// Those that decide differently in the target, and stay as they are.
+    differing_prerequisites: Vec<String>,
     /// The target's settings, if it gains shared rules.
     environment: Option<Environment>,
     remaining: usize,
@@ -54,6 +58,20 @@ struct Promotion {
 }
 
 impl Promotion {
+    fn review_warnings(&self, to: &str) -> Vec<String> {
+        let mut all = self.warnings.clone();
+        let shared_rules = self.shared_rules.iter();
+        all.extend(shared_rules.map(|name| uncopied_shared_rule(name, to)));
+        let needed = self.differing_prerequisites.iter();
+        all.extend(needed.map(|key| uncopied_prerequisite(key, to)));
+
+        let remaining = self.remaining;
+        all.extend((remaining > 0).then(|| {
+            format!("{remaining} more flags do not fit into one change. Copy them in another.")
+        }));
+        all
+    }
+
     /// Takes along the segments that the flags need, or notes that they differ.
     fn add_segments(
         &mut self,
@@ -127,6 +145,9 @@ pub async fn promote(
     let planned = host
         .beside(move || plan(&replica.copy(), &from, &to, &wanted))
         .await?;
+    let promotion = planned?;
+    // A change request has a review in place of this response.
+    featureops_core::capture::warn(promotion.review_warnings(key_of(&request.to)));
     let Promotion {
         flags,
         differences,
@@ -134,23 +155,12 @@ pub async fn promote(
         segments,
         differing_segments,
         shared_rules,
+        differing_prerequisites,
         environment,
         remaining,
         not_copied,
-        warnings,
-    } = planned?;
-
-    // A change request has a review in place of this response.
-    featureops_core::capture::warn(warnings);
-    let target = featureops_text::format::key_of(&request.to);
-    featureops_core::capture::warn(
-        shared_rules
-            .iter()
-            .map(|name| uncopied_shared_rule(name, target)),
-    );
-    featureops_core::capture::warn((remaining > 0).then(|| {
-        format!("{remaining} more flags do not fit into one change. Copy them in another.")
-    }));
+        ..
+    } = promotion;
 
     let copied_segments = segments
         .iter()
@@ -189,6 +199,7 @@ pub async fn promote(
             copied_segments,
             differing_segments,
             differing_shared_rules: shared_rules.into_iter().collect(),
+            differing_prerequisites,
             remaining_count: remaining as u32,
             not_copied,
             ..told(done, differences)
@@ -240,6 +251,7 @@ fn plan(
     } else {
         let mut flags = held(state, from, &request.flags)?;
         flags.values_mut().for_each(remove_audience_rule);
+        promotion.differing_prerequisites = prerequisites::different(state, [from, to], &flags);
         flags
     };
 

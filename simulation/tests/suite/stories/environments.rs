@@ -457,3 +457,23 @@ fn a_copy_says_that_its_rollout_stays_behind() {
         assert_says(&admin.attempt(PROMOTE).stderr, warning);
     });
 }
+
+#[test]
+fn a_copy_names_the_prerequisite_that_differs() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        admin.run("flag create wallet");
+        staging.run("flag on wallet");
+        staging.run("flag set cart --update --prerequisite wallet=on");
+
+        let warning = "The prerequisite wallet is different in production";
+        let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
+        assert_says(&admin.run(&request), warning);
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
+
+        let together = admin.attempt(&format!("{PROMOTE} --flag wallet"));
+        assert_eq!(together.exit_code, 0, "{}", together.stderr);
+        assert!(!together.stderr.contains(warning));
+        assert!(!admin.attempt(PROMOTE).stderr.contains(warning));
+    });
+}

@@ -64,6 +64,14 @@ pub fn uncopied_shared_rule(name: &str, to: &str) -> String {
     )
 }
 
+/// Warns of a prerequisite that stays behind, and decides differently in the target.
+#[must_use]
+pub fn uncopied_prerequisite(key: &str, to: &str) -> String {
+    format!(
+        "The prerequisite {key} is different in {to}, and is not copied, so the flags that need it may reach other users there."
+    )
+}
+
 /// Removes the rule that keeps the flag's experiment to its audience. In a copy, nothing would ever remove it.
 pub fn remove_audience_rule(flag: &mut Flag) {
     if let Some(allocation) = &flag.allocation {

@@ -8,7 +8,7 @@ mod edit;
 mod start;
 
 pub use copies::{
-    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_rollout,
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite, uncopied_rollout,
     uncopied_shared_rule,
 };
 pub use edit::{Edit, Labels};
