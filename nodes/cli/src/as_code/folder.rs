@@ -200,6 +200,8 @@ async fn compare(
             .await?;
     }
     comparison.warn(&live);
+    let is_exported = |key: &str| comparison.wanted.contains_key(&("flags", key.to_owned()));
+    super::warn_of_timed_changes(session, is_exported).await?;
     Ok(comparison)
 }
 

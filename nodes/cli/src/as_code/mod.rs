@@ -11,10 +11,12 @@ mod request;
 mod schema;
 pub mod source;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_core::targeting::intent::uncopied_end;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{self, ChangeRequest};
 use featureops_terminal::failure::{Exit, Failure};
@@ -23,6 +25,7 @@ use featureops_terminal::session::{RequestArgs, Session, WriteArgs, print, progr
 use featureops_terminal::settings::Output;
 use featureops_text::format::plural;
 use featureops_text::internal::everywhere::remove_audience_rule;
+use featureops_text::internal::pages;
 use file::{Definitions, by_key};
 use prost_types::Timestamp;
 use serde_json::{Value as Json, json};
@@ -175,6 +178,32 @@ async fn fetch(session: &Session) -> Result<Definitions, Failure> {
     })
 }
 
+/// Names the exported flags that have a timed change. A file holds what they serve now, but not the end.
+async fn warn_of_timed_changes(
+    session: &Session,
+    is_exported: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    let environment = &session.settings.environment;
+    let filters = v1::ListSchedulesRequest {
+        parent: session.parent(),
+        ..Default::default()
+    };
+    let pending = pages::all(filters, |page| session.read(page)).await?;
+
+    let keys: BTreeSet<&str> = pending
+        .schedules
+        .iter()
+        .filter(|schedule| uncopied_end(schedule, environment).is_some())
+        .map(|schedule| schedule.flag.as_str())
+        .collect();
+    for key in keys.into_iter().filter(|key| is_exported(key)) {
+        progress(&format!(
+            "warning: flag {key} has a timed change in {environment}, and a file cannot hold its end; export again once that has ended"
+        ));
+    }
+    Ok(())
+}
+
 /// The time of the last change to a flag or segment.
 fn last_change(live: &Definitions) -> Option<Timestamp> {
     let of_flags = live.flags.values().map(|flag| flag.update_time);
@@ -227,6 +256,8 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
             "warning: flag {key} {reason}; export again once that has ended"
         ));
     }
+
+    warn_of_timed_changes(session, |key| live.flags.contains_key(key)).await?;
 
     for (key, _) in live
         .segments

@@ -25,8 +25,8 @@ use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
 use featureops_text::format::key_of;
 use featureops_text::internal::everywhere::{
-    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite, uncopied_rollout,
-    uncopied_shared_rule,
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite,
+    uncopied_rollout, uncopied_shared_rule,
 };
 use prost::Message as _;
 use tonic::Status;

@@ -8,8 +8,8 @@ mod edit;
 mod start;
 
 pub use copies::{
-    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite, uncopied_rollout,
-    uncopied_shared_rule,
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite,
+    uncopied_rollout, uncopied_shared_rule,
 };
 pub use edit::{Edit, Labels};
 use featureops_proto::internal::{Rpc, WriteRpc, levels, names};

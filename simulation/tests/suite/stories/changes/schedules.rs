@@ -137,6 +137,19 @@ fn a_promotion_says_that_it_copies_no_end() {
 }
 
 #[test]
+fn an_export_says_that_it_holds_no_end() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create gift");
+        assert_eq!(operator.attempt("export").stderr, "");
+
+        operator.run("flag on gift --until +1d");
+        let warning = "flag gift has a timed change in production";
+        assert_says(&operator.attempt("export").stderr, warning);
+    });
+}
+
+#[test]
 fn a_sentence_stores_its_intent_too() {
     Story::play(1, |story| {
         let operator = story.operator();
