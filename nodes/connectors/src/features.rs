@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use featureops_text::json::quote_long_ids;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -69,10 +70,14 @@ impl Attribute {
         let text = std::str::from_utf8(bytes)
             .ok()
             .filter(|text| text.len() <= MAX_VALUE_BYTES)?;
+        // As in a caller's context, a long id becomes text so that it keeps its digits.
+        let as_json = || serde_json::from_slice::<Value>(&quote_long_ids(bytes)).ok();
         match self.kind {
             Type::String => Some(text.into()),
             Type::Number => {
-                serde_json::Number::from_f64(text.trim().parse().ok()?).map(Value::Number)
+                let number = serde_json::Number::from_f64(text.trim().parse().ok()?)?;
+                let long_id = as_json().filter(Value::is_string);
+                Some(long_id.unwrap_or(Value::Number(number)))
             }
             Type::Boolean => choice(
                 text,
@@ -80,7 +85,7 @@ impl Attribute {
             )
             .ok()
             .map(Value::Bool),
-            Type::Json => serde_json::from_str(text).ok(),
+            Type::Json => as_json(),
         }
     }
 }
@@ -395,6 +400,8 @@ mod tests {
             ("zip", &"7".repeat(MAX_VALUE_BYTES + 1), None),
             ("spend:number", "12.5", Some(json!(12.5))),
             ("spend:number", "NaN", None),
+            ("id:number", "9007199254740993", Some(json!("9007199254740993"))),
+            ("ids:json", "[9007199254740993]", Some(json!(["9007199254740993"]))),
             ("vip:boolean", "True", Some(json!(true))),
             ("tags:json", "[1]", Some(json!([1]))),
         ] {
