@@ -34,7 +34,7 @@ class FailedLookups(unittest.TestCase):
         self.cluster.run("experiment run checkout --metric purchase")
         self.cluster.run("experiment run menu --metric purchase")
 
-    def read(self, server: Client, user: str, **attributes: str) -> Any:
+    def read(self, server: Client, user: str, **attributes: str | None) -> Any:
         context = {"targetingKey": user, **attributes}
         answer = server.fetch("/ofrep/v1/evaluate/flags/checkout", {"context": context}, self.token)
         return {"metadata": {}} | answer
@@ -65,6 +65,7 @@ class FailedLookups(unittest.TestCase):
         self.assert_unchecked(self.node)
         self.assertEqual(connector_count(self.cluster, "redis", "skipped"), len(EXCLUDED))
         self.assert_unchecked(relay)
+        self.assertEqual(self.read(self.node, EXCLUDED[0], plan=None)["metadata"].get(STORE), "UNAVAILABLE")
         receipt = enrolled["metadata"]["featureopsReceipt"]
         self.assertTrue(self.read(self.node, member, featureopsReceipt=receipt)["value"])
 
@@ -79,6 +80,7 @@ class FailedLookups(unittest.TestCase):
         wait_healthy(self.cluster, "redis")
         for server in (self.node, relay):
             self.assertEqual(self.read(server, EXCLUDED[0])["reason"], "TARGETING_MATCH")
+            self.assertEqual(self.read(server, EXCLUDED[0], plan=None)["reason"], "TARGETING_MATCH")
         # Exposures keep their order, so this one arrives last.
         self.read(relay, "last")
         self.assert_enrolled(len(answers) + 1)

@@ -400,8 +400,16 @@ mod tests {
             ("zip", &"7".repeat(MAX_VALUE_BYTES + 1), None),
             ("spend:number", "12.5", Some(json!(12.5))),
             ("spend:number", "NaN", None),
-            ("id:number", "9007199254740993", Some(json!("9007199254740993"))),
-            ("ids:json", "[9007199254740993]", Some(json!(["9007199254740993"]))),
+            (
+                "id:number",
+                "9007199254740993",
+                Some(json!("9007199254740993")),
+            ),
+            (
+                "ids:json",
+                "[9007199254740993]",
+                Some(json!(["9007199254740993"])),
+            ),
             ("vip:boolean", "True", Some(json!(true))),
             ("tags:json", "[1]", Some(json!([1]))),
         ] {

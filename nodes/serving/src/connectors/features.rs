@@ -26,7 +26,7 @@ use featureops_text::json;
 use prost_types::Struct;
 use prost_types::value::Kind;
 
-use crate::fronts::context::Overlay;
+use crate::fronts::context::{Overlay, is_absent};
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
@@ -64,7 +64,7 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
     let Some(store) = &host.connectors.features else {
         return;
     };
-    let is_missing = |name: &str| store.provides(name) && !context.fields.contains_key(name);
+    let is_missing = |name: &str| store.provides(name) && is_absent(context.fields.get(name));
     if !any_uses(&host.publisher.load(), flags, key, &is_missing) {
         return;
     }
@@ -82,10 +82,10 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
     };
 
     for (name, value) in features.iter() {
-        context
-            .fields
-            .entry(name.clone())
-            .or_insert_with(|| json::value(value.clone()));
+        if is_absent(context.fields.get(name)) {
+            let value = json::value(value.clone());
+            context.fields.insert(name.clone(), value);
+        }
     }
 
     if let Some(status) = status {
@@ -100,7 +100,7 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
 
 /// Marks those of a store's attributes as unknown that the context lacks.
 pub(crate) fn mark_unavailable<'n>(context: &mut Struct, names: impl Iterator<Item = &'n str>) {
-    let unknown = Vec::from_iter(names.filter(|name| !context.fields.contains_key(*name)));
+    let unknown = Vec::from_iter(names.filter(|name| is_absent(context.fields.get(*name))));
     context
         .fields
         .insert(UNAVAILABLE_ATTRIBUTE.to_owned(), unknown.join(",").into());
@@ -196,16 +196,16 @@ fn complete(host: &Host, store: &FeatureStore, batch: &mut Guarded) {
     for outcome in with_usable_ids(batch) {
         let Some(features) = store.cached(&outcome.unit) else {
             let names = store.attribute_names();
-            unknown.extend(names.filter(|name| !outcome.attributes.contains_key(*name)));
+            unknown.extend(names.filter(|name| is_absent(outcome.attributes.get(*name))));
             unchecked += 1;
             continue;
         };
 
         for (name, value) in features.iter() {
-            outcome
-                .attributes
-                .entry(name.clone())
-                .or_insert_with(|| json::value(value.clone()));
+            if is_absent(outcome.attributes.get(name)) {
+                let value = json::value(value.clone());
+                outcome.attributes.insert(name.clone(), value);
+            }
         }
     }
 

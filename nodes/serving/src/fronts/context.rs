@@ -19,6 +19,12 @@ use crate::host::Host;
 /// Beside the static values that a relay gets: the attribute for each header.
 const HEADERS_FIELD: &str = "$headers";
 
+/// Whether a context lacks an attribute. Null counts as missing, as in rules and in the featureops providers.
+pub(crate) fn is_absent(attribute: Option<&Value>) -> bool {
+    let kind = attribute.and_then(|value| value.kind.as_ref());
+    matches!(kind, None | Some(Kind::NullValue(_)))
+}
+
 /// The values that override every caller's context.
 #[derive(Clone)]
 pub struct Overlay {
@@ -124,7 +130,9 @@ impl Overlay {
     pub(crate) fn under(&self, context: Option<Struct>, headers: &HeaderMap) -> Struct {
         let mut context = context.unwrap_or_default();
         for (name, value) in self.over(None, headers).fields {
-            context.fields.entry(name).or_insert(value);
+            if is_absent(context.fields.get(&name)) {
+                context.fields.insert(name, value);
+            }
         }
         featureops_evaluation::accept_numeric_key(&mut context);
         context
@@ -165,11 +173,17 @@ mod tests {
         }
 
         let own = Struct {
-            fields: [("tier".to_owned(), Value::from(3.0))].into(),
+            fields: [
+                ("tier".to_owned(), Value::from(3.0)),
+                ("region".to_owned(), Value::from(Kind::NullValue(0))),
+            ]
+            .into(),
         };
         let filled = Overlay::new(&settings).under(Some(own), &headers);
         assert_eq!(filled.fields["tier"], Value::from(3.0));
         assert_eq!(filled.fields["region"], Value::from("eu"));
+        let omitted = Overlay::new(&settings).under(None, &headers);
+        assert_eq!(omitted.fields["region"], Value::from("eu"));
         assert!(
             Overlay::new(&Settings::default())
                 .over(None, &headers)

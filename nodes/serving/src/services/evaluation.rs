@@ -34,7 +34,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::answer::{Answer, Question};
 use crate::connectors::features::{self, Flags};
 use crate::fronts::applications::{self, Visit};
-use crate::fronts::context::Overlay;
+use crate::fronts::context::{Overlay, is_absent};
 use crate::host::Host;
 use crate::spans::EvaluationSpan;
 use crate::transport::slice::Walk;
@@ -276,7 +276,7 @@ fn fill_environment(environment: &mut String, grant: Option<&Arc<Grant>>) {
 fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
     let is_replaced = |name: &String| {
         let own = given.fields.get(name);
-        own.is_some() && own != values.fields.get(name)
+        !is_absent(own) && own != values.fields.get(name)
     };
     let step = |name: &String| ExplainStep {
         subject: format!("attribute {name}"),
