@@ -148,7 +148,45 @@ impl Property {
             Type::Nested => serde_json::from_str(raw).unwrap_or_else(|_| row.json(column)),
             _ if !row.is_untyped(column) => row.json(column),
             Type::Text => raw.into(),
+            // As a number, the version 1.10 would be 1.1.
+            _ if raw.contains('.') && names_a_version(&self.name) => raw.into(),
             _ => guess(),
         }))
+    }
+}
+
+/// Whether the name is one like `version`, `APP_VER` or `osVersion`, but not `conversion`.
+fn names_a_version(name: &str) -> bool {
+    let last_word = name
+        .rsplit(|letter: char| !letter.is_alphanumeric())
+        .next()
+        .unwrap_or_default();
+
+    name.ends_with("Version")
+        || ["version", "ver", "appversion", "release", "build"]
+            .iter()
+            .any(|word| last_word.eq_ignore_ascii_case(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_datafile::{Options, Table};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_version_stays_text_and_an_amount_is_a_number() {
+        let text = "APP_VERSION,osVersion,release,conversion,price\n2.10,17.0,1.9,2.10,2.10\n";
+        let mut table = Table::from_bytes(text, &Options::default()).unwrap();
+        let row = table.next_row().unwrap().unwrap();
+        let names = row.table().columns();
+        let read = |(column, name): (usize, &String)| {
+            let property = Property::of_column(name, names, &[]);
+            property.read(row, column, true).unwrap().unwrap()
+        };
+
+        let cells: Json = names.iter().enumerate().map(read).collect();
+        assert_eq!(cells, json!(["2.10", "17.0", "1.9", 2.1, 2.1]));
     }
 }
