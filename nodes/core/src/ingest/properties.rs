@@ -97,6 +97,18 @@ fn is_identifier(name: &str) -> bool {
         || name.starts_with("phone")
 }
 
+/// Whether text is a boolean as a CSV file spells it. PostgreSQL writes `t` and `f`, but `f` is also a gender.
+fn spells_boolean(name: &str, text: &str) -> bool {
+    let names_gender = || {
+        let name = name.to_ascii_lowercase();
+        name.contains("gender") || name.ends_with("sex")
+    };
+
+    text.eq_ignore_ascii_case("true")
+        || text.eq_ignore_ascii_case("false")
+        || (matches!(text, "t" | "f") && !names_gender())
+}
+
 fn fits(value: &Value, in_list: bool) -> bool {
     match &value.kind {
         Some(Kind::StringValue(text)) => text.len() <= MAX_TEXT_BYTES,
@@ -309,7 +321,8 @@ impl Keep<'_> {
                     self.write(object, &inner.fields, name, depth + 1, seen);
                     continue;
                 }
-                Some(Kind::NumberValue(_) | Kind::BoolValue(_)) => {
+                Some(Kind::StringValue(text)) if !spells_boolean(name, text) => self.has(name),
+                Some(Kind::NumberValue(_) | Kind::BoolValue(_) | Kind::StringValue(_)) => {
                     !(is_identifier(name) || self.unwanted.contains(name)) || self.has(name)
                 }
                 _ => self.has(name),
@@ -368,5 +381,22 @@ mod tests {
         );
 
         assert_eq!(seen.not_kept, ["cart.note", "email", "tags", "userId"]);
+    }
+
+    #[test]
+    fn booleans_from_a_text_file_are_kept_like_others() {
+        let sent = serde_json::json!({"gift": "True", "trial": "f", "gender": "f", "ship_to": "NO", "smoker": "true"});
+        let fields = featureops_text::json::object(sent.as_object().unwrap().clone()).fields;
+        let mut out = String::new();
+        let mut seen = Name::default();
+        Keep {
+            listed: &[],
+            unwanted: &["smoker".to_owned()],
+            read_by_metrics: None,
+        }
+        .write(&mut Object::new(&mut out), &fields, "", 0, &mut seen);
+
+        assert_eq!(seen.kept, ["gift", "trial"]);
+        assert_eq!(seen.not_kept, ["gender", "ship_to", "smoker"]);
     }
 }
