@@ -42,6 +42,11 @@ test("a result can be downloaded, and keeps its conclusion", async () => {
   await tab.check();
 });
 
+test("an early result does not claim that all groups respond alike", async () => {
+  await tab.go("experiments/gift-wrap-test");
+  await tab.see("An early result does not say whether groups of users respond differently.");
+});
+
 test("a breakdown can be limited to dates", async () => {
   await tab.go("experiments/reviews-test/explore?by=&from=2020-01-01&skip=2020-01-05");
   await tab.see("This question was chosen after the start");

@@ -61,7 +61,7 @@ pub async fn show(
             }))
             (card("Segments", html! {
                 @if result.segments.is_empty() {
-                    p.muted { "So far, the data show no group of users that responds differently." }
+                    p.muted { (why_no_segments(&result)) }
                 } @else {
                     @for segment in &result.segments {
                         (confirm::finding(cx, experiment, &result, segment))
@@ -96,6 +96,15 @@ pub async fn show(
             }
         }))
     })
+}
+
+/// A result without segments may not have been searched, so it does not show that all groups respond alike.
+fn why_no_segments(result: &v1::ExperimentResult) -> &'static str {
+    if result.metrics.first().is_some_and(|primary| primary.early) {
+        "An early result does not say whether groups of users respond differently."
+    } else {
+        "This result names no group of users that responds differently."
+    }
 }
 
 /// In basis points. A shipped variant gets all traffic, whatever the last allocation was, unless the flag serves others.
