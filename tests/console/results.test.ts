@@ -47,6 +47,13 @@ test("an early result does not claim that all groups respond alike", async () =>
   await tab.see("An early result does not say whether groups of users respond differently.");
 });
 
+test("exposures are not offered as a metric", async () => {
+  await node.setFlag("untested", { type: "VALUE_TYPE_STRING", variants: { a: "A", b: "B" }, defaultVariant: "a", safeVariant: "a" });
+  await tab.go("new/experiments?flag=untested");
+  await tab.see("Metric to improve");
+  assert.doesNotMatch(await tab.page.innerHTML("main"), /\(exposure\)/);
+});
+
 test("a breakdown can be limited to dates", async () => {
   await tab.go("experiments/reviews-test/explore?by=&from=2020-01-01&skip=2020-01-05");
   await tab.see("This question was chosen after the start");

@@ -53,3 +53,6 @@ include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
 /// The event under which the history keeps the traits of an `identify` call.
 pub const TRAITS_EVENT: &str = "(identify)";
+
+/// Precedes an experiment's key in the list of received events.
+pub const EXPOSURE_PREFIX: &str = "(exposure) ";

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::events::{Reading, nested, with_list_fields};
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id};
+use featureops_proto::internal::EXPOSURE_PREFIX;
 use featureops_proto::log::event_log::{Name, Source};
 use featureops_proto::log::{
     Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, HoldoutSlotFact, OutcomeFact,
@@ -25,8 +26,6 @@ use crate::publish::intake::Definitions;
 /// Leaves the other half of a batch's size to its outcomes.
 const MAX_PROPERTY_BYTES: usize = 1 << 20;
 const MAX_NAME_BYTES: usize = 200;
-/// Precedes an experiment's key in the list of received events.
-const EXPOSURE_PREFIX: &str = "(exposure) ";
 
 /// What is known of a batch besides its events.
 #[derive(Debug, Clone, Default)]

@@ -1,6 +1,7 @@
 //! Creating an experiment from a flag, a metric and a kind, and editing a draft.
 
 use featureops_analysis::run::{self, Obstacle};
+use featureops_proto::internal::{EXPOSURE_PREFIX, TRAITS_EVENT};
 use featureops_text::draft::remove_generated_arms;
 
 use super::advanced;
@@ -155,6 +156,7 @@ async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
         .into_iter()
         .flat_map(|response| response.events)
         .filter(|event| event.metrics.is_empty())
+        .filter(|event| event.name != TRAITS_EVENT && !event.name.starts_with(EXPOSURE_PREFIX))
         .collect();
 
     unread.sort_by_key(|event| std::cmp::Reverse(event.received));
