@@ -76,6 +76,21 @@ test("a campaign that has nothing to test takes variants on its page", async () 
   assert.deepEqual(await firstRound("banner"), [offers.gift, "Free returns"]);
 });
 
+test("a rejected text no longer waits for a round", async () => {
+  await setOffers("teaser");
+  await tab.go("new/campaigns?flag=teaser");
+  await tab.fill({ "Your own texts": "Two for one", "Generated variants": "own", "Primary metric": "purchase" });
+  await tab.press("Start campaign");
+  await until("the proposal", async () => (await campaign("teaser")).needsApproval);
+  await tab.go("campaigns/teaser");
+  await tab.page.locator("[name=rejected][value^=own-two-for-one]").check();
+  await tab.press("Approve all but the rejected");
+  assert.deepEqual(await firstRound("teaser"), [offers.gift]);
+  await tab.go("campaigns/teaser");
+  await tab.see("Never tested again");
+  assert.doesNotMatch(await tab.page.innerText("main"), /wait for their round/);
+});
+
 test("a campaign on a price can test only typed prices", async () => {
   await node.setFlag("fee", { type: "VALUE_TYPE_NUMBER", variants: { today: 20 }, defaultVariant: "today", safeVariant: "today" });
   await tab.go("new/campaigns?flag=fee");

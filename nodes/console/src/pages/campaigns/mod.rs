@@ -191,17 +191,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .proposal
         .as_ref()
         .filter(|_| campaign.needs_approval);
-    let waiting = if campaign.state() == State::Stopped {
-        &[][..]
-    } else {
-        &campaign.ideas
-    };
+    let waiting = waiting_ideas(&campaign);
     let content = html! {
         @if let Some(round) = awaited {
             (proposal(cx, &campaign, round))
         }
         (achievement(cx, &campaign))
-        (listed("Your variants that wait for their round", waiting))
+        (listed("Your variants that wait for their round", &waiting))
         @for past in campaign.rounds.iter().rev() {
             (round(cx, &campaign, past))
         }
@@ -247,6 +243,16 @@ fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Markup {
             p { "The campaign and its running round end. What it shipped stays." }
         }))
     }
+}
+
+/// A blocked idea stays among the campaign's ideas, but no round takes it.
+fn waiting_ideas(campaign: &v1::Campaign) -> Vec<v1::CampaignVariant> {
+    if campaign.state() == State::Stopped {
+        return Vec::new();
+    }
+    let mut ideas = campaign.ideas.clone();
+    ideas.retain(|idea| campaign.blocked.iter().all(|one| one.value != idea.value));
+    ideas
 }
 
 /// Empty without variants.
