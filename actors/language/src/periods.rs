@@ -274,7 +274,9 @@ fn end_after(first: &[Token], second: &[Token], start: i64, now: i64) -> Option<
     } else if second.has("calendar_date") || second.has("month") {
         start <= now
     } else if second.has("weekday") {
-        from <= now
+        let zone = dates::zone_of(&words);
+        let week = |time| dates::local_seconds(&zone, time).map(monday);
+        from <= now || (start > now && week(start) == week(now))
     } else {
         first.has("past_day")
             && second.has("clock")
@@ -406,6 +408,8 @@ mod tests {
             next month: 26-04-01..26-05-01
             in the next 3 days: ..26-03-14 12
             by Friday: ..26-03-14
+            between Friday and Wednesday: 26-03-13..26-03-19
+            between Monday and Friday: 26-03-09..26-03-14
             between the 1st and the 15th: 26-03-01..26-03-16
             before 9am: ..26-03-12 09
             before 5pm: ..26-03-11 17
