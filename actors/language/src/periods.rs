@@ -156,7 +156,14 @@ fn within_day(found: &[Token], now: i64, tense: Tense) -> Option<Local> {
     let has = |word| tokens.has_word(word);
     let is_night = dates::says_night(&tokens);
     if let Some(clock) = clock {
-        let time = day + dates::time_of_day(&clock, &tokens)?;
+        let is_end = found.first().is_some_and(|lead| {
+            lead.word == "before" || lead.is("period_until") || lead.is("period_joint")
+        });
+        let time = if is_end && clock.has_word("midnight") {
+            day + DAY
+        } else {
+            day + dates::time_of_day(&clock, &tokens)?
+        };
         let is_undated = !tokens.has("period_bound");
         let time = match tense {
             Tense::Past if is_undated && time > now => time - DAY,
@@ -413,6 +420,9 @@ mod tests {
             between the 1st and the 15th: 26-03-01..26-03-16
             before 9am: ..26-03-12 09
             before 5pm: ..26-03-11 17
+            before midnight: ..26-03-12
+            by Friday at midnight: ..26-03-14
+            between Friday at 9am and Friday at midnight: 26-03-13 09..26-03-14
             after 9am: 26-03-11 09..
             between 6am and 9am: 26-03-12 06..26-03-12 09
             between 9am and 5pm: 26-03-11 09..26-03-11 17
