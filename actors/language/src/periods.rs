@@ -285,7 +285,7 @@ fn end_after(first: &[Token], second: &[Token], start: i64, now: i64) -> Option<
         let week = |time| dates::local_seconds(&zone, time).map(monday);
         from <= now || (start > now && week(start) == week(now))
     } else {
-        first.has("past_day")
+        (first.has("past_day") || start <= now)
             && second.has("clock")
             && !second.has("past_day")
             && !second.has("day")
@@ -395,6 +395,8 @@ mod tests {
             between January and June: 26-01-01..26-07-01
             yesterday from 11pm to 1am: 26-03-10 23..26-03-11 01
             between 11pm and 1am: 26-03-10 23..26-03-11 01
+            between 10am and 3pm: 26-03-11 10..26-03-11 15
+            between 10am and midnight: 26-03-11 10..26-03-12
             yesterday between 9am and 11am UTC-5: 26-03-10 14..26-03-10 16",
         );
     }
