@@ -543,12 +543,14 @@ impl Parser {
             tokens.locate("task_joint", joint.end)
         });
         joints.take(4).find_map(|joint| {
-            let first = self.change_step(tokens.get(..joint.start)?, names)?;
+            let head = tokens.get(..joint.start)?;
+            let first = self.change_step(head, names)?;
             let rest = tokens.get(joint.end..)?;
-            if let Some(second) = self.continued(&first, rest, names) {
+            let dated = head.locate("day", 0).and(first.intent.start);
+            if let Some(second) = self.continued(&first, dated, rest, names) {
                 return Some(vec![first, second]);
             }
-            let second = self.change_step(rest, names)?;
+            let second = self.following_step(dated, rest, names)?;
             let is_scoped =
                 |step: &Step| !step.intent.audience.is_empty() || step.intent.start.is_some();
             let is_clear = !is_scoped(&second)
@@ -561,8 +563,27 @@ impl Parser {
         })
     }
 
+    /// A change after one that names a day and starts at `dated`. A time without a day is on that day too.
+    fn following_step(&self, dated: Option<i64>, tokens: &[Token], names: &Names) -> Option<Step> {
+        let mut step = self.change_step(tokens, names)?;
+        if let Some((earlier, start)) = dated.zip(step.intent.start)
+            && !tokens.has("deadline")
+            && let Some(clock) = take(&mut tokens.to_vec(), "moment")
+            && clock.is("clock")
+        {
+            step.intent.start = Some(crate::dates::on_day_of(earlier, &clock, start)?);
+        }
+        Some(step)
+    }
+
     /// A second change to the same flag, where neither can be meant to limit the other.
-    fn continued(&self, first: &Step, rest: &[Token], names: &Names) -> Option<Step> {
+    fn continued(
+        &self,
+        first: &Step,
+        dated: Option<i64>,
+        rest: &[Token],
+        names: &Names,
+    ) -> Option<Step> {
         let flag = Token {
             kind: Kind::Flag(first.intent.flag.clone()),
             ..Token::new("")
@@ -575,7 +596,7 @@ impl Parser {
             .collect();
 
         let second = self
-            .change_step(&rest, names)
+            .following_step(dated, &rest, names)
             .filter(|second| second.intent.flag == first.intent.flag)?;
         let is_label = |step: &Step| {
             matches!(

@@ -156,6 +156,17 @@ pub fn end(found: &[Token], start: i64) -> Option<i64> {
     instant(found, start, Edge::End)?.ok()
 }
 
+/// Moves `coming`, the next time that `clock` shows, to the day of `earlier` if it lies on a day before. Returns `None` if it
+/// would then precede `earlier`, because the following day may be meant.
+pub fn on_day_of(earlier: i64, clock: &[Token], coming: i64) -> Option<i64> {
+    let zone = zone_of(clock);
+    let day = |time| local_seconds(&zone, time).map(|local| local.div_euclid(DAY));
+    if day(coming)? >= day(earlier)? {
+        return Some(coming);
+    }
+    future(clock, earlier - 1).filter(|time| day(*time) == day(earlier))
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Edge {
     Start,

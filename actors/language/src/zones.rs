@@ -125,6 +125,25 @@ mod tests {
     }
 
     #[test]
+    fn a_second_time_without_a_day_is_on_the_day_of_the_first() {
+        let parser = crate::tests::parser();
+        for (start, end, expected) in [
+            ("on Friday at 9am", "at 5pm", Some("03-13 17:00")),
+            ("on Friday at 9am PT", "at 5pm", Some("03-14 00:00")),
+            ("on Friday at 9am", "on Monday at 5pm", Some("03-16 17:00")),
+            ("today at 10pm", "at 2am", Some("03-12 02:00")),
+            ("on Friday at 10pm", "at 2am", None),
+        ] {
+            let text = format!("turn on dark-mode {start} and turn it off {end}");
+            let request = parser.read(&text, &Names::default()).ok();
+            let found = request
+                .and_then(|request| crate::dates::civil(request.steps.get(1)?.intent.start?))
+                .map(|time| time.strftime("%m-%d %R").to_string());
+            assert_eq!(found.as_deref(), expected, "{text}");
+        }
+    }
+
+    #[test]
     fn the_small_hours_of_a_night_are_on_the_next_day() {
         for (time, expected) in [
             ("tonight at 11", "03-11 23:00"),
