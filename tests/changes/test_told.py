@@ -305,6 +305,14 @@ class Told(NodeTest):
         self.assertRegex(added, r"guardrail\.set.*now orders")
         self.assertRegex(removed, r"guardrail\.remove.*was orders")
 
+    def test_an_edit_of_a_guardrails_metric_is_told(self):
+        self.node.run("metric set orders --event order")
+        self.node.run("guardrail set cart --metric orders")
+        self.listen("chat", "--flag cart --event change.flag")
+        self.node.run("metric set orders --update --event purchase")
+
+        self.assertIn("edited the metric orders", self.heard("chat", 1)[0]["summary"])
+
     def start_campaign(self):
         node = self.node
         node.run("metric set orders --event order")

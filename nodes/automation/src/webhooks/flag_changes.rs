@@ -34,6 +34,8 @@ enum Cause<'a> {
     Settings(&'a AuditRecord),
     /// The record of an edit or a removal of its guardrails.
     Guardrails(&'a AuditRecord),
+    /// The record of an edit of a metric that its guardrails or experiments read.
+    Metric(&'a AuditRecord),
 }
 
 /// Adds `change.flag` to the events of one log entry, for the webhooks that get none of those for the same flag.
@@ -113,9 +115,12 @@ fn causes<'a>(
                 causes.insert(flag.as_str(), Cause::Segment(record));
             } else if AuditAction::EnvironmentSet.is_in(record) {
                 causes.insert(flag.as_str(), Cause::Settings(record));
-            } else if selects(Guard::AUDIT_NAME, &record.action) {
-                let cause = Cause::Guardrails(record);
-                causes.entry(flag.as_str()).or_insert(cause);
+            } else if AuditAction::MetricSet.is_in(record) {
+                causes.entry(flag.as_str()).or_insert(Cause::Metric(record));
+            } else if selects(Guard::AUDIT_NAME, &record.action)
+                && matches!(causes.get(flag.as_str()), None | Some(Cause::Metric(_)))
+            {
+                causes.insert(flag.as_str(), Cause::Guardrails(record));
             }
         }
     }
@@ -132,7 +137,7 @@ fn dependents<'a>(
     for (&flag, cause) in causes {
         let mut resting = state.resting_on(environment, flag);
         resting.retain(|dependent| !causes.contains_key(dependent.as_str()));
-        if resting.is_empty() || matches!(cause, Cause::Guardrails(_)) {
+        if resting.is_empty() || matches!(cause, Cause::Guardrails(_) | Cause::Metric(_)) {
             continue;
         }
         if let Cause::Version(version) = cause
@@ -275,6 +280,12 @@ impl Entry<'_> {
                 id_of(record.principal.as_ref()),
                 record.action,
                 record.detail,
+                self.request_reason().unwrap_or_default()
+            ),
+            Cause::Metric(record) => format!(
+                "{} edited the metric {}, by which {flag} is judged.{}",
+                id_of(record.principal.as_ref()),
+                key_of(&record.resource),
                 self.request_reason().unwrap_or_default()
             ),
         })
