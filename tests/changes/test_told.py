@@ -292,6 +292,7 @@ class Told(NodeTest):
         self.node.run(f"change submit --reason 'New tax law' -- environment set production --evaluator eu={rule}")
 
         self.assertIn("Reason: New tax law", self.heard("chat", 1)[0]["summary"])
+        self.assertIn("New tax law", " ".join(record["detail"] for record in self.records("vat")))
 
     def test_a_change_of_guardrails_is_told(self):
         self.node.run("metric set orders --event order")

@@ -535,8 +535,11 @@ impl State {
         for (command, title, step) in &commands {
             let mut about = self.about(&author, command, title.clone());
 
-            // A segment's edit makes no version of its flags, so only this record can give them the reason.
-            if matches!(command, C::SetSegment(_) | C::UpdateSegmentUnits(_)) {
+            // These edits make no version of their flags, so only this record can give them the reason.
+            if matches!(
+                command,
+                C::SetSegment(_) | C::UpdateSegmentUnits(_) | C::SetEnvironment(_)
+            ) {
                 about.reason = featureops_proto::internal::audit::kept_reason(&request.reason);
             }
             let first_effect = effects.len();
