@@ -548,7 +548,7 @@ fn a_repeated_import_warns_of_no_loss_of_the_overrides_that_it_keeps() {
             let flag = format!(
                 r#"{{"state":"ENABLED","variants":{{"on":true,"off":false}},"defaultVariant":"{default}"}}"#
             );
-            let file = story.file("flags.json", &format!(r#"{{"flags":{{"tips":{flag}}}}}"#));
+            let file = story.file("flags.json", format!(r#"{{"flags":{{"tips":{flag}}}}}"#));
             let output = operator.attempt(&format!("flag import {file}"));
             assert_eq!(output.exit_code, 0, "{}", output.stderr);
             format!("{}{}", output.stdout, output.stderr)
@@ -566,7 +566,7 @@ fn a_repeated_import_warns_of_no_loss_of_the_overrides_that_it_keeps() {
 fn an_export_during_an_experiment_brings_back_no_audience() {
     with_flag(|story, operator| {
         operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
-        let file = story.file("flags.yaml", &operator.run("export"));
+        let file = story.file("flags.yaml", operator.run("export"));
         let plan = operator.attempt(&format!("plan {file}"));
         let said = format!("{}{}", plan.stdout, plan.stderr);
         assert!(!said.contains("cannot change"), "{said}");
