@@ -218,6 +218,7 @@ impl<'o> Object<'o> {
     }
 
     /// A list that the node makes, which is kept whole at any length. An empty one is left out.
+    #[doc(hidden)]
     pub fn add_list<'t>(&mut self, name: &str, items: impl Iterator<Item = &'t str>) {
         let mut items = items.peekable();
         if items.peek().is_none() {

@@ -455,6 +455,7 @@ pub struct Replayable {
     /// Different contexts that asked for the flag without a targeting key.
     pub keyless: Vec<Struct>,
     /// The sampled users who count for the flag only because they requested too many flags to list.
+    #[doc(hidden)]
     pub assumed_users: u64,
 }
 
