@@ -19,7 +19,9 @@ use super::Caller;
 
 pub const EMAIL: &str = "email";
 const MAX_ATTRIBUTES: usize = 256;
-const MAX_VALUES: usize = 256;
+/// For each attribute, from rules and the sample together.
+const MAX_VALUES: usize = 16_384;
+const MAX_SAMPLED_VALUES: usize = 256;
 const MAX_TEXT_CHARS: usize = 200;
 const SAMPLED_USERS: usize = 1_000;
 const MAX_RECENT_PARSERS: usize = 8;
@@ -39,7 +41,7 @@ pub fn plain_text(value: &Value) -> String {
 }
 
 impl Values {
-    fn add(&mut self, attribute: &str, values: &[Value]) {
+    fn add(&mut self, attribute: &str, values: &[Value], max: usize) {
         if attribute.is_empty()
             || attribute == USER
             || (self.0.len() >= MAX_ATTRIBUTES && !self.0.contains_key(attribute))
@@ -51,7 +53,7 @@ impl Values {
             .iter()
             .map(|value| (plain_text(value), value.clone()))
             .filter(|(text, _)| text.len() <= MAX_TEXT_CHARS);
-        known.extend(entries.take(MAX_VALUES - known.len()));
+        known.extend(entries.take(max.saturating_sub(known.len())));
     }
 
     fn add_context(&mut self, prefix: &str, context: &Struct) {
@@ -60,7 +62,7 @@ impl Values {
                 Some(Kind::StructValue(inner)) => {
                     self.add_context(&format!("{prefix}{name}."), inner)
                 }
-                _ => self.add(&format!("{prefix}{name}"), std::slice::from_ref(value)),
+                _ => self.add(&format!("{prefix}{name}"), std::slice::from_ref(value), MAX_SAMPLED_VALUES),
             }
         }
     }
@@ -176,7 +178,10 @@ pub fn load(
         .flat_map(|segment| &segment.clauses)
         .flat_map(|clause| &clause.conditions);
 
-    for condition in in_rules.chain(in_segments) {
+    // Long lists come last, so that they take no room from short ones.
+    let mut conditions = Vec::from_iter(in_rules.chain(in_segments));
+    conditions.sort_by_key(|condition| condition.values.len());
+    for condition in conditions {
         let is_fragment = matches!(
             condition.operator(),
             Operator::StartsWith | Operator::EndsWith | Operator::Contains
@@ -185,18 +190,23 @@ pub fn load(
         values.add(
             &condition.attribute,
             if is_fragment { &[] } else { &condition.values },
+            MAX_VALUES,
         );
     }
 
     flags
         .iter()
         .flat_map(featureops_proto::internal::flag::split_attributes)
-        .for_each(|name| values.add(name, &[]));
+        .for_each(|name| values.add(name, &[], MAX_VALUES));
 
     // Real users' attributes take the same role here as in impact analysis.
     if caller.may_call("ImpactService/AssessImpact").is_ok() {
+        let mut sampled = Values::default();
         for context in gathered.audience(&host.replica, SAMPLED_USERS).contexts {
-            values.add_context("", &context);
+            sampled.add_context("", &context);
+        }
+        for (name, seen) in sampled.0 {
+            values.add(&name, &Vec::from_iter(seen.into_values()), MAX_VALUES);
         }
     }
 

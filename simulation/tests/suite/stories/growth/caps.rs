@@ -165,3 +165,20 @@ fn other_experiments_leave_a_metric_its_baseline() {
         assert!(!estimate.contains("too little data"), "{estimate}");
     });
 }
+
+#[test]
+fn a_long_list_hides_no_value_from_ask() {
+    Story::play(1, |story| {
+        let customers = Vec::from_iter((0..300).map(|number| format!("Cust{number}")));
+        let list = format!("company in {} -> on", json!(customers));
+        add(story, "flags", "beta", 1, &switch(&[list.as_str()]));
+        let rules = [r#"company = "Globex" -> on"#, r#"partner = "Globex" -> on"#];
+        add(story, "flags", "zed", 1, &switch(&rules));
+        let operator = story.operator();
+        operator.run("flag create web");
+
+        let output = operator.attempt("ask 'turn on web for globex' --dry-run");
+        let answer = format!("{}{}", output.stdout, output.stderr);
+        assert_says(&answer, "company = Globex or partner = Globex");
+    });
+}
