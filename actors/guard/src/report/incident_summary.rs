@@ -362,7 +362,8 @@ pub fn next_steps(incident: &Incident) -> Vec<Step> {
         let changes = incident
             .related
             .iter()
-            .filter(|event| event.kind != "alert" && Some(*event) != deploy)
+            .filter(|event| !matches!(event.kind.as_str(), "alert" | "left_out"))
+            .filter(|event| Some(*event) != deploy)
             .take(3);
 
         next.extend(

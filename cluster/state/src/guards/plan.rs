@@ -363,7 +363,7 @@ impl State {
             || older.is_some_and(|older| !is_plain(&older) || value(&older) != value(&newest))
     }
 
-    /// Up to 64 flags whose last such change lies between two times and can have altered a value, with its time.
+    /// The flags whose last such change lies between two times and can have altered a value, with its time.
     #[must_use]
     pub fn flag_changes(&self, environment: &str, from_ms: i64, to_ms: i64) -> Vec<(String, i64)> {
         above(&self.flags, environment, "")
@@ -377,7 +377,6 @@ impl State {
             .filter(|(flag, change_ms)| {
                 (from_ms..=to_ms).contains(change_ms) && self.changed_values(environment, flag)
             })
-            .take(64)
             .collect()
     }
 

@@ -19,6 +19,7 @@ use featureops_proto::v1::{
 use featureops_proto::{ALARM_POLICY, Collection, Name, timestamp};
 use featureops_state::services::{EXCEPTIONS, FAILED_TRACES};
 use featureops_state::{State, guards, telemetry};
+use featureops_text::format::plural;
 
 use self::leads::{Side, Sides};
 use super::read::Window;
@@ -28,6 +29,8 @@ use super::routes::MAX_OTHER_FLAGS;
 use crate::learning::millis;
 
 const MAX_RELATED: usize = 12;
+/// The kind of a related event that says what the incident had no room for.
+const LEFT_OUT: &str = "left_out";
 const MAX_TRACES: usize = 3;
 /// So many events of a variant, well after its rollout was undone, are more than stragglers.
 const STILL_SERVED: f64 = 3.0;
@@ -93,6 +96,15 @@ fn last_change_ms(state: &State, window: &Window<'_>, flag: &str, onset_ms: i64)
     times.find(|time_ms| *time_ms <= onset_ms + window.period_ms)
 }
 
+/// Says how many of something the incident leaves out, if any.
+fn left_out(incident: &Incident, count: usize, noun: &str, detail: &str) -> Option<IncidentEvent> {
+    (count > 0).then(|| IncidentEvent {
+        kind: LEFT_OUT.to_owned(),
+        description: format!("{} {detail}", plural(count as u64, noun)),
+        time: incident.onset_time,
+    })
+}
+
 fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<IncidentEvent> {
     let onset_ms = millis(incident.onset_time);
     let from_ms = onset_ms - RELATED_MS;
@@ -143,6 +155,7 @@ fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<Incid
     };
     let earlier: Vec<_> = incident.related.iter().filter(is_new).cloned().collect();
     events.extend(earlier);
+    events.retain(|event| event.kind != LEFT_OUT);
 
     events.retain(|event| (from_ms..=window.now_ms + 60_000).contains(&millis(event.time)));
     events.sort_by_key(|event| {
@@ -152,7 +165,7 @@ fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<Incid
         )
     });
 
-    events.truncate(MAX_RELATED);
+    let mut rest = events.split_off(events.len().min(MAX_RELATED));
 
     // Gradual harm may begin long after the change, and a flag's later changes hide it from the list above.
     if let Some(time_ms) = last_change_ms(state, window, &incident.flag, onset_ms) {
@@ -165,11 +178,14 @@ fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<Incid
             .iter()
             .all(|listed| listed.description != change.description)
         {
-            events.truncate(MAX_RELATED - 1);
+            rest.extend(events.split_off(events.len().min(MAX_RELATED - 1)));
+            rest.retain(|other| other.description != change.description);
             events.push(change);
         }
     }
     events.sort_by_key(|event| millis(event.time));
+    let detail = "around the onset (alerts, deploys or flag changes)";
+    events.extend(left_out(incident, rest.len(), "more event", detail));
     events
 }
 

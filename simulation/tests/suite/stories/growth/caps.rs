@@ -1,5 +1,6 @@
 //! Answers that depend on how many segments, experiments or keys there are, each in a small story of its own.
 
+use axum::http::Request;
 use featureops_proto::v1;
 use featureops_simulation::story::{HOUR, Person, SECOND, Story};
 use serde_json::{Map, Value, json};
@@ -180,5 +181,27 @@ fn a_long_list_hides_no_value_from_ask() {
         let output = operator.attempt("ask 'turn on web for globex' --dry-run");
         let answer = format!("{}{}", output.stdout, output.stderr);
         assert_says(&answer, "company = Globex or partner = Globex");
+    });
+}
+
+#[test]
+fn an_incident_counts_the_events_that_it_leaves_out() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create pay");
+        operator.run("flag on pay");
+        for number in 0..14 {
+            operator.run(&format!("incident event deploy service-{number}"));
+        }
+        let labels = json!({"alertname": "Errors", "environment": "production", "flag": "pay"});
+        let alarm = json!({"status": "firing", "alerts": [{"status": "firing", "labels": labels}]});
+        let request = Request::post("/v1/alarms").header("content-type", "application/json");
+        let request = request.body(alarm.to_string().into_bytes()).unwrap();
+        let response = story.block_on(operator.connection().http(request));
+        assert_eq!(response.status(), 200);
+        story.wait(120 * SECOND);
+
+        // Of 14 deploys, the alert and the flag's change, 12 are shown.
+        assert_says(&operator.run("incident show 1"), "left out: 4 more events");
     });
 }
