@@ -199,12 +199,13 @@ fn arms(state: &State, window: &Window<'_>, incident: &Incident, flag: &str) -> 
         .unwrap_or_default()
 }
 
+/// Returns how many flags that split their users had no room in the comparison.
 fn rank_flags(
     window: &Window<'_>,
     rule: &GuardRule,
     during: &RangeInclusive<i64>,
     incident: &mut Incident,
-) {
+) -> usize {
     let replica = &window.core.replica;
     let mut rule = rule.clone();
     if quantile_of(&rule).is_some() && rule.source() == Source::Outcomes {
@@ -212,9 +213,8 @@ fn rank_flags(
         rule.statistic = "mean".to_owned();
     }
 
-    let mut flags = BTreeSet::from_iter(
-        replica.read(|state| state.split_flags(window.environment, 8 * MAX_OTHER_FLAGS)),
-    );
+    let split = replica.read(|state| state.split_flags(window.environment, usize::MAX));
+    let mut flags = BTreeSet::from_iter(split.iter().take(8 * MAX_OTHER_FLAGS).cloned());
     flags.insert(incident.flag.clone());
     let evidence = flags.into_iter().filter_map(|flag| {
         Some(FlagEvidence {
@@ -223,7 +223,8 @@ fn rank_flags(
         })
     });
 
-    let (suspects, culprit) = diagnosis::suspects(&evidence.collect::<Vec<_>>(), during);
+    let evidence: Vec<FlagEvidence> = evidence.collect();
+    let (suspects, culprit) = diagnosis::suspects(&evidence, during);
     incident.suspects = suspects;
     rank_guardrail_first(incident);
     if incident.actions.is_empty() {
@@ -231,6 +232,20 @@ fn rank_flags(
             .map(|culprit| (culprit.flag, culprit.variant))
             .unwrap_or_default();
     }
+
+    // Outcomes are summed for fewer flags, besides those that guard the metric.
+    let room = if rule.source() == Source::Outcomes {
+        MAX_OTHER_FLAGS
+    } else {
+        8 * MAX_OTHER_FLAGS
+    };
+    let compared: BTreeSet<&String> = evidence
+        .iter()
+        .filter(|found| !found.measured.values.is_empty())
+        .map(|found| &found.flag)
+        .collect();
+    let further = split.iter().skip(room);
+    further.filter(|flag| !compared.contains(*flag)).count()
 }
 
 /// The guardrail that a reading is of, for all routes.
@@ -418,8 +433,9 @@ fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut In
     let rule = rule.filter(|rule| !rule.per_user);
     rank_guardrail_first(incident);
 
+    let mut uncompared = 0;
     if let Some(rule) = &rule {
-        rank_flags(window, rule, during, incident);
+        uncompared = rank_flags(window, rule, during, incident);
         locate(window, rule, during, incident);
     }
 
@@ -460,6 +476,10 @@ fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut In
     );
 
     incident.related = replica.read(|state| related(state, window, incident));
+    let detail = "that could be the cause: only the split flags that changed last were compared";
+    let note = left_out(incident, uncompared, "more flag", detail);
+    incident.related.extend(note);
+
     let past = replica
         .read(|state| state.incident_numbers(window.environment))
         .into_iter();

@@ -62,7 +62,11 @@ impl Values {
                 Some(Kind::StructValue(inner)) => {
                     self.add_context(&format!("{prefix}{name}."), inner)
                 }
-                _ => self.add(&format!("{prefix}{name}"), std::slice::from_ref(value), MAX_SAMPLED_VALUES),
+                _ => self.add(
+                    &format!("{prefix}{name}"),
+                    std::slice::from_ref(value),
+                    MAX_SAMPLED_VALUES,
+                ),
             }
         }
     }

@@ -205,3 +205,38 @@ fn an_incident_counts_the_events_that_it_leaves_out() {
         assert_says(&operator.run("incident show 1"), "left out: 4 more events");
     });
 }
+
+#[test]
+fn an_incident_counts_the_flags_that_it_did_not_compare() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("telemetry configure --period 1s");
+        let split = switch(&["always -> sticky on=50%,off=50%"]);
+        add(story, "flags", "x", 34, &split);
+        add(story, "flags", "g", 1, &split);
+        operator.run("metric set lat --kind event-mean --event lat --direction lower");
+        operator.run("guardrail set g000 --metric lat:mean,max=300");
+        story.wait(5 * SECOND);
+
+        for second in 0..30 {
+            let base = if second > 12 { 900.0 } else { 100.0 };
+            let outcome = |user: u32| v1::Outcome {
+                metric: "lat".into(),
+                unit: format!("user-{user}"),
+                value: Some(base + f64::from(user % 20)),
+                ..Default::default()
+            };
+            let batch = v1::ReportActivityRequest {
+                environment: "production".into(),
+                batch_id: format!("5c1f0d3e-1111-4222-8333-{second:012}"),
+                outcomes: (0..150).map(outcome).collect(),
+                ..Default::default()
+            };
+            operator.call(batch).unwrap();
+            story.wait(SECOND);
+        }
+        story.wait(10 * SECOND);
+
+        assert_says(&operator.run("incident show 1"), "left out: 3 more flags");
+    });
+}
