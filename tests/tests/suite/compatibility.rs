@@ -271,7 +271,8 @@ fn assert_one_interval(status: &Value, line: Line<'_>, id: &str) {
         }
 
         for field in ["lower", "upper", "standardError"] {
-            let [in_status, in_analysis] = [&contrast[field], &result["absolute"][field]];
+            let in_status = &contrast[field];
+            let in_analysis = &result["absolute"][field];
             assert!(
                 is_same_number(in_status, in_analysis),
                 "{id}: {field} is {in_status} in the status and {in_analysis} in the analysis"
