@@ -201,8 +201,12 @@ fn renumber_strangers(flag: &mut Flag, held: &Flag) {
             (
                 Some(rule::Serve::Split(new)),
                 Some(rule::Serve::Split(others)),
-                Some(rule::Serve::Split(own)),
-            ) => new.hashing.is_none() && new.attribute.is_empty() && others.hashing != own.hashing,
+                Some(rule::Serve::Split(earlier_split)),
+            ) => {
+                new.hashing.is_none()
+                    && new.attribute.is_empty()
+                    && others.hashing != earlier_split.hashing
+            }
             _ => false,
         };
         if is_stranger && rule.id.starts_with("rule-") {

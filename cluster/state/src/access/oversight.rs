@@ -94,8 +94,8 @@ impl State {
         record
             .and_then(|record| self.experiments.get(&record.experiment))
             .map(|experiment| experiment.growth_before)
-            .filter(|own| *own != 0)
-            .map_or(present, |own| own.min(present))
+            .filter(|earlier| *earlier != 0)
+            .map_or(present, |earlier| earlier.min(present))
     }
 
     /// End of the freeze window that log time lies in.

@@ -190,7 +190,8 @@ fn harm_to_release(
     then: &Arc<FlagRecord>,
     at_ms: i64,
 ) -> (bool, bool) {
-    let (mut changes_value, mut takes_users) = (false, false);
+    let mut changes_value = false;
+    let mut takes_users = false;
     for finding in effects(state, now, then, at_ms) {
         match finding.kind {
             _ if finding.subject != release.name => {}
@@ -206,7 +207,8 @@ fn harm_to_release(
     (changes_value, takes_users)
 }
 
-/// The same for a campaign on the flag `now`, whose rounds have yet to start.
+/// Whether a later change alters a value of a campaign on the flag `now`, and whether it takes its users.
+/// The campaign's rounds have yet to start.
 fn harm_to_campaign(state: &State, now: &FlagRecord, then: &FlagRecord) -> (bool, bool) {
     let is_open = state.barrier_with(now, None, None).is_none();
     if then.flag != now.flag {
@@ -272,9 +274,9 @@ fn with_required<'a>(state: &'a State, flag: &'a FlagRecord) -> Vec<&'a FlagReco
 fn effects(state: &State, now: &FlagPicture, then: &Arc<FlagRecord>, at_ms: i64) -> Vec<Finding> {
     let mut findings = if then.flag == now.record.flag {
         let picture = state.flag_picture(&key(&then.environment, &then.flag), then);
-        let mut own = flags::compare(state, Some(now), &picture, Named::default());
-        own.extend(experiments::compare(now, &picture, Named::default()));
-        own
+        let mut consequences = flags::compare(state, Some(now), &picture, Named::default());
+        consequences.extend(experiments::compare(now, &picture, Named::default()));
+        consequences
     } else {
         experiments::moved_by(state, now, then)
     };

@@ -49,11 +49,11 @@ pub(super) fn of_flag(window: &Window<'_>, flag: &str, rule: &GuardRule) -> Opti
 
         let totals = state.metric_points(&TOTALS, &prefix, since_ms);
         let events: f64 = totals.iter().map(|point| point.n).sum();
-        let mut own = BTreeSet::new();
+        let mut flag_services = BTreeSet::new();
         let mut named_events = 0.0;
         for point in state.metric_points(&SEGMENTS, &prefix, since_ms) {
             if let Some(name) = service(&point) {
-                own.insert(name);
+                flag_services.insert(name);
                 named_events += point.n;
             }
         }
@@ -63,12 +63,12 @@ pub(super) fn of_flag(window: &Window<'_>, flag: &str, rule: &GuardRule) -> Opti
 
         let all = state.metric_points(&SEGMENTS, &[environment, ALL_TRAFFIC, metric], since_ms);
         let senders: BTreeSet<&str> = all.iter().filter_map(service).collect();
-        if senders.is_subset(&own) {
+        if senders.is_subset(&flag_services) {
             return None;
         }
         Some(
             senders
-                .intersection(&own)
+                .intersection(&flag_services)
                 .map(|name| (*name).to_owned())
                 .collect(),
         )

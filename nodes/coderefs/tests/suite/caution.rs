@@ -668,7 +668,8 @@ fn a_field_that_others_may_set_is_no_constant() {
     };
     let child = "class Tips extends Gate { Tips() { key = \"tips\"; } }\n";
     let script = "class Gate {\n  @Input() key = 'fast-pay';\n  f() { if (unleash.isEnabled(this.key)) a(); }\n}\n";
-    let (injected, inherited) = (java("@Value(\"${gate}\") private"), java("protected"));
+    let injected = java("@Value(\"${gate}\") private");
+    let inherited = java("protected");
     for files in [
         vec![("gate.ts", script, SAME)],
         vec![("Gate.java", injected.as_str(), SAME)],

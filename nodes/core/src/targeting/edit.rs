@@ -384,7 +384,7 @@ fn misses_audience(condition: &Condition, audience: &[Condition]) -> bool {
     };
     let mut own_ranges = audience
         .iter()
-        .filter(|own| own.options == condition.options)
+        .filter(|present| present.options == condition.options)
         .filter_map(bucket_range);
 
     from >= to || own_ranges.any(|(own_from, own_to)| to <= own_from || own_to <= from)

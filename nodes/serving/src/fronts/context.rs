@@ -172,14 +172,14 @@ mod tests {
             assert_eq!(seen.fields[key], Value::from(value), "{key}");
         }
 
-        let own = Struct {
+        let sent = Struct {
             fields: [
                 ("tier".to_owned(), Value::from(3.0)),
                 ("region".to_owned(), Value::from(Kind::NullValue(0))),
             ]
             .into(),
         };
-        let filled = Overlay::new(&settings).under(Some(own), &headers);
+        let filled = Overlay::new(&settings).under(Some(sent), &headers);
         assert_eq!(filled.fields["tier"], Value::from(3.0));
         assert_eq!(filled.fields["region"], Value::from("eu"));
         let omitted = Overlay::new(&settings).under(None, &headers);

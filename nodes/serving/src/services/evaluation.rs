@@ -275,8 +275,8 @@ fn fill_environment(environment: &mut String, grant: Option<&Arc<Grant>>) {
 /// A step for each attribute of the caller that one of the node's static values replaces in the other protocols.
 fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
     let is_replaced = |name: &String| {
-        let own = given.fields.get(name);
-        !is_absent(own) && own != values.fields.get(name)
+        let sent = given.fields.get(name);
+        !is_absent(sent) && sent != values.fields.get(name)
     };
     let step = |name: &String| ExplainStep {
         subject: format!("attribute {name}"),

@@ -263,7 +263,8 @@ fn a_list_that_one_node_showed_is_saved_by_any_node() {
 
     Story::play_on_three(1, |story, peers| {
         let first = story.operator();
-        let [second, third] = [first.at(&peers[0]), first.at(&peers[1])];
+        let second = first.at(&peers[0]);
+        let third = first.at(&peers[1]);
         first.run("metric set signup --kind proportion");
 
         let listed = second.json(GOAL);

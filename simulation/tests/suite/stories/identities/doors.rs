@@ -201,7 +201,8 @@ fn a_long_numeric_id_names_its_account_at_every_door() {
         operator.run("flag create cart");
         operator.run("experiment run cart --name test --metric order --randomize-by accountId");
         story.wait(2 * SECOND);
-        let [first, second] = [7_100_200_300_400_500_601_u64, 7_100_200_300_400_500_602];
+        let first = 7_100_200_300_400_500_601_u64;
+        let second = 7_100_200_300_400_500_602_u64;
         let rows = format!("ada,off,{first}\nbob,on,{second}\n");
         send_exposures(story, format!("unit,variant,attribute.accountId\n{rows}"));
         story.wait(2 * SECOND);
