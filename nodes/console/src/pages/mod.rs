@@ -130,7 +130,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
 pub fn shows_metrics(cx: &Context) -> bool {
     let is_without = matches!(
         cx.segment(0),
-        "settings" | "cluster" | "environments" | "stale" | "models" | "audit"
+        "settings" | "cluster" | "environments" | "stale" | "models"
     );
     !is_without && !matches!(cx.path.as_str(), "flags" | "parts/jump" | "parts/waiting")
 }

@@ -6,6 +6,7 @@ use featureops_proto::internal::names as resource_names;
 use featureops_proto::internal::person;
 use featureops_proto::internal::units::DAY_SECONDS;
 
+use crate::pages::decisions;
 use crate::pages::prelude::*;
 
 /// By action. Those of records are made from the record's kind.
@@ -63,7 +64,11 @@ pub async fn list(cx: &Context) -> Result<Markup> {
         ..cx.current_page(PAGE_SIZE)
     };
 
-    let page = cx.read(request).await?;
+    let mut page = cx.read(request).await?;
+    for record in &mut page.records {
+        record.title = title(cx, record).await?;
+    }
+
     let rows = page.records.iter().map(|record| {
         let environment = record
             .resource
@@ -89,6 +94,34 @@ pub async fn list(cx: &Context) -> Result<Markup> {
         (card("", table(&["What happened", "Environment", "Time", "#Number"], rows, empty)))
         (cx.pager(&page.next_page_token))
     })
+}
+
+/// A decision's recorded reason has the keys of metrics, so it is shown only once the decision is no longer kept.
+async fn title(cx: &Context, record: &v1::AuditRecord) -> Result<String> {
+    if record.title.is_empty() {
+        return Ok(String::new());
+    }
+
+    let name = match AuditAction::of(record) {
+        Some(AuditAction::DecisionResolve) => record.resource.clone(),
+        Some(AuditAction::DecisionSubmit) => {
+            // A repeated decision has changed nothing, and the first one's record has the reason.
+            let Some(submitted) = detail::read_decision(&record.detail) else {
+                return Ok(String::new());
+            };
+            resource_names::resource(submitted.environment, "decisions", submitted.number)
+        }
+        _ => return Ok(record.title.clone()),
+    };
+
+    let environment = name.split('/').nth(1).unwrap_or_default().to_owned();
+    let Some(decision) = cx.optional(v1::GetDecisionRequest { name }).await? else {
+        return Ok(record.title.clone());
+    };
+
+    // Each environment has its own names for metrics.
+    let own = Box::pin(cx.embed(&environment, &cx.path)).await?;
+    Ok(decisions::reason(&own, &decision))
 }
 
 fn filters(cx: &Context) -> Markup {

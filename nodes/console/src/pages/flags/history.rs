@@ -3,6 +3,7 @@
 use featureops_proto::internal::words::ChangeKind;
 use featureops_text::internal::pages::dropped_changes_note;
 
+use super::reasons::Causes;
 use super::review::diff;
 use crate::pages::changes;
 use crate::pages::prelude::*;
@@ -16,6 +17,8 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     };
 
     let versions = cx.read_all(request).await?.versions;
+    let oldest = versions.last().map_or(1, |version| version.flag_version);
+    let causes = Causes::read(cx, oldest).await?;
 
     let request = v1::ListChangesRequest {
         flag: cx.key().to_owned(),
@@ -45,13 +48,12 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     });
 
     let (rows, older_requests) = rows.into_parts();
-    let oldest = versions.last().map_or(1, |version| version.flag_version);
     let timeline = card(
         "",
         html! {
             ol.timeline {
                 @for (index, version) in versions.iter().enumerate() {
-                    (entry(cx, flag, version, versions.get(index + 1..).unwrap_or_default()))
+                    (entry(cx, flag, &causes, version, versions.get(index + 1..).unwrap_or_default()))
                 }
             }
         },
@@ -84,6 +86,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 fn entry(
     cx: &Context,
     flag: &v1::Flag,
+    causes: &Causes,
     version: &v1::FlagVersionRecord,
     older: &[v1::FlagVersionRecord],
 ) -> Markup {
@@ -94,10 +97,11 @@ fn entry(
         .trip
         .as_ref()
         .filter(|trip| version.change == ChangeKind::Trip && trip.time == version.time);
-    let reason = match trip {
+    let recorded = match trip {
         Some(trip) if version.description.is_empty() => &trip.reason,
         _ => &version.description,
     };
+    let reason = causes.reason(cx, version, recorded);
 
     html! {
         li {
@@ -121,7 +125,7 @@ fn entry(
                 (restore(cx, flag, version))
             }
             @if !reason.is_empty() {
-                p { span.muted { "Reason: " } (ui::linked(reason)) }
+                p { span.muted { "Reason: " } (ui::linked(&reason)) }
             }
             @if let Some(definition) = &version.definition {
                 (ui::diff(&diff(before, definition)))

@@ -12,6 +12,7 @@ mod history;
 pub mod kill_switch;
 pub mod list;
 mod pending;
+mod reasons;
 pub mod release;
 mod review;
 pub mod rollout;
