@@ -1,6 +1,7 @@
 //! Turns a change request's operations into the record that the state machine stores and applies.
 
 mod action;
+mod buckets;
 mod evidence;
 mod expand;
 pub mod file;

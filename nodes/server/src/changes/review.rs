@@ -25,6 +25,7 @@ use featureops_text::internal::serving;
 use featureops_text::words;
 
 use super::action::{action, guardrails, segment_of};
+use super::buckets::added_share;
 use crate::caller::Caller;
 
 const CONTEXT_LINES: usize = 2;
@@ -150,6 +151,7 @@ pub fn of(
         let lost = lost_audiences(environment, before, &old, &new);
         add_hinted(&mut review, lost);
         add_hinted(&mut review, unreached_outsiders(&new, change));
+        review.warnings.extend(added_share(&new, change));
         review
             .warnings
             .extend(inverse_prerequisites(environment, after, &new));

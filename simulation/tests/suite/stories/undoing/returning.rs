@@ -339,3 +339,22 @@ fn an_imported_rule_that_is_widened_and_moved_keeps_its_hash() {
         assert_eq!(crowd(operator), before);
     });
 }
+
+#[test]
+fn a_share_that_overlaps_imported_buckets_names_their_rule() {
+    for (command, adds) in [
+        ("flag on f --share 40%", true),
+        (r#"flag on f --for 'plan = "team"' --share 40%"#, true),
+        ("rollout start f --by-time --stages 50,100", true),
+        (r#"flag on f --for 'country = "IT"' --share 40%"#, false),
+    ] {
+        with_flag(|_, operator| {
+            operator.run(
+                r#"flag set f --update --rule 'country = "ES" and bucket from 0% to 40% hashed unleash "f" -> on'"#,
+            );
+            let said = operator.attempt(command).stderr;
+            let warning = "this share adds to the buckets of the rule rule-1";
+            assert_eq!(said.contains(warning), adds, "{command}: {said}");
+        });
+    }
+}
