@@ -111,6 +111,10 @@ pub(super) fn note_left_out(review: &mut ChangeReview, state: &State, what: &str
 
     let keys = Cut::new(keys, MAX_NAMED).joined(", ");
     let note = format!("This review has no room for the {what} of {keys}.");
+    if review.notes.contains(&note) || review.warnings.contains(&note) {
+        return;
+    }
+
     // A review is stored, and an older node would drop its notes.
     if state.feature_level() < super::review::NOTES_LEVEL {
         review.warnings.push(note);

@@ -280,6 +280,19 @@ pub fn add_to(
     change: &ChangeRequest,
     unsaved: &[Schedule],
 ) {
+    let left_out = add_steps(review, environment, before, after, change, unsaved);
+    note_left_out(review, after, "timeline", &left_out);
+}
+
+/// Returns the flags for whose timelines the review has no room.
+fn add_steps<'c>(
+    review: &mut ChangeReview,
+    environment: &str,
+    before: &State,
+    after: &State,
+    change: &'c ChangeRequest,
+    unsaved: &[Schedule],
+) -> Vec<&'c str> {
     let replaced = before
         .stored::<ChangeRecord>(environment, key_of(&change.name))
         .map(|stored| stored.value.schedules)
@@ -362,7 +375,7 @@ pub fn add_to(
             left_out.push(key.as_str());
         }
     }
-    note_left_out(review, after, "timeline", &left_out);
+    left_out
 }
 
 /// Replaces a stored timeline with today's, which has the steps that others have scheduled since.
@@ -383,12 +396,16 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
         .collect();
 
     let mut today = ChangeReview::default();
-    if change.apply_time.is_some() && !unsaved.is_empty() {
-        add_to(&mut today, environment, state, state, change, &unsaved);
+    let left_out = if change.apply_time.is_some() && !unsaved.is_empty() {
+        add_steps(&mut today, environment, state, state, change, &unsaved)
     } else if record.schedules.iter().any(is_pending) {
-        for timeline in change
+        let mut keys = change
             .flags
             .iter()
+            .map(String::as_str)
+            .filter(|key| !state.pending_schedules(environment, key).is_empty());
+        for timeline in keys
+            .by_ref()
             .take(MAX_FLAGS)
             .filter_map(|key| Timeline::of(state, environment, key))
         {
@@ -398,10 +415,12 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
                 state.log_time_ms(),
             ));
         }
+        Vec::from_iter(keys)
     } else {
         return;
-    }
+    };
 
+    note_left_out(&mut review, state, "timeline", &left_out);
     review.timeline = today.timeline;
     change.review = Some(review);
 }

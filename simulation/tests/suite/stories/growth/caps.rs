@@ -136,6 +136,26 @@ fn a_review_names_the_estimates_and_timelines_that_it_leaves_out() {
 }
 
 #[test]
+fn an_applied_request_names_the_later_timelines_that_it_leaves_out() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        add(story, "flags", "f", 12, &switch(&[]));
+        let mut request =
+            String::from("change submit --id big --reason Sale -- flag on f000 --until +2d");
+        for number in 1..12 {
+            request += &format!(" + flag on f{number:03}");
+        }
+        operator.run(&request);
+        for number in 1..12 {
+            operator.run(&format!("flag off f{number:03} --at +2d"));
+        }
+
+        let shown = operator.run("change show big");
+        assert_says(&shown, "no room for the timeline of f010, f011.");
+    });
+}
+
+#[test]
 fn other_experiments_leave_a_metric_its_baseline() {
     Story::play(1, |story| {
         let operator = story.operator();
