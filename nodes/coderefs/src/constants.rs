@@ -401,15 +401,19 @@ struct Constant {
     accessor: Option<(String, sdk::Method)>,
 }
 
+/// Whether a script's import names a package, and no path.
+fn is_package(module: &str) -> bool {
+    module
+        .trim_start_matches('@')
+        .starts_with(char::is_alphanumeric)
+}
+
 impl Constant {
     /// Whether a script's import may mean this constant. A package outside the scan can use its name for another key.
     fn may_come_from(&self, module: &str, name: &str) -> bool {
-        let is_package = module
-            .trim_start_matches('@')
-            .starts_with(char::is_alphanumeric);
         let spells = |key: &String| normalized(name).contains(&normalized(key));
 
-        !is_package
+        !is_package(module)
             || words(module).any(|word| has_word(&self.origin.path, word))
             || self.value.as_ref().is_some_and(spells)
     }
@@ -591,6 +595,24 @@ impl Constants {
         }
 
         found
+    }
+
+    /// The package from which a script imports a key's constant, if the import leads to no scanned file.
+    pub fn unscanned_package<'t>(&self, key: Node<'t>) -> Option<&'t str> {
+        let key = key.unwrapped();
+        let (qualifier, name) = match key.member() {
+            Some((qualifier, name)) => (Some(qualifier), name),
+            None => (None, key),
+        };
+        if key.language() != Language::Script || !name.is_name() {
+            return None;
+        }
+
+        let root = key.descendants().find(|part| part.is_name())?;
+        let (module, _) = root.declaration()?.import()?;
+        let mut all = self.by_name.get(original_name(name)).into_iter().flatten();
+        let is_scanned = all.any(|constant| constant.origin.rank(qualifier, name) > 0);
+        (is_package(module) && !is_scanned).then_some(module)
     }
 
     fn lookup(&self, qualifier: Option<Node<'_>>, name: Node<'_>) -> Option<String> {

@@ -4,13 +4,17 @@ use std::collections::BTreeSet;
 
 use crate::constants::{Constants, original_name};
 use crate::evaluations::Evaluation;
+use crate::mentions::is_comment;
 use crate::repository::{Note, Source, extension, is_test};
 use crate::scan::excerpt;
 use crate::sdk::FLAG_WORDS;
+use crate::spelling::normalized;
 use crate::syntax::{Grammar, Node, STRINGS, contains_any, listed, words};
 use crate::wrappers::{function_name, parameter_of};
 
 const MAX_LINE_BYTES: usize = 500;
+/// A string with fewer fixed letters and digits, such as `{count}s`, fits keys by chance.
+const MIN_FIXED_CHARS: usize = 3;
 const QUOTES: [char; 3] = ['"', '\'', '`'];
 const JOINERS: [char; 4] = ['.', ':', '-', '_'];
 /// Templates, and scripts with components.
@@ -137,7 +141,7 @@ fn takes_key(head: &str) -> bool {
 }
 
 /// The string that opens at an offset of a line and its glob, if it is a key with substitutions or a part of one.
-fn built_key<'l>(above: &str, line: &'l str, at: usize, quote: &str) -> Option<(&'l str, String)> {
+fn built_string<'l>(line: &'l str, at: usize, quote: &str) -> Option<(&'l str, String)> {
     let before = line.get(..at)?.trim();
     let (key, after) = line.get(at + quote.len()..)?.split_once(quote)?;
 
@@ -158,7 +162,55 @@ fn built_key<'l>(above: &str, line: &'l str, at: usize, quote: &str) -> Option<(
             character.is_alphanumeric() || character == '*' || JOINERS.contains(&character)
         });
 
-    (is_key && takes_key(&format!("{} {before}", above.trim()))).then_some((key, pattern))
+    is_key.then_some((key, pattern))
+}
+
+/// As [`built_string`], if the string goes to something that is about flags.
+fn built_key<'l>(above: &str, line: &'l str, at: usize, quote: &str) -> Option<(&'l str, String)> {
+    let built = built_string(line, at, quote)?;
+    let before = line.get(..at)?.trim();
+    takes_key(&format!("{} {before}", above.trim())).then_some(built)
+}
+
+/// The lines of a file that build a string which can be the key, whatever they pass it to.
+pub fn fitting_strings(source: &Source, key: &str) -> Vec<Note> {
+    let mut notes = Vec::new();
+    for (line, number) in source.text.lines().zip(1..) {
+        if line.len() >= MAX_LINE_BYTES || is_comment(line) {
+            continue;
+        }
+        let fitting = line
+            .match_indices(QUOTES)
+            .filter_map(|(at, quote)| built_string(line, at, quote))
+            .find(|(_, pattern)| {
+                pattern.matches(char::is_alphanumeric).count() >= MIN_FIXED_CHARS
+                    && matches(pattern, key)
+            });
+
+        if let Some((text, _)) = fitting {
+            let message = format!(
+                "`{}` can be this key; if it goes to a function that reads flags, name that with --wrapper",
+                excerpt(text)
+            );
+            notes.push(Note::new(&source.path, number, message));
+        }
+    }
+    notes
+}
+
+/// A note if an evaluation's key is imported from a package that was not found, unless its name spells the key.
+pub fn outside_key(constants: &Constants, evaluation: &Evaluation<'_>) -> Option<Note> {
+    let package = constants.unscanned_package(evaluation.key_node)?;
+    let name = excerpt(evaluation.key_node.text());
+    let message = match &evaluation.key {
+        Some(key) if normalized(&name).contains(&normalized(key)) => return None,
+        Some(key) => format!(
+            "`{name}` comes from {package}, and was taken for a scanned constant of that name, which is '{key}'; check that they are the same"
+        ),
+        None => format!("the key `{name}` comes from {package}, which was not scanned"),
+    };
+    let node = evaluation.node;
+    Some(Note::new(&node.tree.path, node.line(), message))
 }
 
 /// The text before and after each opening parenthesis of a line.

@@ -8,7 +8,7 @@ use crate::dynamic;
 use crate::index::Index;
 use crate::namesakes::speaks_of_flags;
 use crate::remove::Removal;
-use crate::repository::{Note, Progress, Repository, is_document, is_test};
+use crate::repository::{Note, Progress, Repository, Source, is_document, is_test};
 use crate::scan::{Kind, Reference, split_second_flag, survey};
 use crate::sdk::Wrapper;
 use crate::spelling::is_distinctive;
@@ -30,6 +30,25 @@ pub struct Leftovers {
     pub lookalikes: Vec<Reference>,
     /// Why a use may have been missed.
     pub doubts: Vec<Note>,
+    /// Places that may read the flag, with too little sign of it to be doubts.
+    pub to_review: Vec<Note>,
+}
+
+/// The strings of a file that can be the key, and its keys from packages that were not scanned.
+fn places_to_review(index: &Index, source: &Source, key: &str) -> Vec<Note> {
+    if !source.is_code() || is_test(&source.path) {
+        return Vec::new();
+    }
+
+    let mut notes = dynamic::fitting_strings(source, key);
+    if index.may_evaluate(source)
+        && let Ok(tree) = source.parse()
+    {
+        for evaluation in index.evaluations(&tree) {
+            notes.extend(dynamic::outside_key(&index.constants, &evaluation));
+        }
+    }
+    notes
 }
 
 pub fn leftovers(
@@ -58,6 +77,9 @@ pub fn leftovers(
         .collect();
 
     for source in &repository.sources {
+        found
+            .to_review
+            .extend(places_to_review(&index, source, key));
         for mention in search.mentions(source) {
             let list = match &mention.reference {
                 reference if calls.contains(&(reference.path.clone(), reference.line)) => continue,

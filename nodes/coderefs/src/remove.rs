@@ -38,7 +38,7 @@ pub struct Removal {
     pub changes: Vec<Change>,
     /// Uses of the flag that the patch leaves, each with the reason.
     pub remaining: Vec<Note>,
-    /// Evaluations with dynamic keys, which may still ask for the flag.
+    /// Evaluations with dynamic keys, which may still ask for the flag, and those whose key was assumed.
     pub dynamic: Vec<Note>,
     pub skipped: Vec<Note>,
 }
@@ -431,6 +431,7 @@ pub fn remove(
     let search = index.search(repository, &BTreeSet::from([key]));
     let mut dynamic = DynamicKeys::default();
     let mut relevant = Vec::new();
+    let mut assumed = Vec::new();
     let mut is_read = false;
     let mut is_used_whole = BTreeSet::new();
     for (position, source) in repository.sources.iter().enumerate() {
@@ -465,6 +466,7 @@ pub fn remove(
         let evaluates = evaluations
             .iter()
             .any(|found| found.key.as_deref() == Some(key));
+        assumed.extend(assumed_reads(&index, &evaluations, key));
         is_read |= evaluates && !is_test(&source.path);
         if evaluates || !is_changelog(&source.path) && !search.mentions(source).is_empty() {
             relevant.push(position);
@@ -529,13 +531,23 @@ pub fn remove(
     let remaining = remaining_notes(draft.notes, mention_count);
 
     let changes = changed_files(&repository.sources, draft.sources);
+    assumed.extend(dynamic.into_iter().map(|site| site.note));
 
     Removal {
         changes,
         remaining,
-        dynamic: dynamic.into_iter().map(|site| site.note).collect(),
+        dynamic: assumed,
         skipped: index.notes.clone(),
     }
+}
+
+/// The evaluations that read the flag only if a package's constant equals its scanned namesake.
+fn assumed_reads(index: &Index, evaluations: &[Evaluation<'_>], key: &str) -> Vec<Note> {
+    evaluations
+        .iter()
+        .filter(|found| found.key.as_deref() == Some(key))
+        .filter_map(|found| dynamic::outside_key(&index.constants, found))
+        .collect()
 }
 
 /// Whether the file of a computed key has the flag, or imports a file that has it. `relevant` lists those files.

@@ -100,6 +100,7 @@ pub fn check(path: &Path, source: &SourceArgs, key: &str) -> Result<Value, Failu
         "verdict": verdict,
         "references": lines(&found.uses),
         "doubts": notes(&found.doubts),
+        "toReview": notes(&found.to_review),
         "inProse": lines(&found.in_prose),
         "lookalikes": lines(&found.lookalikes),
         "notChecked": "other repositories, and whether the code builds and keeps the right branch",
@@ -140,6 +141,7 @@ pub fn describe(page: &mut Page, report: &Value) {
         ("leftByPatch", "What the patch leaves"),
         ("testsToReview", "Tests to review"),
         ("doubts", "What may hide a reference"),
+        ("toReview", "To check by hand, whatever the verdict"),
         ("inProse", "In comments and documents"),
         ("lookalikes", "Similar names, which do not count"),
         (

@@ -773,3 +773,31 @@ fn keeps_a_private_hook_of_a_typescript_base_class() {
     let left = check("true", None, &[("a.ts", &before, &after)]);
     assert!(left[0].contains("a base class calls it"), "{left:?}");
 }
+
+#[test]
+fn a_check_names_a_fitting_string_in_any_call() {
+    for (code, places) in [
+        ("if gate.allows(f\"pay-{way}\"):\n    a()\n", 1),
+        ("if gate.allows(f\"ship-{way}\"):\n    a()\n", 0),
+        ("print(f\"{count}d\")\n", 0),
+    ] {
+        let repository = Repository::from_files([("a.py", code)]);
+        let found = featureops_coderefs::leftovers(&repository, &[], "pay-card", &|_, _| {});
+        assert!(found.doubts.is_empty(), "{code}");
+        assert_eq!(found.to_review.len(), places, "{code}");
+    }
+}
+
+#[test]
+fn a_package_constant_that_was_taken_for_its_namesake_is_named() {
+    let code = "import { TILL } from '@acme/web-names';\nif (unleash.isEnabled(TILL)) a();\n";
+    let keys = "export const TILL = 'fast-pay';\n";
+    let repository = Repository::from_files([("admin/a.ts", code), ("web/flags.ts", keys)]);
+
+    let removal = featureops_coderefs::remove(&repository, &[], "fast-pay", "true", &|_, _| {});
+    let found = featureops_coderefs::leftovers(&repository, &[], "pay-card", &|_, _| {});
+    for notes in [removal.dynamic, found.to_review] {
+        assert_eq!(notes.len(), 1, "{notes:?}");
+        assert!(notes[0].message.contains("@acme/web-names"), "{notes:?}");
+    }
+}
