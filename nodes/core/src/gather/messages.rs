@@ -148,6 +148,9 @@ pub struct FlagClients {
     /// The previous period and the current one.
     #[prost(message, repeated, tag = "2")]
     pub periods: Vec<ReportedVariants>,
+    /// The reads that the flag's experiment lost to a later rule, since the node started.
+    #[prost(uint64, tag = "3")]
+    pub overtaken_reads: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -20,6 +20,23 @@ pub const WARNING: &str = "in-process clients record no exposures, and assign ot
     `fractional` version differs from the environment's; use the provider's rpc resolver, or the \
     featureops SDK's in-process option, which reports exposures and hashes as the nodes do";
 
+/// By experiment number: the queued reads that enrolled nobody, because a rule had taken their users when they arrived.
+#[derive(Default)]
+pub(crate) struct OvertakenReads(Mutex<BTreeMap<u32, u64>>);
+
+impl OvertakenReads {
+    /// Counts one read for each number.
+    pub(crate) fn add(&self, experiments: &[u32]) {
+        for number in experiments {
+            *self.0.lock().entry(*number).or_default() += 1;
+        }
+    }
+
+    fn of(&self, experiment: u32) -> u64 {
+        self.0.lock().get(&experiment).copied().unwrap_or(0)
+    }
+}
+
 /// Open sync streams by scope.
 #[derive(Default)]
 pub(crate) struct Clients(Mutex<BTreeMap<Scope, usize>>);
@@ -150,6 +167,12 @@ pub fn share_with_peers(host: &Arc<Host>) {
             let mismatches = &host.fronts.documents.mismatches;
             clients.is_synced = synced_experiments(&host).contains(&name);
             clients.periods = mismatches.of_flag(&name, host.clock.unix_ms());
+
+            let published = host.publisher.load();
+            let compiled = published.snapshot.get(environment, flag);
+            if let Some(number) = compiled.and_then(|compiled| compiled.experiment()) {
+                clients.overtaken_reads = host.fronts.documents.overtaken.of(number);
+            }
         }
         clients
     };
@@ -222,6 +245,20 @@ pub fn annotate_with(
     if let Some(text) = live.and(super::mismatches::warning(reported)) {
         status.hygiene.push(finding("variant_mismatch", text));
     }
+
+    let overtaken: u64 = gathered
+        .clients()
+        .map(|clients| clients.overtaken_reads)
+        .sum();
+    if live.is_some() && overtaken > 0 {
+        let text = format!(
+            "{} arrived after a new rule had taken their users, and enrolled nobody; those users may have seen a variant, and are missing from the result unless they enrolled earlier",
+            plural(overtaken, "queued read")
+        );
+
+        status.hygiene.push(finding("overtaken_reads", text));
+    }
+
     let start_ms = live
         .and_then(|experiment| experiment.start_time.as_ref())
         .map(featureops_proto::unix_ms);

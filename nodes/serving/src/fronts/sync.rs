@@ -64,6 +64,7 @@ pub struct Documents {
     pub(crate) for_relays: Slots<String, relay::Catalog>,
     pub(crate) relayed_counts: relay::AddedCounts,
     pub(super) clients: in_process::Clients,
+    pub(crate) overtaken: in_process::OvertakenReads,
     pub(crate) mismatches: super::mismatches::Mismatches,
 }
 

@@ -21,7 +21,7 @@ use featureops_evaluation::{
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, Reason, ReportActivityRequest,
+    EventVerdict, Exposure, FactBatch, Flag, LocalEvaluation, Outcome, Reason, ReportActivityRequest,
     ReportActivityResponse,
 };
 use featureops_state::BATCH_ID_LEVEL;
@@ -53,18 +53,25 @@ struct Past {
     is_relayed: bool,
     /// By experiment number.
     enrollments: BTreeMap<u32, Enrollment>,
-    /// By flag, newest first: when each definition was set, and whether it was off.
-    switches: BTreeMap<String, Vec<(i64, bool)>>,
+    /// By flag, newest first: each definition, and when it was set.
+    definitions: BTreeMap<String, Vec<(i64, Flag)>>,
+    /// The experiment's number for each read that was dropped because of a later rule.
+    overtaken: Vec<u32>,
 }
 
 impl Past {
-    /// Whether a provider's read was made while its flag was off.
-    fn was_off(&mut self, host: &Host, flag: &CompiledFlag, read_ms: i64) -> bool {
-        if self.is_relayed || read_ms >= flag.update_ms() {
-            return false;
+    /// A flag's definition at the time of a read, and its newest one. `None` if it has not changed since.
+    fn then_and_now(
+        &mut self,
+        host: &Host,
+        flag: &CompiledFlag,
+        read_ms: i64,
+    ) -> Option<(&Flag, &Flag)> {
+        if read_ms >= flag.update_ms() {
+            return None;
         }
-        let switches = self
-            .switches
+        let definitions = self
+            .definitions
             .entry(flag.key().to_owned())
             .or_insert_with(|| {
                 let history = host
@@ -73,15 +80,32 @@ impl Past {
                 history
                     .iter()
                     .flat_map(|history| history.newest_first())
-                    .filter_map(|version| {
-                        Some((unix_ms(&version.time?), version.definition?.disabled))
-                    })
+                    .filter_map(|version| Some((unix_ms(&version.time?), version.definition?)))
                     .collect()
-            });
-        switches
+            })
+            .as_slice();
+
+        let (_, then) = definitions
             .iter()
-            .find(|(time_ms, _)| *time_ms <= read_ms)
-            .is_some_and(|(_, is_off)| *is_off)
+            .find(|(time_ms, _)| *time_ms <= read_ms)?;
+        let (_, now) = definitions.first()?;
+        Some((then, now))
+    }
+
+    /// Whether a provider's read was made while its flag was off.
+    fn was_off(&mut self, host: &Host, flag: &CompiledFlag, read_ms: i64) -> bool {
+        !self.is_relayed
+            && self
+                .then_and_now(host, flag, read_ms)
+                .is_some_and(|(then, _)| then.disabled)
+    }
+
+    /// Whether a rule that serves a read's user now may have come after the read.
+    fn has_later_rule(&mut self, host: &Host, flag: &CompiledFlag, read_ms: i64) -> bool {
+        self.is_relayed
+            || self
+                .then_and_now(host, flag, read_ms)
+                .is_some_and(|(then, now)| now.rules.iter().any(|rule| !then.rules.contains(rule)))
     }
 
     fn enrollment(&mut self, host: &Host, number: u32) -> Enrollment {
@@ -151,14 +175,20 @@ async fn exposure(
 
             // A relay that is cut off does not hear of a switch.
             let known_ms = if past.is_relayed { i64::MIN } else { read_ms };
-            now.assignment.is_some()
+            let is_assigned = now.assignment.is_some()
                 || (may_be_outdated
                     && is_eligible(&published.snapshot, flag, &context, view.now_ms(), known_ms))
                 || ended.is_some_and(|stopped_experiment| {
                     has_no_rule
                         || stopped_experiment.is_flag_changed
                         || stopped_experiment.is_flag_tripped
-                })
+                });
+
+            let is_ruled = matches!(now.reason, Reason::TargetingMatch | Reason::Split);
+            if !is_assigned && is_ruled && past.has_later_rule(host, flag, read_ms) {
+                past.overtaken.push(number);
+            }
+            is_assigned
         }
     };
 
@@ -444,6 +474,7 @@ impl Tracking {
                 ..response
             });
         }
+        self.0.fronts.documents.overtaken.add(&past.overtaken);
         let reads = evaluations.iter().zip(in_process);
         self.count_usage(&view, &published.snapshot, reads, grant, is_counted);
         Ok(response)

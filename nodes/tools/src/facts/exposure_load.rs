@@ -7,7 +7,7 @@ use clap::Args;
 use featureops_api::internal::unary;
 use featureops_datafile::values::{excerpt, is_missing_arm};
 use featureops_datafile::{Table, same_name};
-use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id};
 use featureops_proto::v1::replacement::Rows;
 use featureops_proto::v1::{self, Experiment, Exposure};
 use featureops_proto::{Collection, timestamp, unix_ms};
@@ -113,10 +113,29 @@ struct Report {
     not_kept: BTreeSet<String>,
     /// Some rows name a visitor and no user.
     has_visitors: bool,
+    /// The rows that name both a user and a visitor.
+    links: u64,
     layout: Option<v1::TableLayout>,
 }
 
 impl Report {
+    /// Counts a row that is sent.
+    fn add_link(&mut self, event: &v1::Outcome) {
+        let visitor = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE));
+        self.links += u64::from(visitor.is_some_and(|id| id.as_str() != event.unit.as_str()));
+    }
+
+    /// The links of a replacing load go with its rows. Those of another load stay.
+    fn links_warning(&self, times: &Times) -> Option<String> {
+        (self.links > 0 && times.period.is_none()).then(|| {
+            format!(
+                "without --replace, a row with both a user and a visitor is also a sign-in, which counts in other experiments \
+                 and which no later load takes back ({} here); to keep such rows correctable, load with --replace --from TIME --until TIME",
+                plural(self.links, "row")
+            )
+        })
+    }
+
     fn add_user(&mut self, user: &str) {
         let hash = xxh3_64(user.as_bytes());
         self.users
@@ -233,7 +252,7 @@ fn read(
         event
             .attributes
             .retain(|name, value| value.kind.is_some() && kept.contains(name.as_str()));
-        let experiment = args.experiment.clone();
+        report.add_link(&event);
         let v1::Outcome {
             unit,
             event_time,
@@ -242,7 +261,7 @@ fn read(
         } = event;
 
         let exposure = Exposure {
-            experiment,
+            experiment: args.experiment.clone(),
             unit,
             variant,
             event_time,
@@ -536,6 +555,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         update(session, &args, &experiment.name, false).await?;
     }
 
+    let links_warning = report.links_warning(&times);
     if known.is_none() && args.dry_run {
         times.period = None;
     }
@@ -553,7 +573,8 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let mut warnings = Vec::from_iter(
         warnings(&report, &times)
             .into_iter()
-            .chain(sent.removal_warning()),
+            .chain(sent.removal_warning())
+            .chain(links_warning),
     );
 
     if terms.records_tables && !args.dry_run {

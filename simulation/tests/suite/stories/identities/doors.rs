@@ -6,6 +6,7 @@ use featureops_simulation::story::{DAY, MINUTE, SECOND, Story};
 use serde_json::json;
 
 use super::shop::track;
+use crate::stories::assert_says;
 
 fn play(steps: fn(&Story)) {
     Story::play(1, |story| {
@@ -406,5 +407,41 @@ fn a_read_from_while_the_flag_was_off_enrolls_nobody() {
         report_reads(story, ["ada", "bob"], read_ms);
         report_reads(story, ["cy", "dee"], story.now_ms());
         assert_eq!(counts(story), [(1, 0), (1, 0)]);
+    });
+}
+
+#[test]
+fn queued_reads_that_a_new_rule_overtakes_are_counted() {
+    play(|story| {
+        start_test(story);
+        let operator = story.operator();
+        let read_ms = story.now_ms();
+        story.wait(5 * SECOND);
+        operator.run(r#"flag set cart --update --rule 'targetingKey in ["ada", "bob"] -> on'"#);
+        story.wait(5 * SECOND);
+
+        report_reads(story, ["ada", "bob"], read_ms);
+        report_reads(story, ["ada", "bob"], story.now_ms());
+        let status = operator.json("experiment status test").to_string();
+        assert_says(&status, "2 queued reads arrived after a new rule");
+    });
+}
+
+#[test]
+fn a_load_says_when_its_links_are_sign_ins() {
+    play(|story| {
+        let time = timestamp(story.now_ms() - 30_000);
+        let table =
+            format!("anonymous_id,user_id,variant,time\nlaptop,ada,off,{time}\nphone,,on,{time}\n");
+        let file = story.file("exposures.csv", table);
+        let warnings = |options: &str| {
+            let load = format!("exposure load {file} --experiment test --metric order {options}");
+            story.operator().json(&load)["warnings"].to_string()
+        };
+        assert_says(&warnings(""), "no later load takes back (1 row here)");
+
+        let start = timestamp(story.now_ms() / 1_000 * 1_000 - 60_000);
+        let replaced = warnings(&format!("--replace --from {start} --until now"));
+        assert!(!replaced.contains("no later load"), "{replaced}");
     });
 }
