@@ -21,8 +21,8 @@ use featureops_evaluation::{
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    EventVerdict, Exposure, FactBatch, Flag, LocalEvaluation, Outcome, Reason, ReportActivityRequest,
-    ReportActivityResponse,
+    EventVerdict, Exposure, FactBatch, Flag, LocalEvaluation, Outcome, Reason,
+    ReportActivityRequest, ReportActivityResponse,
 };
 use featureops_state::BATCH_ID_LEVEL;
 use featureops_state::loads::StoppedExperiment;
