@@ -499,7 +499,7 @@ fn a_release_names_the_rule_that_a_ship_to_an_audience_left() {
         operator.run("experiment stop f-test --ship on");
 
         for release in ["flag on f".to_owned(), format!("flag on f --for {TEAM}")] {
-            let said = operator.attempt(&release).stderr;
+            let said = operator.run(&release);
             assert_says(&said, "does not reach the users of the rule outside-");
         }
         let refusal = operator.attempt("rollout start f --by-time").stderr;
