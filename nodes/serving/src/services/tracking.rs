@@ -345,11 +345,9 @@ impl Tracking {
         is_counted: bool,
     ) -> Result<ReportActivityResponse, Status> {
         self.validate(&mut request, grant)?;
-        self.0.connectors.clocks.correct(
-            &mut request,
-            self.0
-                .plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms()),
-        );
+        let log_time_ms = self.0.publisher.load().snapshot.log_time_ms();
+        let now_ms = self.0.plausible_time_ms(log_time_ms);
+        self.0.connectors.clocks.correct(&mut request, now_ms);
 
         let ReportActivityRequest {
             environment,

@@ -82,9 +82,6 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
             (super::timeline::show(&review.timeline, |_| html! {}))
         }
         (evidence::experiments(cx, &review))
-        @if !review.notes.is_empty() {
-            div.muted { (ui::bullets(&review.notes)) }
-        }
 
         div.disclosures {
             @if !shows_audiences && !changed.is_empty() {
@@ -92,6 +89,9 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
             }
             @if !unchanged.is_empty() {
                 (ui::folded("Who is not affected", audiences(change, &unchanged)))
+            }
+            @if !review.notes.is_empty() {
+                (ui::folded("What this review leaves out", ui::bullets(&review.notes)))
             }
             @if !review.diff.is_empty() {
                 details open[!is_told && !shows_lines] {
