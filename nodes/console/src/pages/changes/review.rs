@@ -91,7 +91,7 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
                 (ui::folded("Who is not affected", audiences(change, &unchanged)))
             }
             @if !review.notes.is_empty() {
-                (ui::folded("What this review leaves out", ui::bullets(&review.notes)))
+                (ui::folded("Notes on this review", ui::bullets(&review.notes)))
             }
             @if !review.diff.is_empty() {
                 details open[!is_told && !shows_lines] {
