@@ -120,8 +120,8 @@ async fn title(cx: &Context, record: &v1::AuditRecord) -> Result<String> {
     };
 
     // Each environment has its own names for metrics.
-    let own = Box::pin(cx.embed(&environment, &cx.path)).await?;
-    Ok(decisions::reason(&own, &decision))
+    let in_environment = Box::pin(cx.embed(&environment, &cx.path)).await?;
+    Ok(decisions::reason(&in_environment, &decision))
 }
 
 fn filters(cx: &Context) -> Markup {

@@ -352,7 +352,8 @@ fn a_share_that_overlaps_imported_buckets_names_their_rule() {
             operator.run(
                 r#"flag set f --update --rule 'country = "ES" and bucket from 0% to 40% hashed unleash "f" -> on'"#,
             );
-            let said = operator.attempt(command).stderr;
+            let ended = operator.attempt(command);
+            let said = format!("{}{}", ended.stdout, ended.stderr);
             let warning = "this share adds to the buckets of the rule rule-1";
             assert_eq!(said.contains(warning), adds, "{command}: {said}");
         });
