@@ -84,7 +84,9 @@ class Models(unittest.TestCase):
         self.assertEqual((share(), len(self.requests)), (1000, 1))
 
         # An applied plan is forgotten.
-        self.assertIn("--plan-only", node.refused(f"ask '{sentence}' --yes --trust-model --as-read"))
+        refusal = node.attempt(f"ask '{sentence}' --yes --trust-model --as-read")
+        self.assertNotEqual(refusal.returncode, 0)
+        self.assertIn("--plan-only", refusal.stdout)
         self.assertEqual((share(), len(self.requests)), (1000, 2))
         unread = node.attempt(f"ask '{sentence}' --yes --trust-model")
         self.assertIn("has just written this plan", unread.stderr)

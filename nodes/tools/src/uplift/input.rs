@@ -455,7 +455,7 @@ fn split_note(data: &Data, options: &Options) -> Option<String> {
     (p_value < sample_ratio::ALPHA).then(|| {
         format!(
             "'{}' has {} users and '{}' has {}. Unless that split was planned and never changed, this is a sample ratio mismatch, \
-             and the effects and the advice are unreliable. Check it with 'featureops srm --users {in_control},{in_variant} --weights W,W'.",
+             and the effects and the advice are unreliable. Check it with 'featureops srm --users {in_control},{in_variant}', and add --weights if the planned split was unequal.",
             options.control,
             count_text(in_control),
             options.treatment,
