@@ -78,15 +78,13 @@ class Models(unittest.TestCase):
             return list_flags(node)[0]["rules"][0]["split"]["variants"][0]["weightBasisPoints"]
 
         sentence = "bestow dark mode on 10% of users, or was it 20%"
-        self.replies = [completion(), completion(percent=30), completion(percent=20)]
+        self.replies = [completion(), completion(percent=20), completion(percent=20)]
         ask(node, sentence, "--plan-only")
         self.assertTrue(ask(node, sentence, "--yes --trust-model --as-read")["reused"])
         self.assertEqual((share(), len(self.requests)), (1000, 1))
 
         # An applied plan is forgotten.
-        refusal = node.attempt(f"ask '{sentence}' --yes --trust-model --as-read")
-        self.assertNotEqual(refusal.returncode, 0)
-        self.assertIn("--plan-only", refusal.stdout)
+        self.assertIn("--plan-only", node.refused(f"ask '{sentence}' --yes --trust-model --as-read"))
         self.assertEqual((share(), len(self.requests)), (1000, 2))
         unread = node.attempt(f"ask '{sentence}' --yes --trust-model")
         self.assertIn("has just written this plan", unread.stderr)
