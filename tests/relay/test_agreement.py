@@ -66,6 +66,8 @@ class Agreement(unittest.TestCase):
         self.assertEqual(explained["steps"][0]["subject"], "attribute zone")
 
     def test_an_event_keeps_its_header_attributes_through_a_relay(self) -> None:
+        # Only a node that keeps a history lists the properties of events.
+        self.cluster.run("history set --on")
         self.cluster.run(f"flag set menu {BOOLEAN}")
         self.cluster.run("metric set order --kind proportion")
         token = self.cluster.create_token("service", "--role evaluate --role track --in production")
